@@ -25,8 +25,8 @@ from components.args.defaults import (
     to_args,
     with_defaults,
 )
-from components.args.instance import secret_problem
-from components.args.replication import resolve_references, sentinel_problems, watched_by
+from components.args.instance import secret_name_problems
+from components.args.replication import referenced_sentinel_owner, resolve_references, sentinel_problems
 from components.args.validation import (
     Model,
     Problem,
@@ -97,7 +97,7 @@ def _validate_instances(instances: dict[str, AnyInstance]) -> dict[str, AnyInsta
     secrets = (
         replace(problem, path=(name, *problem.path))
         for name, instance in instances.items()
-        for problem in secret_problem(name, instance)
+        for problem in secret_name_problems(name, instance)
     )
     raise_problems([*name_collisions, *secrets, *sentinel_problems(instances)])
     return resolve_references(instances)
@@ -143,7 +143,7 @@ class Settings:
     @property
     def external_sentinel_owners(self) -> dict[str, str]:
         """Map from each instance that references Sentinels outside this stack to the owner of those Sentinels."""
-        found = {name: watched_by(instance) for name, instance in self.instances.items()}
+        found = {name: referenced_sentinel_owner(instance) for name, instance in self.instances.items()}
         return {name: owner for name, owner in found.items() if owner and owner not in self.instances}
 
 

@@ -16,8 +16,8 @@ from bench.record import argument_parser, parse_shapes, print_sample, save
 from bench.servers import Probe
 from bench.table import Row, report
 from tests.dataplane.servers import LINES, Fleet
-from valkeyctl.dataplane.cluster.reconcile import converge
-from valkeyctl.dataplane.errors import DeadlineExceeded
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Spec
 
 #: (shards, replicas) -> minimum speedup over the baseline. Other shapes have no target.
@@ -38,7 +38,14 @@ class Sample:
 
 def create_with_reconcile(fleet: Fleet, spec: Spec, probe: Probe) -> None:
     """Create the cluster as `pulumi up` does."""
-    converge(spec, fleet.directory, fleet.dialer, deadline_s=TIMEOUT_S, progress=lambda _: None, may_go_on=lambda: None)
+    reconcile_cluster(
+        spec,
+        fleet.directory,
+        fleet.dialer,
+        deadline_s=TIMEOUT_S,
+        progress=lambda _: None,
+        check_interrupted=lambda: None,
+    )
     probe.wait_until_healthy(spec.shards, spec.replicas)
 
 
@@ -64,7 +71,7 @@ def _time(create: Callable[[Fleet, Spec, Probe], None], spec: Spec, version: str
             started = time.monotonic()
             try:
                 create(fleet, spec, probe)
-            except (DeadlineExceeded, TimeoutError, subprocess.TimeoutExpired) as error:
+            except (DeadlineExceededError, TimeoutError, subprocess.TimeoutExpired) as error:
                 # A shape can be too large for the machine. Continue with the other method and the other shapes.
                 print(f"{create.__name__} timed out: {str(error)[:300]}", flush=True)
                 return None

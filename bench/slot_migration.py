@@ -20,12 +20,12 @@ from bench.table import Row, report
 from tests.dataplane import scenes
 from tests.dataplane.servers import LINES, Fleet
 from tests.e2e.harness.probe import SLOTS, layout
-from valkeyctl.dataplane.cluster.plan import Plan, plan
-from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.slots import planned_layout
-from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
+from valkeyctl.dataplane.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import View
 
 SHARDS = 3
@@ -61,20 +61,20 @@ def scale_with_reconcile(fleet: Fleet, spec: Spec, probe: Probe) -> float:
     """Scale out as `pulumi up` does. Returns the `time.monotonic()` value at which the migration started."""
     migration_times: list[float] = []
 
-    def timed_plan(spec: Spec, view: View) -> Plan:
+    def timed_plan(spec: Spec, view: View) -> ClusterPlan:
         planned = plan(spec, view)
-        if isinstance(planned, Round) and any(isinstance(step, MigrateSlots | MoveKeys) for step in planned.actions):
+        if isinstance(planned, Steps) and any(isinstance(step, MigrateSlots | MigrateKeys) for step in planned.actions):
             migration_times.append(time.monotonic())
         return planned
 
-    converge(
+    reconcile_cluster(
         spec,
         fleet.directory,
         fleet.dialer,
         deadline_s=TIMEOUT_S,
         progress=lambda _: None,
-        may_go_on=lambda: None,
-        decide=timed_plan,
+        check_interrupted=lambda: None,
+        planner=timed_plan,
     )
     probe.wait_until_healthy(spec.shards, spec.replicas)
     return migration_times[0]

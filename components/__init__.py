@@ -16,14 +16,14 @@ from valkeyctl.providers import Connection, Namespace
 
 from .args.cluster import ClusterArgs, Migration, Rollout, Takeover
 from .args.instance import Agent, AgentResources, Amounts, Auth, Persistence, Resources, SecretKey
-from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs, watched_by
+from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs, referenced_sentinel_owner
 from .args.scheduling import Toleration
 from .args.sentinel import Sentinel, SentinelArgs, SentinelReference, SentinelResources
 from .base import Args
 from .cluster import ValkeyCluster
 from .manifests.tls import Tls
 from .provider import ManagedProvider
-from .replication import ValkeyDataset, ValkeyFailover, ValkeyReplica
+from .replication import ValkeyFailover, ValkeyReplica, ValkeyReplicationGroup
 from .sentinel import ValkeySentinel
 
 __all__ = [
@@ -87,9 +87,9 @@ def create_instances(instances: Mapping[str, Args], options: Callable[[str], Res
         pulumi.RunError: See `create_instance`.
     """
     components: dict[str, Instance] = {}
-    for name in sorted(instances, key=lambda name: watched_by(instances[name]) in instances):
-        owner, opts = components.get(watched_by(instances[name])), options(name)
-        if isinstance(owner, ValkeyDataset) and owner.watchers is not None:
-            opts = ResourceOptions.merge(opts, ResourceOptions(depends_on=[owner.watchers]))
+    for name in sorted(instances, key=lambda name: referenced_sentinel_owner(instances[name]) in instances):
+        owner, opts = components.get(referenced_sentinel_owner(instances[name])), options(name)
+        if isinstance(owner, ValkeyReplicationGroup) and owner.sentinels is not None:
+            opts = ResourceOptions.merge(opts, ResourceOptions(depends_on=[owner.sentinels]))
         components[name] = create_instance(name, instances[name], opts)
     return {name: components[name] for name in instances}

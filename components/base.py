@@ -17,10 +17,10 @@ from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignmen
 from valkeyctl.providers.agent_bundle import agent_bundle
 
 from .args.cluster import ClusterArgs
-from .args.instance import SecretKey, secret_problem, unbounded
+from .args.instance import SecretKey, secret_name_problems, unbounded_memory_warning
 from .args.replication import FailoverArgs, ReplicaArgs
-from .args.scheduling import of_a_trial
-from .config.render import config_data, keeps_data, settings_input, start_hash, start_script
+from .args.scheduling import dry_run_scheduling
+from .config.render import config_data, persists_data, settings_input, start_hash, start_script
 from .config.versions import version_label
 from .manifests import rbac, statefulset, tls
 from .manifests.metadata import NO_WAIT, Identity
@@ -29,7 +29,7 @@ from .manifests.pod import PodAgent, ServerPod
 from .manifests.rbac import Rule
 from .manifests.statefulset import budget_spec
 from .names import Names, instance_name_problem
-from .provider import access_of, below
+from .provider import access_of, child_options
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
@@ -89,10 +89,10 @@ class ValkeyInstance(pulumi.ComponentResource):
         """Register the component. Raises pulumi.RunError if `name` or the name of the password Secret is invalid."""
         if problem := instance_name_problem(name):
             raise pulumi.RunError(f"invalid Valkey instance name {name!r}: {problem}")
-        for violation in secret_problem(name, args):
+        for violation in secret_name_problems(name, args):
             raise pulumi.RunError(f"instance {name}: {violation.reason}")
         super().__init__(component_type(architecture), name, {}, opts)
-        if warning := unbounded(name, args):
+        if warning := unbounded_memory_warning(name, args):
             pulumi.log.warn(warning, self)
         self._instance = name
         self._spec = args
@@ -131,9 +131,11 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     @property
     def _credentials(self) -> dict[str, pulumi.Input[str] | None]:
-        return tls.known({"user": None, "secretName": self._password.name, "key": self._password.key}, self._spec.tls)
+        return tls.credentials_with_tls(
+            {"user": None, "secretName": self._password.name, "key": self._password.key}, self._spec.tls
+        )
 
-    _child_options = below
+    _child_options = child_options
 
     def _create_preflight(self, opts: ResourceOptions | None, **inputs: Any) -> Preflight:
         """Create the `Preflight` resource, with `inputs` as its topology-specific inputs.
@@ -151,25 +153,25 @@ class ValkeyInstance(pulumi.ComponentResource):
             instance=self._instance,
             objects=[{"apiVersion": version, "kind": kind, "name": name} for version, kind, name in self._objects()],
             storage=statefulset.storage_of(args.persistence),
-            persistent=keeps_data(args),
+            persistent=persists_data(args),
             settings=settings_input(args)["live"],
             # The default settings need no dry run, because the tests start servers with them.
             start={"image": args.server_image, "settings": settings_input(args)["restart"]} if args.config else None,
-            trial_placement=of_a_trial(args) if args.config else None,
+            dry_run_placement=dry_run_scheduling(args) if args.config else None,
             version=version_label(args.server_image),
             replicas=args.replicas,
             workload_revision=self._revision(),
             allow_data_loss=args.allow_data_loss,
             port=CLIENT_PORT,
             credentials=self._credentials,
-            tls=tls.to_check(args.tls, self._certificate_names()),
+            tls=tls.preflight_input(args.tls, self._certificate_names()),
             paused=args.paused,
             **inputs,
             opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
         )
 
     def _desired_state(self) -> dict[str, Any]:
-        """Return the inputs that `SlotAssignment` and `PrimaryAssignment` share. Each is a field of `Declaration`."""
+        """Return the inputs that `SlotAssignment` and `PrimaryAssignment` share (see `AssignmentInputs`)."""
         args = self._spec
         return {
             "owner": self._owner,
@@ -180,7 +182,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             "credentials": self._credentials,
             "timeout_s": args.timeout_s,
             "allow_data_loss": args.allow_data_loss,
-            "persistent": keeps_data(args),
+            "persistent": persists_data(args),
             "heal": args.agent.heal,
             "settings": settings_input(args),
             "workload_revision": self._revision(),
@@ -188,12 +190,12 @@ class ValkeyInstance(pulumi.ComponentResource):
             "paused": args.paused,
         }
 
-    def _certificate_names(self) -> tls.Certified:
+    def _certificate_names(self) -> tls.CertificateNames:
         """Return the DNS names that the TLS certificate must cover (Pods) and should cover (Services)."""
         names = self._names
         shards, ordinals = range(self._shards), range(self._spec.replicas + 1)
         pods = [f"{names.workload(shard)}-{ordinal}.{names.headless}" for shard in shards for ordinal in ordinals]
-        return tls.Certified(pods, [names.service])
+        return tls.CertificateNames(pods, [names.service])
 
     def _objects(self) -> list[tuple[str, str, str]]:
         """Return the API version, kind and name of each Kubernetes object that the child resources create."""
@@ -226,7 +228,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 names.config_map,
                 metadata=metadata(names.config_map),
                 data=self._files,
-                opts=self._child_options(preflight, provider=self._access.files),
+                opts=self._child_options(preflight, provider=self._access.config_maps),
             ),
             kubernetes.core.v1.Service(
                 names.headless,
@@ -379,7 +381,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         return [
             statefulset.claim(
                 name,
-                self._identity.metadata(name, shard=shard, annotations=statefulset.own_annotations(persistence)),
+                self._identity.metadata(name, shard=shard, annotations=statefulset.claim_annotations(persistence)),
                 persistence,
                 self._child_options(preflight, provider=self._access.objects),
             )

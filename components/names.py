@@ -11,7 +11,7 @@ from valkeyctl.dataplane.model import MAX_SHARDS
 from valkeyctl.kube.labels import (
     CLUSTER,
     config_name,
-    declared_name,
+    desired_state_name,
     primary_lease_name,
     primary_service_name,
     replicas_service_name,
@@ -74,9 +74,9 @@ class Names:
         return status_name(self.instance)
 
     @property
-    def declared(self) -> str:
+    def desired_state(self) -> str:
         """The ConfigMap in which `pulumi up` publishes the desired state to the agents."""
-        return declared_name(self.instance)
+        return desired_state_name(self.instance)
 
     @property
     def agent(self) -> str:
@@ -101,12 +101,20 @@ class Names:
         """Return the name of a Pod's PVC: `<claim template>-<Pod>`, as the StatefulSet controller expects."""
         return f"data-{self.workload(shard)}-{ordinal}"
 
-    def fixed(self, architecture: str = CLUSTER) -> Iterator[str]:
+    def reserved(self, architecture: str = CLUSTER) -> Iterator[str]:
         """Yield every object name that the instance has or can have later, except those of Pods and PVCs.
 
         The Sentinel name is reserved for every replication group, because `replica` can change to `failover` in place.
         """
-        yield from (self.service, self.headless, self.config_map, self.secret, self.agent, self.status, self.declared)
+        yield from (
+            self.service,
+            self.headless,
+            self.config_map,
+            self.secret,
+            self.agent,
+            self.status,
+            self.desired_state,
+        )
         if architecture == CLUSTER:
             yield from (self.workload(shard) for shard in range(MAX_SHARDS))
         else:
@@ -121,13 +129,13 @@ class SentinelNames:
     name: str
 
     @property
-    def everything(self) -> str:
+    def set_name(self) -> str:
         """The name shared by the StatefulSet, Service, PodDisruptionBudget, NetworkPolicy, ConfigMap and Secret."""
         return sentinel_set_name(self.name)
 
     def claim(self, ordinal: int) -> str:
         """Return the name of a Sentinel's PVC: `<claim template>-<Pod>`."""
-        return f"data-{self.everything}-{ordinal}"
+        return f"data-{self.set_name}-{ordinal}"
 
 
 def instance_name_problem(name: str) -> str:
@@ -196,7 +204,7 @@ def collisions(instances: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:
     `instances` maps the name of each instance in one namespace to its topology. Names are compared regardless of kind:
     objects of two instances with the same name would be misleading even where Kubernetes allows them.
     """
-    owned = {name: frozenset(Names(name).fixed(architecture)) for name, architecture in sorted(instances.items())}
+    owned = {name: frozenset(Names(name).reserved(architecture)) for name, architecture in sorted(instances.items())}
     for first, second in combinations(owned, 2):
         if shared := owned[first] & owned[second]:
             yield first, second, min(shared)

@@ -61,12 +61,12 @@ class ManagedProvider(kubernetes.Provider):
 
 
 @dataclass(frozen=True)
-class Access:
+class KubernetesAccess:
     """The providers and the connection through which one instance accesses Kubernetes.
 
     Attributes:
         objects: Provider for the Kubernetes objects other than ConfigMaps.
-        files: Provider for ConfigMaps, which it updates in place.
+        config_maps: Provider for ConfigMaps, which it updates in place.
         connection: Connection that the dynamic resources use to reach the API server and the Pods.
         provider_id: ID of the program's provider, if `connection` is derived from it. Unknown in a preview that would
             replace that provider.
@@ -74,13 +74,13 @@ class Access:
     """
 
     objects: pulumi.ProviderResource
-    files: pulumi.ProviderResource
+    config_maps: pulumi.ProviderResource
     connection: Connection
     provider_id: pulumi.Input[str] | None = None
     cluster_identifier: pulumi.Input[Any] = CLUSTER_IDENTIFIER
 
 
-def access_of(component: pulumi.ComponentResource, name: str, connection: Connection | None) -> Access:
+def access_of(component: pulumi.ComponentResource, name: str, connection: Connection | None) -> KubernetesAccess:
     """Select the providers and the connection for instance `name`.
 
     If the program passes a provider to the component, that provider is used, and `connection` defaults to its
@@ -98,23 +98,23 @@ def access_of(component: pulumi.ComponentResource, name: str, connection: Connec
     if given is None:
         effective_connection = connection or _connection_from_stack_config()
         managed = ManagedProvider(f"{name}-kubernetes", effective_connection, child_opts)
-        return Access(managed, managed, effective_connection)
+        return KubernetesAccess(managed, managed, effective_connection)
     if isinstance(given, ManagedProvider):
-        return Access(given, given, connection or given.connection)
+        return KubernetesAccess(given, given, connection or given.connection)
     if not isinstance(given, kubernetes.Provider):
         # The inputs of a provider reference from a program in another language cannot be read.
-        return Access(given, given, connection or Connection(), cluster_identifier=None)
+        return KubernetesAccess(given, given, connection or Connection(), cluster_identifier=None)
     inputs = ProviderInputs(given)
     config_map_provider, identifier = (
         _config_map_provider(inputs, f"{name}-kubernetes", child_opts),
         _identifier_of(inputs),
     )
     if connection is not None:
-        return Access(given, config_map_provider, connection, cluster_identifier=identifier)
-    return Access(given, config_map_provider, _connection_of(inputs), given.id, identifier)
+        return KubernetesAccess(given, config_map_provider, connection, cluster_identifier=identifier)
+    return KubernetesAccess(given, config_map_provider, _connection_of(inputs), given.id, identifier)
 
 
-def below(
+def child_options(
     component: pulumi.Resource,
     *depends_on: pulumi.Resource,
     provider: pulumi.ProviderResource | None = None,

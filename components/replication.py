@@ -16,17 +16,23 @@ from valkeyctl.providers import Preflight, PrimaryAssignment
 
 from .args.instance import Persistence
 from .args.replication import FailoverArgs, ReplicaArgs
-from .args.scheduling import own_or
+from .args.scheduling import merge_scheduling
 from .args.sentinel import SentinelArgs, quorum_problems
 from .base import ValkeyInstance, component_type
 from .manifests.metadata import NO_WAIT
-from .manifests.network import role_spec
-from .manifests.rbac import Rule, dataset_rules
+from .manifests.network import role_service_spec
+from .manifests.rbac import Rule, replication_rules
 from .manifests.sentinel import SECRETS_DIR, sentinel_id
 from .manifests.statefulset import storage_of
-from .manifests.tls import Certified
+from .manifests.tls import CertificateNames
 from .names import SentinelNames, sentinel_name_problem
-from .sentinel import InstanceContext, ValkeySentinel, certified, operator_of, sentinel_objects
+from .sentinel import (
+    InstanceContext,
+    ValkeySentinel,
+    operator_credentials,
+    sentinel_certificate_names,
+    sentinel_objects,
+)
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
@@ -38,7 +44,7 @@ if TYPE_CHECKING:
 SHARD = 0
 
 
-class ValkeyDataset(ValkeyInstance):
+class ValkeyReplicationGroup(ValkeyInstance):
     """A replication group: one primary with its replicas. Base class of `ValkeyReplica` and `ValkeyFailover`.
 
     Both subclasses give their children the same names, and each has an alias to the other's type, so an instance can
@@ -53,7 +59,7 @@ class ValkeyDataset(ValkeyInstance):
 
     Attributes:
         primary: Name of the primary Pod after the last `pulumi up`.
-        watchers: The instance's own `ValkeySentinel`, or None if it has no Sentinels or references shared ones.
+        sentinels: The instance's own `ValkeySentinel`, or None if it has no Sentinels or references shared ones.
     """
 
     primary: pulumi.Output[str]
@@ -69,12 +75,12 @@ class ValkeyDataset(ValkeyInstance):
             opts, architecture=architecture, sentinels=self._sentinel(), sentinel_storage=self._sentinel_storage()
         )
         prerequisites = [*self._create_prerequisites(preflight), *self._create_role_services(preflight)]
-        self.watchers = sentinels = self._create_sentinels(preflight)
+        self.sentinels = sentinels = self._create_sentinels(preflight)
         # The StatefulSets do not wait for each other's Pods. The dependency makes a pause stop the Sentinels first.
         workload = self._create_statefulset(
             SHARD, preflight, [*prerequisites, *([sentinels.workload] if sentinels else [])]
         )
-        assignment = self._create_primary_assignment(preflight, workload, *([sentinels.pods_run] if sentinels else []))
+        assignment = self._create_primary_assignment(preflight, workload, *([sentinels.monitor] if sentinels else []))
 
         self._set_outputs(assignment)
         self.primary = assignment.primary
@@ -101,15 +107,19 @@ class ValkeyDataset(ValkeyInstance):
         """Return the additional environment variables of the server and agent containers."""
         return {**super()._environment(), "VALKEY_ARCHITECTURE": self._architecture}
 
-    def _certificate_names(self) -> Certified:
-        return super()._certificate_names().beside(Certified(services=[self._names.primary, self._names.replicas]))
+    def _certificate_names(self) -> CertificateNames:
+        return (
+            super()
+            ._certificate_names()
+            .extended_with(CertificateNames(services=[self._names.primary, self._names.replicas]))
+        )
 
     def _objects(self) -> list[tuple[str, str, str]]:
         services = [("v1", "Service", name) for name in (self._names.primary, self._names.replicas)]
         return [*super()._objects(), *services]
 
     def _rbac_rules(self) -> Sequence[Rule]:
-        return dataset_rules(
+        return replication_rules(
             self._instance,
             replicas=self._args.replicas,
             config_map=self._names.config_map,
@@ -122,7 +132,7 @@ class ValkeyDataset(ValkeyInstance):
             kubernetes.core.v1.Service(
                 name,
                 metadata=self._identity.metadata(name, annotations=NO_WAIT),
-                spec=role_spec(),
+                spec=role_service_spec(),
                 opts=self._child_options(preflight, provider=self._access.objects),
             )
             for name in (self._names.primary, self._names.replicas)
@@ -157,11 +167,12 @@ def _with_type_alias(opts: ResourceOptions | None, architecture: str) -> Resourc
 # The `replica` topology: Lease failover.
 
 
-class ValkeyReplica(ValkeyDataset):
+class ValkeyReplica(ValkeyReplicationGroup):
     """One primary with `args.replicas` replicas, and failover by the agents through a Kubernetes Lease.
 
     With no replicas, it is a single server. Clients write through the Service `<name>-rw` and read through `<name>-ro`.
-    An instance can change to `ValkeyFailover` in place. See `ValkeyDataset` and `ValkeyInstance` for the outputs.
+    An instance can change to `ValkeyFailover` in place. See `ValkeyReplicationGroup` and `ValkeyInstance` for the
+    outputs.
     """
 
     def __init__(self, name: str, args: ReplicaArgs | None = None, opts: ResourceOptions | None = None) -> None:
@@ -195,14 +206,15 @@ STATE_SIZE = "64Mi"
 MIN_SENTINELS = 3
 
 
-class ValkeyFailover(ValkeyDataset):
+class ValkeyFailover(ValkeyReplicationGroup):
     """One primary with `args.replicas` replicas, and failover by Sentinel.
 
     The component creates its own Sentinels unless `args.sentinel.reference` names an existing set. Clients write
     through the Service `<name>-rw` and read through `<name>-ro`. Sentinel-aware clients can instead query the
     Sentinels' Service, `<name>-sentinel` for an own set, for the monitored name `<namespace>.<name>`.
 
-    An instance can change to `ValkeyReplica` in place. See `ValkeyDataset` and `ValkeyInstance` for the outputs.
+    An instance can change to `ValkeyReplica` in place. See `ValkeyReplicationGroup` and `ValkeyInstance` for the
+    outputs.
     """
 
     def __init__(self, name: str, args: FailoverArgs | None = None, opts: ResourceOptions | None = None) -> None:
@@ -230,29 +242,29 @@ class ValkeyFailover(ValkeyDataset):
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
         """All outputs, keyed by their stack export names. They include the Secrets' names, never a password."""
-        return {**super().summary, "sentinelSecretName": pulumi.Output.from_input(self._sentinel_names.everything)}
+        return {**super().summary, "sentinelSecretName": pulumi.Output.from_input(self._sentinel_names.set_name)}
 
     def _sentinel(self) -> Mapping[str, Any]:
         settings, name, namespace = self._failover.sentinel, self._instance, self._failover.namespace
         members = range(settings.members)
         return {
             "name": _from_namespace(namespace, partial(monitored_name, name)),
-            "set": self._sentinel_names.everything,
+            "set": self._sentinel_names.set_name,
             "namespace": None,
             "hosts": [_from_namespace(namespace, partial(self._address, ordinal)) for ordinal in members],
             "replicas": settings.members,
-            "quorum": settings.votes,
+            "quorum": settings.effective_quorum,
             "any_quorum": settings.allow_small_quorum,
             "down_after_ms": settings.down_after_ms,
             "failover_timeout_ms": settings.failover_timeout_ms,
             "parallel_syncs": settings.parallel_syncs,
             "port": SENTINEL_PORT,
             "ids": {
-                str(n): _from_namespace(namespace, partial(sentinel_id, f"{self._sentinel_names.everything}-{n}"))
+                str(n): _from_namespace(namespace, partial(sentinel_id, f"{self._sentinel_names.set_name}-{n}"))
                 for n in members
             },
-            "credentials": operator_of(self._sentinel_names, self._failover.tls),
-            "monitor_as": {**operator_of(self._sentinel_names, None), "user": SENTINEL},
+            "credentials": operator_credentials(self._sentinel_names, self._failover.tls),
+            "monitor_as": {**operator_credentials(self._sentinel_names, None), "user": SENTINEL},
             "own": settings.reference is None,
         }
 
@@ -269,7 +281,7 @@ class ValkeyFailover(ValkeyDataset):
             self._instance,
             self._sentinel_args(),
             ResourceOptions(parent=self),
-            of=InstanceContext(preflight, self._access, self._failover.paused, self._failover.timeout_s),
+            context=InstanceContext(preflight, self._access, self._failover.paused, self._failover.timeout_s),
         )
 
     def _sentinel_args(self) -> SentinelArgs:
@@ -280,7 +292,7 @@ class ValkeyFailover(ValkeyDataset):
             image=own.image or args.server_image,
             resources=own.resources,
             persistence=self._sentinel_persistence(),
-            **own_or(own, args),
+            **merge_scheduling(own, args),
             tls=args.tls,
             namespace=args.namespace,
             connection=args.connection,
@@ -307,7 +319,7 @@ class ValkeyFailover(ValkeyDataset):
             {
                 "name": _SENTINEL_VOLUME,
                 "secret": {
-                    "secret_name": self._sentinel_names.everything,
+                    "secret_name": self._sentinel_names.set_name,
                     "items": [{"key": OPERATOR_KEY, "path": "password"}],
                     "default_mode": 0o440,
                 },
@@ -317,13 +329,15 @@ class ValkeyFailover(ValkeyDataset):
     def _agent_mounts(self) -> Sequence[VolumeMountArgsDict]:
         return [*super()._agent_mounts(), {"name": _SENTINEL_VOLUME, "mount_path": SECRETS_DIR, "read_only": True}]
 
-    def _certificate_names(self) -> Certified:
+    def _certificate_names(self) -> CertificateNames:
         own = self._failover.sentinel
         # Referenced Sentinels have their own certificate, which their owner checks.
         return (
             super()._certificate_names()
             if own.reference
-            else super()._certificate_names().beside(certified(self._sentinel_names, own.replicas))
+            else super()
+            ._certificate_names()
+            .extended_with(sentinel_certificate_names(self._sentinel_names, own.replicas))
         )
 
     def _objects(self) -> list[tuple[str, str, str]]:

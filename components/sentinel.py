@@ -10,7 +10,7 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
-from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, CRASH_AT_HANDOVER, OPERATOR, OPERATOR_KEY, SENTINEL_PORT
+from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, CRASHES_ON_SWITCHOVER, OPERATOR, OPERATOR_KEY, SENTINEL_PORT
 from valkeyctl.kube.labels import SENTINEL
 from valkeyctl.providers import Password, Preflight, SentinelMonitor
 
@@ -21,9 +21,9 @@ from .config.versions import version_label
 from .manifests import sentinel, statefulset
 from .manifests.metadata import NO_WAIT
 from .manifests.sentinel import SentinelPods, config_data, start_hash
-from .manifests.tls import Certified, Tls, known, to_check
+from .manifests.tls import CertificateNames, Tls, credentials_with_tls, preflight_input
 from .names import SentinelNames, sentinel_name_problem
-from .provider import Access, access_of, below
+from .provider import KubernetesAccess, access_of, child_options
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ class InstanceContext:
     """
 
     preflight: Preflight
-    access: Access
+    access: KubernetesAccess
     paused: bool
     timeout_s: int
 
@@ -60,7 +60,7 @@ class ValkeySentinel(pulumi.ComponentResource):
         secret_name: Name of the Secret that contains the Sentinel passwords.
         secret_key: Key of the client password in that Secret.
         workload: The StatefulSet.
-        pods_run: The `SentinelMonitor` resource, which completes when all Sentinels respond.
+        monitor: The `SentinelMonitor` resource, which completes when all Sentinels respond.
     """
 
     namespace: pulumi.Output[str]
@@ -75,7 +75,7 @@ class ValkeySentinel(pulumi.ComponentResource):
         args: SentinelArgs | None = None,
         opts: ResourceOptions | None = None,
         *,
-        of: InstanceContext | None = None,
+        context: InstanceContext | None = None,
     ) -> None:
         """Declare the Sentinels.
 
@@ -83,7 +83,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             name: Name by which instances reference the set, a DNS label of at most 43 characters.
             args: The spec. Defaults to `SentinelArgs()`: three Sentinels without volumes.
             opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
-            of: Internal. `ValkeyFailover` sets it for its own Sentinels.
+            context: Internal. `ValkeyFailover` sets it for its own Sentinels.
 
         Raises:
             pulumi.RunError: `name` is invalid, or the Kubernetes provider has an unsupported setting.
@@ -95,14 +95,14 @@ class ValkeySentinel(pulumi.ComponentResource):
         self._args = args or SentinelArgs()
         self._names = SentinelNames(name)
         self._owner = owner_of(name)
-        if (version := version_label(self._args.server_image)) in CRASH_AT_HANDOVER:
+        if (version := version_label(self._args.server_image)) in CRASHES_ON_SWITCHOVER:
             pulumi.log.warn(
                 f"Sentinels of Valkey {version} may crash at SENTINEL FAILOVER ... COORDINATED. `pulumi up` and the "
                 "agents avoid that command on this version. Do not run it manually, and upgrade to a newer release.",
                 self,
             )
-        self._timeout_s = of.timeout_s if of else TIMEOUT_S
-        self._access = of.access if of else access_of(self, self._names.everything, self._args.connection)
+        self._timeout_s = context.timeout_s if context else TIMEOUT_S
+        self._access = context.access if context else access_of(self, self._names.set_name, self._args.connection)
         self._files = config_data(tls=self._args.tls is not None)
         pods = SentinelPods(
             names=self._names,
@@ -112,17 +112,17 @@ class ValkeySentinel(pulumi.ComponentResource):
             settings=self._args,
             config_hash=start_hash(self._files),
             tls=self._args.tls,
-            paused=of is not None and of.paused,
+            paused=context is not None and context.paused,
         )
         self._pods = replace(pods, revision=revision_of(sentinel.pod_template(pods)))
-        preflight = of.preflight if of else self._create_preflight(opts)
+        preflight = context.preflight if context else self._create_preflight(opts)
         self.workload = self._create_statefulset(preflight)
-        self.pods_run = self._create_monitor(self.workload)
+        self.monitor = self._create_monitor(self.workload)
 
         self.namespace = pulumi.Output.from_input(self._args.namespace)
-        self.service = pulumi.Output.from_input(self._names.everything)
+        self.service = pulumi.Output.from_input(self._names.set_name)
         self.port = pulumi.Output.from_input(SENTINEL_PORT)
-        self.secret_name = pulumi.Output.from_input(self._names.everything)
+        self.secret_name = pulumi.Output.from_input(self._names.set_name)
         self.secret_key = pulumi.Output.from_input(CLIENTS_KEY)
         self.register_outputs(self.summary)
 
@@ -137,39 +137,39 @@ class ValkeySentinel(pulumi.ComponentResource):
             "secretKey": self.secret_key,
         }
 
-    _child_options = below
+    _child_options = child_options
 
     def _create_preflight(self, opts: ResourceOptions | None) -> Preflight:
         """Create the `Preflight` of a standalone set. It carries the component's `depends_on` for all children."""
         args = self._args
         objects = sentinel_objects(self._names, args.replicas, persistent=args.persistence is not None)
         return Preflight(
-            self._names.everything,
+            self._names.set_name,
             connection=self._access.connection,
             provider_id=self._access.provider_id,
             cluster_identifier=self._access.cluster_identifier,
             owner=self._owner,
             namespace=args.namespace,
-            instance=self._names.everything,
+            instance=self._names.set_name,
             objects=[{"apiVersion": version, "kind": kind, "name": name} for version, kind, name in objects],
             storage=statefulset.storage_of(args.persistence),
             version=version_label(args.server_image),
             port=CLIENT_PORT,
             architecture=SENTINEL,
-            tls=to_check(args.tls, certified(self._names, args.replicas)),
+            tls=preflight_input(args.tls, sentinel_certificate_names(self._names, args.replicas)),
             opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
         )
 
     def _create_statefulset(self, preflight: Preflight) -> kubernetes.apps.v1.StatefulSet:
         """Create the StatefulSet, and the resources that must exist before its first Pod."""
-        name, pods = self._names.everything, self._pods
+        name, pods = self._names.set_name, self._pods
         child_opts = self._child_options(preflight, provider=self._access.objects)
         before: Sequence[pulumi.Resource] = [
             kubernetes.core.v1.ConfigMap(
                 name,
                 metadata=pods.metadata(name),
                 data=self._files,
-                opts=self._child_options(preflight, provider=self._access.files),
+                opts=self._child_options(preflight, provider=self._access.config_maps),
             ),
             kubernetes.core.v1.Service(
                 name,
@@ -200,10 +200,10 @@ class ValkeySentinel(pulumi.ComponentResource):
         passwords: list[pulumi.Resource] = []
         for key in (CLIENTS_KEY, OPERATOR_KEY):
             password = Password(
-                self._names.everything if key == CLIENTS_KEY else f"{self._names.everything}-{key}",
+                self._names.set_name if key == CLIENTS_KEY else f"{self._names.set_name}-{key}",
                 connection=self._access.connection,
                 namespace=self._args.namespace,
-                secret_name=self._names.everything,
+                secret_name=self._names.set_name,
                 key=key,
                 owner=self._owner,
                 labels=dict[str, pulumi.Input[str]](self._pods.labels),
@@ -220,7 +220,7 @@ class ValkeySentinel(pulumi.ComponentResource):
         return [
             statefulset.claim(
                 name,
-                self._pods.metadata(name, statefulset.own_annotations(persistence)),
+                self._pods.metadata(name, statefulset.claim_annotations(persistence)),
                 persistence,
                 self._child_options(preflight, provider=self._access.objects),
             )
@@ -229,14 +229,14 @@ class ValkeySentinel(pulumi.ComponentResource):
 
     def _create_monitor(self, workload: pulumi.Resource) -> SentinelMonitor:
         return SentinelMonitor(
-            self._names.everything,
+            self._names.set_name,
             connection=self._access.connection,
             owner=self._owner,
             namespace=self._args.namespace,
-            set_name=self._names.everything,
+            set_name=self._names.set_name,
             replicas=self._args.replicas,
             port=SENTINEL_PORT,
-            credentials=operator_of(self._names, self._args.tls),
+            credentials=operator_credentials(self._names, self._args.tls),
             workload_revision=self._pods.revision,
             paused=self._pods.paused,
             timeout_s=self._timeout_s,
@@ -244,14 +244,14 @@ class ValkeySentinel(pulumi.ComponentResource):
         )
 
 
-def operator_of(names: SentinelNames, tls: Tls | None) -> dict[str, pulumi.Input[str] | None]:
+def operator_credentials(names: SentinelNames, tls: Tls | None) -> dict[str, pulumi.Input[str] | None]:
     """Return the `credentials` input with which `pulumi up` authenticates to the Sentinels."""
-    return known({"user": OPERATOR, "secretName": names.everything, "key": OPERATOR_KEY}, tls)
+    return credentials_with_tls({"user": OPERATOR, "secretName": names.set_name, "key": OPERATOR_KEY}, tls)
 
 
-def certified(names: SentinelNames, replicas: int) -> Certified:
+def sentinel_certificate_names(names: SentinelNames, replicas: int) -> CertificateNames:
     """Return the DNS names that the TLS certificate of a set must cover (Pods) and should cover (the Service)."""
-    return Certified([f"{names.everything}-{n}.{names.everything}" for n in range(replicas)], [names.everything])
+    return CertificateNames([f"{names.set_name}-{n}.{names.set_name}" for n in range(replicas)], [names.set_name])
 
 
 def sentinel_objects(names: SentinelNames, replicas: int, *, persistent: bool) -> list[tuple[str, str, str]]:
@@ -266,6 +266,6 @@ def sentinel_objects(names: SentinelNames, replicas: int, *, persistent: bool) -
     )
     claims = [names.claim(ordinal) for ordinal in range(replicas)] if persistent else []
     return [
-        *((version, kind, names.everything) for version, kind in kinds),
+        *((version, kind, names.set_name) for version, kind in kinds),
         *(("v1", "PersistentVolumeClaim", claim) for claim in claims),
     ]

@@ -8,10 +8,10 @@ from typing import Annotated, ClassVar, Literal, Self
 
 from pydantic import BaseModel, BeforeValidator, Field, PlainValidator, model_validator
 
-from valkeyctl.dataplane.errors import InvalidSlots
+from valkeyctl.dataplane.errors import InvalidSlotsError
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
 from valkeyctl.dataplane.model import Migration as MigrationDefaults
-from valkeyctl.dataplane.slots import SlotSet, uncovered
+from valkeyctl.dataplane.slots import SlotSet, coverage_problem
 
 from ..config.versions import (
     version_of,
@@ -47,7 +47,7 @@ def _slots(value: object) -> dict[int, str]:
             slots[int(key)] = text
             try:
                 SlotSet.parse(text)
-            except InvalidSlots as error:
+            except InvalidSlotsError as error:
                 reason = ". ".join(part for part in (error.problem, error.remedy) if part)
                 problems.append(Problem((str(key),), ranges, reason))
     raise_problems(problems)
@@ -211,7 +211,7 @@ def _slots_problems(args: ClusterSettings) -> Iterator[Problem]:
         where = f"shard {missing[0]}" if len(missing) == 1 else f"shards {', '.join(missing)}"
         yield Problem(("slots",), dict(args.slots), f"has no entry for {where}")
     elif len(args.slots) == args.shards:
-        problem = uncovered(tuple(SlotSet.parse(args.slots[shard]) for shard in range(args.shards)))
+        problem = coverage_problem(tuple(SlotSet.parse(args.slots[shard]) for shard in range(args.shards)))
         if problem:
             yield Problem(
                 ("slots",), dict(args.slots), f"must assign every slot from 0 to 16383 exactly once: {problem}"

@@ -385,7 +385,7 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
     yield from _config_problems(args, replicas)
 
 
-def unbounded(instance: str, args: InstanceSettings) -> str:
+def unbounded_memory_warning(instance: str, args: InstanceSettings) -> str:
     """Return a warning if the servers have neither a memory limit nor `maxmemory`, and otherwise "".
 
     An explicit `maxmemory: 0` suppresses the warning.
@@ -398,10 +398,10 @@ def unbounded(instance: str, args: InstanceSettings) -> str:
     )
 
 
-def secret_problem(instance: str, args: InstanceSettings) -> Iterator[Problem]:
+def secret_name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
     """Yield a problem if the user's Secret has the name of a generated one, because it would be deleted with that."""
     own = args.auth.password_secret
-    generated = (Names(instance).secret, *(() if args.cluster_mode else (SentinelNames(instance).everything,)))
+    generated = (Names(instance).secret, *(() if args.cluster_mode else (SentinelNames(instance).set_name,)))
     if own is not None and own.name in generated:
         reason = f"{own.name} is reserved for a generated Secret; give your Secret another name"
         yield Problem(("auth", "passwordSecret", "name"), own.name, reason)

@@ -225,7 +225,7 @@ def sentinel_problems(instances: Mapping[str, InstanceSettings]) -> Iterator[Pro
                 yield Problem((name, "sentinel", *problem.path), problem.value, problem.reason)
 
 
-def watched_by(instance: InstanceSettings) -> str:
+def referenced_sentinel_owner(instance: InstanceSettings) -> str:
     """Return the owner of the Sentinels that `instance` references, or "" if it has no reference."""
     reference = instance.sentinel.reference if isinstance(instance, FailoverSettings) else None
     return reference.name if reference is not None else ""

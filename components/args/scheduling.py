@@ -132,10 +132,10 @@ class Scheduling(Model):
     )
 
 
-def own_or(own: Scheduling, others: Scheduling) -> dict[str, Any]:
-    """Return the `Scheduling` fields of `own`, with those of `others` in place of any that are None."""
+def merge_scheduling(own: Scheduling, fallback: Scheduling) -> dict[str, Any]:
+    """Return the `Scheduling` fields of `own`, with those of `fallback` in place of any that are None."""
     own_values = ((name, getattr(own, name)) for name in Scheduling.model_fields)
-    return {name: getattr(others, name) if value is None else value for name, value in own_values}
+    return {name: getattr(fallback, name) if value is None else value for name, value in own_values}
 
 
 def apply_scheduling(spec: PodSpecArgsDict, args: Scheduling) -> PodSpecArgsDict:
@@ -168,7 +168,7 @@ def _toleration(args: Toleration) -> TolerationArgsDict:
     return toleration
 
 
-def of_a_trial(args: Scheduling) -> dict[str, Any] | None:
+def dry_run_scheduling(args: Scheduling) -> dict[str, Any] | None:
     """Return the scheduling fields of the dry-run Pod in API format, or None if there are none.
 
     The priority class is omitted so that the Pod preempts nothing. `tolerationSeconds` is omitted because the Pod is

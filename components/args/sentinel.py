@@ -162,7 +162,7 @@ class Sentinel(SentinelSettings):
         return self.reference.replicas if self.reference else self.replicas
 
     @property
-    def votes(self) -> int:
+    def effective_quorum(self) -> int:
         """The effective quorum: the number of Sentinels that must agree that the primary is down."""
         return self.quorum if self.quorum is not None else majority(self.members)
 

@@ -8,7 +8,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER
-from valkeyctl.dataplane.info import BUFFERS, directive
+from valkeyctl.dataplane.info import OUTPUT_BUFFER_LIMIT, directive
 
 from ..args.cluster import ClusterSettings
 from ..args.replication import ReplicaSettings, ReplicationSettings
@@ -149,7 +149,7 @@ def _server_defaults(args: Settings) -> dict[str, str]:
     }
 
 
-def keeps_data(args: Settings) -> bool:
+def persists_data(args: Settings) -> bool:
     """Return whether the data survives a graceful stop. That requires a volume, and either AOF or RDB save points."""
     settings = _effective_settings(args)
     return args.persistence is not None and (settings["appendonly"] == "yes" or bool(settings["save"].strip()))
@@ -191,7 +191,7 @@ def _effective_settings(args: Settings) -> dict[str, str]:
     if args.resources.limits.memory:
         buffer = replica_buffer(size_bytes(args.resources.limits.memory), memory_bytes(settings["maxmemory"]))
         # The last entry for a client class wins, so a replica limit in `config` overrides this one.
-        settings[BUFFERS] = f"replica {buffer} 0 0 {settings.get(BUFFERS, '')}"
+        settings[OUTPUT_BUFFER_LIMIT] = f"replica {buffer} 0 0 {settings.get(OUTPUT_BUFFER_LIMIT, '')}"
     return settings
 
 

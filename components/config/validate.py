@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from fnmatch import fnmatchcase
 
-from valkeyctl.dataplane.info import BUFFERS
+from valkeyctl.dataplane.info import OUTPUT_BUFFER_LIMIT
 
 from ..args.validation import Problem, did_you_mean, memory_bytes
 
@@ -335,7 +335,7 @@ def canonical(name: str, value: str, *, kind: str, defaults: Mapping[str, str]) 
     `defaults` are the server's defaults. They supply the client classes that `client-output-buffer-limit` omits.
     """
     word, *words = kind.split(" ")
-    if name == BUFFERS:
+    if name == OUTPUT_BUFFER_LIMIT:
         return _format_buffer_limits({**_parse_buffer_limits(defaults.get(name, "")), **_parse_buffer_limits(value)})
     if word == "enum":
         return next((known for known in words if known.lower() == value.lower()), value)

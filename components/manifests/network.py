@@ -24,7 +24,7 @@ def service_spec(instance: str) -> ServiceSpecArgsDict:
     return {"type": "ClusterIP", "selector": selector(instance), "ports": [_CLIENTS]}
 
 
-def role_spec() -> ServiceSpecArgsDict:
+def role_service_spec() -> ServiceSpecArgsDict:
     """Return the Service of a replication group's primary or replicas.
 
     It has no selector: `pulumi up` and the agents write its EndpointSlice. A role change is then a single write, and an

@@ -261,7 +261,7 @@ def agent_volumes(names: Names) -> list[VolumeArgsDict]:
     """
     return [
         {"name": _CODE, "config_map": {"name": names.agent}},
-        {"name": _DESIRED_STATE, "config_map": {"name": names.declared, "optional": True}},
+        {"name": _DESIRED_STATE, "config_map": {"name": names.desired_state, "optional": True}},
         {
             "name": _TOKEN,
             "projected": {

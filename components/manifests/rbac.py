@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pulumi
 
 from valkeyctl.kube.labels import (
-    declared_name,
+    desired_state_name,
     primary_lease_name,
     primary_service_name,
     replicas_service_name,
@@ -41,7 +41,7 @@ def rules(instance: str, *, shards: int, replicas: int, config_map: str, secret:
     workloads = [workload_name(instance, shard) for shard in range(shards)]
     pods = [f"{workload}-{ordinal}" for workload in workloads for ordinal in range(replicas + 1)]
     return (
-        _rule("", "configmaps", "get watch", declared_name(instance), config_map),
+        _rule("", "configmaps", "get watch", desired_state_name(instance), config_map),
         _rule("", "configmaps", "get patch", status_name(instance)),
         _rule("", "secrets", "get watch", secret),
         _rule("", "pods", "get patch", *pods),
@@ -51,7 +51,7 @@ def rules(instance: str, *, shards: int, replicas: int, config_map: str, secret:
     )
 
 
-def dataset_rules(instance: str, *, replicas: int, config_map: str, secret: str) -> tuple[Rule, ...]:
+def replication_rules(instance: str, *, replicas: int, config_map: str, secret: str) -> tuple[Rule, ...]:
     """Return the RBAC rules for a replication group: `rules`, plus its EndpointSlices and the primary Lease.
 
     The Lease is included even if Lease failover is disabled. The Role is updated before the Pods are replaced, and an

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 import pulumi
 
 from valkeyctl.dataplane.sentinel.model import (
-    CLIENTS_AT_SENTINELS,
+    CLIENT_RULES_ON_SENTINELS,
     CLIENTS_KEY,
     OPERATOR,
     OPERATOR_KEY,
     SENTINEL_COMMANDS_NEEDED,
     SENTINEL_PORT,
-    SENTINELS_AT_SENTINELS,
+    SENTINEL_RULES_ON_SENTINELS,
 )
 from valkeyctl.dataplane.sentinel.model import SENTINEL as SENTINEL_USER
 from valkeyctl.kube.labels import (
@@ -123,9 +123,9 @@ def users_file() -> str:
     """Render the Sentinel's ACL users. The start script replaces the placeholders with password hashes."""
     operator_rules = tuple(f"+{command}" for command in SENTINEL_COMMANDS_NEEDED)
     users = (
-        ("default", "#CLIENTS", CLIENTS_AT_SENTINELS),
+        ("default", "#CLIENTS", CLIENT_RULES_ON_SENTINELS),
         (OPERATOR, "#OPERATOR", operator_rules),
-        (SENTINEL_USER, "#OPERATOR", SENTINELS_AT_SENTINELS),
+        (SENTINEL_USER, "#OPERATOR", SENTINEL_RULES_ON_SENTINELS),
     )
     return "".join(
         f"user {name} on sanitize-payload {password_placeholder} {' '.join(acl_rules)}\n"
@@ -192,7 +192,7 @@ class SentinelPods:
 
 def workload_spec(pods: SentinelPods) -> StatefulSetSpecArgsDict:
     """Return the StatefulSet spec. It uses `OnDelete`, so that `pulumi up` can check the quorum before each Pod."""
-    set_name = pods.names.everything
+    set_name = pods.names.set_name
     spec: StatefulSetSpecArgsDict = {
         "service_name": set_name,
         "replicas": 0 if pods.paused else pods.settings.replicas,
@@ -310,12 +310,12 @@ def _hosts_sidecar(pods: SentinelPods) -> ContainerArgsDict:
 
 def _volumes(pods: SentinelPods) -> list[VolumeArgsDict]:
     volumes: list[VolumeArgsDict] = [
-        {"name": "config", "config_map": {"name": pods.names.everything}},
+        {"name": "config", "config_map": {"name": pods.names.set_name}},
         {"name": _NAMES, "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}},
         {
             "name": "secret",
             "secret": {
-                "secret_name": pods.names.everything,
+                "secret_name": pods.names.set_name,
                 "items": [{"key": key, "path": key} for key in (CLIENTS_KEY, OPERATOR_KEY)],
                 "default_mode": 0o440,
             },
@@ -334,7 +334,7 @@ def _environment(pods: SentinelPods) -> list[EnvVarArgsDict]:
         from_field("POD_NAME", "metadata.name"),
         from_field("POD_NAMESPACE", "metadata.namespace"),
         # The host name that peers and clients use.
-        {"name": "POD_HOST", "value": f"$(POD_NAME).{pods.names.everything}.$(POD_NAMESPACE).svc"},
+        {"name": "POD_HOST", "value": f"$(POD_NAME).{pods.names.set_name}.$(POD_NAMESPACE).svc"},
         *({"name": name, "value": value} for name, value in (ENVIRONMENT if pods.tls else {}).items()),
     ]
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 IGNORED_CLAIM_CHANGES = ["spec.accessModes", "spec.selector", "spec.storageClassName", "spec.volumeName"]
 
 
-def own_annotations(persistence: Persistence) -> dict[str, str]:
+def claim_annotations(persistence: Persistence) -> dict[str, str]:
     """Return the additional annotations of a PVC.
 
     The reclaim policy would otherwise exist only as a Pulumi resource option. The policy pack and the preview messages

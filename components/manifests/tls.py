@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from pydantic import Field
 
 from valkeyctl.agent.env import SOCKET, Environment
-from valkeyctl.dataplane.tls import AUTHORITY, CERTIFICATE, KEY
+from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.kube.labels import TLS_VOLUME
 
 from ..args.validation import Model, ObjectName
@@ -28,7 +28,7 @@ MOUNT: VolumeMountArgsDict = {"name": TLS_VOLUME, "mount_path": TLS_DIR, "read_o
 
 
 @dataclass(frozen=True)
-class Certified:
+class CertificateNames:
     """The DNS names that a certificate is checked against, without the namespace suffix.
 
     Attributes:
@@ -39,16 +39,16 @@ class Certified:
     members: Sequence[str] = ()
     services: Sequence[str] = ()
 
-    def beside(self, others: Certified) -> Certified:
+    def extended_with(self, others: CertificateNames) -> CertificateNames:
         """Return the names of this object followed by those of `others`."""
-        return Certified([*self.members, *others.members], [*self.services, *others.services])
+        return CertificateNames([*self.members, *others.members], [*self.services, *others.services])
 
 
 class Tls(Model):
     """TLS settings. They apply to all connections: clients, replication, the cluster bus and Sentinels."""
 
     secret_name: ObjectName = Field(
-        description=f"Name of a Secret in the instance's namespace with `{CERTIFICATE}`, `{KEY}` and `{AUTHORITY}`, "
+        description=f"Name of a Secret in the instance's namespace with `{CERT_FILE}`, `{KEY_FILE}` and `{CA_FILE}`, "
         "as created by cert-manager. The certificate must allow server and client authentication, and cover the DNS "
         "names of the Pods and Services. Running servers reload a renewed certificate."
     )
@@ -60,7 +60,7 @@ def volume(tls: Tls) -> VolumeArgsDict:
         "name": TLS_VOLUME,
         "secret": {
             "secret_name": tls.secret_name,
-            "items": [{"key": name, "path": name} for name in (AUTHORITY, CERTIFICATE, KEY)],
+            "items": [{"key": name, "path": name} for name in (CA_FILE, CERT_FILE, KEY_FILE)],
             "default_mode": 0o440,
         },
     }
@@ -71,9 +71,9 @@ def listener_directives(port: int) -> dict[str, str]:
     return {
         "port": "0",
         "tls-port": str(port),
-        "tls-cert-file": f"{TLS_DIR}/{CERTIFICATE}",
-        "tls-key-file": f"{TLS_DIR}/{KEY}",
-        "tls-ca-cert-file": f"{TLS_DIR}/{AUTHORITY}",
+        "tls-cert-file": f"{TLS_DIR}/{CERT_FILE}",
+        "tls-key-file": f"{TLS_DIR}/{KEY_FILE}",
+        "tls-ca-cert-file": f"{TLS_DIR}/{CA_FILE}",
         "tls-replication": "yes",
     }
 
@@ -88,17 +88,17 @@ def server_directives(port: int, *, cluster: bool) -> dict[str, str]:
     }
 
 
-def known(credentials: CredentialsInput, tls: Tls | None) -> CredentialsInput:
+def credentials_with_tls(credentials: CredentialsInput, tls: Tls | None) -> CredentialsInput:
     """Return `credentials` with the name of the TLS Secret added under "tls", if TLS is enabled."""
     return {**credentials, "tls": tls.secret_name} if tls else credentials
 
 
-def to_check(tls: Tls | None, certified: Certified) -> dict[str, Any] | None:
+def preflight_input(tls: Tls | None, names: CertificateNames) -> dict[str, Any] | None:
     """Return the `tls` input of `Preflight`, which checks the certificate before Pods start. None without TLS."""
     if tls is None:
         return None
     return {
         "secretName": tls.secret_name,
-        "members": list(certified.members),
-        "services": list(certified.services),
+        "members": list(names.members),
+        "services": list(names.services),
     }

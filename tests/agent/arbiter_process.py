@@ -17,12 +17,12 @@ from valkeyctl.agent.env import Environment, Log, read_environment
 from valkeyctl.agent.failover.base import StartAs
 from valkeyctl.agent.failover.lease.fencing import NO_PRIMARY
 from valkeyctl.agent.failover.lease.runner import LeaseFailover
-from valkeyctl.agent.http import Web, probe
+from valkeyctl.agent.http import AgentHttpServer, probe
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.monitor import DATASET_LOOK, Phase, ServerState, Watch
+from valkeyctl.agent.monitor import REPLICATION_POLL, ServerPhase, ServerPoller, ServerState
 from valkeyctl.agent.runtime import Threads
-from valkeyctl.dataplane.candidates import Data
+from valkeyctl.dataplane.candidates import DataState
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Role
@@ -32,14 +32,14 @@ from valkeyctl.kube.client import Api, connect
 class Gate:
     """A minimal startup gate, which starts the server as a replica on request and serves preStop switchovers."""
 
-    def __init__(self, place: Environment, watch: Watch) -> None:
+    def __init__(self, place: Environment, watch: ServerPoller) -> None:
         self.place, self.watch = place, watch
         self.door = IpcChannel(place.run / "start")
         self.handover = IpcChannel(place.run / "handover")
         self.permitted, self.seen = bool(self.door.answered_token()), False
 
-    def listen(self, state: ServerState) -> None:
-        if state.phase is not Phase.DOWN:
+    def on_poll(self, state: ServerState) -> None:
+        if state.phase is not ServerPhase.DOWN:
             self.seen = True
         elif self.seen:
             self.seen = self.permitted = False
@@ -49,30 +49,30 @@ class Gate:
     def run(self, primacy: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:
         while not stopping.is_set():
             beat()
-            token = self.door.asked()
-            if token and self.watch.state.phase is not Phase.DOWN:
-                self.watch.poke()
+            token = self.door.pending_token()
+            if token and self.watch.state.phase is not ServerPhase.DOWN:
+                self.watch.request_poll()
                 self.door.wait(0.02)
             elif token:
                 self.permitted = False
                 found = primacy.start_as(MemberStatus(self.place.member, role=Role.REPLICA), {}, 0.0)
                 assert isinstance(found, StartAs)
-                at = NO_PRIMARY if found.follow is None else primacy.endpoint_of(found.follow)
+                at = NO_PRIMARY if found.replica_of is None else primacy.endpoint_of(found.replica_of)
                 text = (self.place.config / "valkey.conf").read_text()
                 (self.place.run / "valkey.conf").write_text(f"{text}\nreplicaof {at.host} {at.port}\n")
                 self.permitted = True
                 self.door.answer(token)
-                self.watch.poke()
+                self.watch.request_poll()
             else:
-                if self.permitted and self.watch.state.phase is Phase.DOWN:
+                if self.permitted and self.watch.state.phase is ServerPhase.DOWN:
                     self.door.wake_script()
                 self.door.wait(0.5)
 
     def answer(self, primacy: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:
         while not stopping.is_set():
             beat()
-            if token := self.handover.asked():
-                self.handover.answer(token, primacy.hand_over(time.monotonic() + 10.0))
+            if token := self.handover.pending_token():
+                self.handover.answer(token, primacy.switch_over(time.monotonic() + 10.0))
             self.handover.wait(0.5)
 
 
@@ -93,7 +93,7 @@ def main() -> None:
     def api() -> Api:
         return connect(os.environ["TEST_KUBECONFIG"], None)
 
-    watch = Watch(environment.address, environment.client_port, lambda: (password,), log, DATASET_LOOK)
+    watch = ServerPoller(environment.address, environment.client_port, lambda: (password,), log, REPLICATION_POLL)
     gate = Gate(environment, watch)
     failover = LeaseFailover(
         environment,
@@ -101,20 +101,20 @@ def main() -> None:
         duration_s=int(os.environ["VALKEY_AUTOMATIC_FAILOVER"]),
         watch=watch,
         held=lambda: not gate.permitted,
-        connect=lambda: client.connected(environment.address, environment.client_port, (password,), 1.0),
+        connect=lambda: client.connect_authenticated(environment.address, environment.client_port, (password,), 1.0),
         passwords=lambda: (password,),
         addresses=lambda: agents,
         endpoint_of=endpoint_of,
-        declared=lambda: spec,
-        stands_still=lambda: False,
-        disk_trouble=lambda _state: "",
-        loaded=Data,
+        spec=lambda: spec,
+        failover_disabled=lambda: False,
+        disk_problem=lambda _state: "",
+        loaded=DataState,
         api=api,
         on_change=lambda: log.info("test", f"primary: {failover.primary}"),
     )
-    watch.listeners += [gate.listen, failover.listen]
+    watch.listeners += [gate.listen, failover.on_poll]
     paths = {"/alive": probe(threads.alive), "/started": probe(lambda: (watch.state.serving, "")), **failover.paths}
-    web = Web(environment.address, environment.agent_port, paths, log)
+    web = AgentHttpServer(environment.address, environment.agent_port, paths, log)
     stopping = threads.stopping
     threads.start("watch", 10.0, lambda beat: watch.run(stopping, beat))
     threads.start("gate", 10.0, lambda beat: gate.run(failover, stopping, beat))

@@ -28,7 +28,7 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.env import AGENT_PORT
 from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.kube.client import connect
-from valkeyctl.kube.primary_lease import appoint, ensure_primacy, path_of_primacy
+from valkeyctl.kube.primary_lease import assign_holder, ensure_primary_lease, primary_lease_path
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 NAMESPACE, INSTANCE, PASSWORD = "valkey", "sessions", b"let me in"
@@ -282,8 +282,8 @@ class Arbiters:
             }
             pod.configure()
         api = connect(self.api.kubeconfig, None)
-        ensure_primacy(api, NAMESPACE, INSTANCE, "acme", duration_s=DURATION_S)
-        appoint(api, NAMESPACE, INSTANCE, members[0], candidates=members)
+        ensure_primary_lease(api, NAMESPACE, INSTANCE, "acme", duration_s=DURATION_S)
+        assign_holder(api, NAMESPACE, INSTANCE, members[0], candidates=members)
         for pod in self.pods.values():
             pod.start_agent()
             pod.start_container()
@@ -359,7 +359,9 @@ class Arbiters:
     @property
     def holder(self) -> str:
         """The name of the Pod that holds the primary Lease."""
-        return str(self.api.objects[path_of_primacy(NAMESPACE, INSTANCE)]["spec"]["holderIdentity"]).partition("/")[0]
+        return str(self.api.objects[primary_lease_path(NAMESPACE, INSTANCE)]["spec"]["holderIdentity"]).partition("/")[
+            0
+        ]
 
     def eventually(self, holds: Callable[[], object], timeout_s: float = 60.0) -> float:
         """Wait until `holds` returns true, and return the elapsed seconds. Fails with the logs on timeout."""

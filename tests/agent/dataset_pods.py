@@ -17,23 +17,23 @@ from urllib.parse import parse_qs
 
 import valkey
 
-from components.manifests.rbac import Rule, dataset_rules
+from components.manifests.rbac import Rule, replication_rules
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventually
 from tests.dataplane.servers import PORT, new_address
 from tests.desired_states import group_state
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.client import Link, connected
+from valkeyctl.agent.client import ServerConnection, connect_authenticated
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.replication.apply import converge
+from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.kube.client import Api, connect, path_of
 from valkeyctl.kube.desired_state import KEY, DesiredState, render_desired_state, write_desired_state
-from valkeyctl.kube.endpointslices import ensure_endpoints, members_in, slice_path, wanted, write_endpoints
-from valkeyctl.kube.errors import ApiConflict
+from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, pods_in, slice_path, write_endpoints
+from valkeyctl.kube.errors import ApiConflictError
 from valkeyctl.kube.labels import ROLE_LABEL, primary_service_name, replicas_service_name
 from valkeyctl.kube.lock import ensure_lease, hold
-from valkeyctl.kube.primary_lease import ensure_primacy
-from valkeyctl.kube.status import InstanceStatus, ensure_status, write_seen
+from valkeyctl.kube.primary_lease import ensure_primary_lease
+from valkeyctl.kube.status import InstanceStatus, ensure_status, write_observed_status
 
 Answer = TypeVar("Answer")
 
@@ -128,7 +128,7 @@ class DatasetPods(Pods):
         ensure_lease(api, NAMESPACE, INSTANCE, OWNER)
         ensure_status(api, NAMESPACE, INSTANCE, OWNER)
         if self.declared.automatic_failover_s is not None:
-            ensure_primacy(api, NAMESPACE, INSTANCE, OWNER, duration_s=self.declared.automatic_failover_s)
+            ensure_primary_lease(api, NAMESPACE, INSTANCE, OWNER, duration_s=self.declared.automatic_failover_s)
         ensure_endpoints(api, NAMESPACE, INSTANCE, OWNER, architecture=self.declared.architecture)
         workload = {"metadata": {"name": f"{INSTANCE}-s0", "uid": "set"}, "spec": {"replicas": len(self.spec.members)}}
         self.fake.put(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{INSTANCE}-s0", workload)
@@ -189,18 +189,18 @@ class DatasetPods(Pods):
         with hold(self.api, NAMESPACE, INSTANCE, owner=OWNER, purpose="up of test") as lease:
             write_desired_state(self.api, NAMESPACE, self.declared)
             spec = self.data_spec
-            view = converge(
-                spec, self.directory, self.dialer, deadline_s=deadline_s, progress=print, may_go_on=lease.check
+            view = reconcile_replication(
+                spec, self.directory, self.dialer, deadline_s=deadline_s, progress=print, check_interrupted=lease.check
             )
             self.declare(replace(self.declared, formed=True))
             primary = next(node.endpoint for node in view.nodes.values() if node.upstream is None)
             self.also(primary.member)
             status = InstanceStatus(phase="Ready", primaries={"s0": primary.pod}, formed=True)
-            write_seen(self.api, NAMESPACE, INSTANCE, status)
+            write_observed_status(self.api, NAMESPACE, INSTANCE, status)
             others = [node.endpoint for node in view.nodes.values() if node.upstream is not None]
             for _ in range(5):  # the agents may write concurrently
-                with suppress(ApiConflict):
-                    write_endpoints(self.api, NAMESPACE, INSTANCE, wanted(primary, others))
+                with suppress(ApiConflictError):
+                    write_endpoints(self.api, NAMESPACE, INSTANCE, desired_endpoints(primary, others))
                     break
         return view
 
@@ -214,9 +214,9 @@ class DatasetPods(Pods):
         """The spec that `up` reconciles toward."""
         return ReplicationSpec(INSTANCE, self.declared.replicas, formed=self.declared.formed)
 
-    def connected(self, member: Member) -> Link:
+    def connected(self, member: Member) -> ServerConnection:
         """Open a connection to a server that does not reconnect, so that a test can detect a disconnect."""
-        return connected(self.pods[member].address, PORT, (PASSWORD,), 5.0)
+        return connect_authenticated(self.pods[member].address, PORT, (PASSWORD,), 5.0)
 
     def rw(self) -> tuple[str, ...]:
         """Return the Pods in the EndpointSlice of the `-rw` Service."""
@@ -233,7 +233,7 @@ class DatasetPods(Pods):
 
     def asked_without_right(self) -> set[tuple[str, str]]:
         """Return the agents' API requests that their RBAC Role does not permit, as (verb, path)."""
-        granted = dataset_rules(
+        granted = replication_rules(
             INSTANCE,
             replicas=self.declared.replicas,
             config_map=f"{INSTANCE}-config",
@@ -261,7 +261,7 @@ class DatasetPods(Pods):
 
     def _endpoint_pods(self, service: str) -> tuple[str, ...]:
         known = self.fake.objects.get(slice_path(NAMESPACE, service))
-        return () if known is None else members_in(known)
+        return () if known is None else pods_in(known)
 
     def ask(self, member: Member, *command: str | int) -> object:
         """Send a command to a member's server, and retry if a demotion closes the connection."""

@@ -51,7 +51,7 @@ class Watching:
                 conf.write_text("\n".join(self._lines(ordinal, folder)) + "\n")
             command = [*GUARD, *self.pods.wrapping, str(binary(self.pods.line)), str(conf), "--sentinel"]
             self.processes[ordinal] = subprocess.Popen(command, stdout=subprocess.DEVNULL)
-        eventually(lambda: len(self.asked().words) == len(self.addresses), self.pods)
+        eventually(lambda: len(self.asked().replies) == len(self.addresses), self.pods)
 
     def kill(self) -> None:
         """Kill all Sentinels."""
@@ -67,7 +67,7 @@ class Watching:
     def asked(self) -> sentinel_client.SentinelQuorum:
         """Query all Sentinels, and return their combined view."""
         at = [Address(address, SENTINEL_PORT) for address in self.addresses]
-        return sentinel_client.ask(at, NAME, (self.key.encode(),), SentinelAddresses(), size=len(at))
+        return sentinel_client.query_all(at, NAME, (self.key.encode(),), SentinelAddresses(), size=len(at))
 
     def begin_anew(self, key: str) -> None:
         """Restart all Sentinels with a new operator password."""
@@ -82,9 +82,9 @@ class Watching:
     def named(self) -> Member | None:
         """Return the member that a majority of the Sentinels report as the primary, or None."""
         quorum = self.asked()
-        if not quorum.is_sure or quorum.named is None:
+        if not quorum.has_majority or quorum.primary is None:
             return None
-        return next((m for m, pod in self.pods.pods.items() if quorum.named.host in (pod.host, pod.address)), None)
+        return next((m for m, pod in self.pods.pods.items() if quorum.primary.host in (pod.host, pod.address)), None)
 
     def tell_all(self, *command: str) -> None:
         """Send a command to each Sentinel in turn."""
@@ -184,7 +184,7 @@ def _monitor(pods: DatasetPods) -> Callable[[Member], None]:
         environment = read_environment(pods.pods[primary].environment)
         reconciler = SentinelReconciler(environment, pods.password.encode, lambda: primary)
         reconciler.reconcile(
-            pods.declared, pods.directory, deadline_s=60, progress=lambda _now: None, may_go_on=lambda: None
+            pods.declared, pods.directory, deadline_s=60, progress=lambda _now: None, check_interrupted=lambda: None
         )
 
     return monitor

@@ -19,13 +19,13 @@ from components import ClusterArgs
 from components.config.render import config_data
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.client import connected
+from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.config import render
-from valkeyctl.agent.config.acl import Pace
+from valkeyctl.agent.config.acl import RotationTimeouts
 from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.config.sync import ConfigSync
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.monitor import Phase, ServerState
+from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import connect
@@ -33,7 +33,7 @@ from valkeyctl.kube.client import connect
 NAMESPACE, INSTANCE = "valkey", "sessions"
 MAPS = f"/api/v1/namespaces/{NAMESPACE}/configmaps"
 SECRET = f"/api/v1/namespaces/{NAMESPACE}/secrets/sessions-auth"
-PACE = Pace(old_s=2.0, move_s=20.0, give_up_s=60.0)
+PACE = RotationTimeouts(grace_s=2.0, switch_s=20.0, deadline_s=60.0)
 SOON_S = 30.0
 
 
@@ -106,7 +106,7 @@ class Place:
     def serves(self) -> bool:
         try:
             current_password = (self.folder / "run" / "password").read_bytes()
-            connected(self.address, PORT, (current_password,), 1.0).close()
+            connect_authenticated(self.address, PORT, (current_password,), 1.0).close()
         except OSError:
             return False
         return True
@@ -131,7 +131,7 @@ class Place:
             runtime,
             api=lambda: connect(fake.kubeconfig, None),
             variables={"PASSWORD_SECRET": "sessions-auth", **variables},
-            pace=PACE,
+            timeouts=PACE,
             check_s=0.5,
         )
 
@@ -150,12 +150,12 @@ class Place:
         """A stub for the server monitor's state. The phase is always SERVING, even if the server is down."""
         try:
             current_password = (self.folder / "run" / "password").read_bytes()
-            with connected(self.address, PORT, (current_password,), 1.0) as link:
-                info = link.ask(("INFO", "replication"))[0]
+            with connect_authenticated(self.address, PORT, (current_password,), 1.0) as link:
+                info = link.execute(("INFO", "replication"))[0]
         except OSError:
             info = b""
         assert isinstance(info, bytes)
-        return ServerState(0, Phase.SERVING, 0.0, 0.0, info=info)
+        return ServerState(0, ServerPhase.SERVING, 0.0, 0.0, info=info)
 
     def client(self, password: bytes) -> valkey.Valkey:
         return valkey.Valkey(
@@ -171,8 +171,8 @@ class Place:
     def found(self, name: str) -> bytes:
         """Return the server's current value of a setting (`CONFIG GET`) as bytes."""
         current_password = (self.folder / "run" / "password").read_bytes()
-        with connected(self.address, PORT, (current_password,), 5.0) as link:
-            reply = link.ask(("CONFIG", "GET", name))[0]
+        with connect_authenticated(self.address, PORT, (current_password,), 5.0) as link:
+            reply = link.execute(("CONFIG", "GET", name))[0]
         assert isinstance(reply, list)
         assert isinstance(reply[1], bytes)
         return reply[1]

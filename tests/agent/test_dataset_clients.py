@@ -12,7 +12,7 @@ from tests.dataplane.servers import PORT
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.endpointslices import members_in, slice_path
+from valkeyctl.kube.endpointslices import pods_in, slice_path
 from valkeyctl.kube.labels import primary_service_name
 
 NOTICED_S = 2.0
@@ -61,7 +61,7 @@ def test_a_primary_that_thaws_after_it_was_replaced_does_not_lead_clients_back()
         frozen.thaw_server()
         frozen.agent.send_signal(signal.SIGCONT)
         eventually(lambda: pods.info(FIRST)["role"] == "slave" and pods.settled(), pods, 60)
-        assert {members_in(item) for item in pods.fake.since(before, RW)} <= {successor}, pods.logs()
+        assert {pods_in(item) for item in pods.fake.since(before, RW)} <= {successor}, pods.logs()
 
 
 def _labelled(pods: DatasetPods, primary: Member) -> bool:

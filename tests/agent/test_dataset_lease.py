@@ -26,7 +26,7 @@ from tests.core import core_on
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.kube.primary_lease import appoint, give_up, wish_for
+from valkeyctl.kube.primary_lease import assign_holder, record_data_loss_consent, request_switchover
 
 BY_LEASE_S = 5
 BY_LEASE = group_state(OWNER, INSTANCE, "replica", 2, port=PORT, automatic_failover_s=BY_LEASE_S)
@@ -37,7 +37,7 @@ LOG = {"appendonly": "yes", "appendfsync": "always"}
 def form(pods: DatasetPods) -> dict[str, str]:
     """Start the Pods and assign the Lease to s0-0 as `pulumi up` does. Then write test keys and return them."""
     pods.start()
-    assert appoint(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=EVERYBODY)
+    assert assign_holder(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=EVERYBODY)
     eventually(lambda: pods.settled(FIRST), pods)
     pods.declare(replace(pods.declared, formed=True))
     return pods.fill()
@@ -50,7 +50,7 @@ def test_forms_and_follows_a_wish_with_its_endpoints_labels_and_clients(line: st
         eventually(lambda: [pods.label(m) for m in EVERYBODY] == ["primary", "replica", "replica"], pods)
         with pods.connected(FIRST) as client, pods.connected(FIRST) as subscriber:
             subscriber.ask(("SUBSCRIBE", "news"))
-            wish_for(pods.api, NAMESPACE, INSTANCE, THIRD)
+            request_switchover(pods.api, NAMESPACE, INSTANCE, THIRD)
             eventually(lambda: pods.primaries() == [THIRD], pods)
             eventually(lambda: pods.rw() == (pods.pods[THIRD].name,), pods)
             eventually(lambda: [pods.label(m) for m in EVERYBODY] == ["replica", "replica", "primary"], pods)
@@ -105,7 +105,7 @@ def test_without_the_last_primarys_disk_the_others_go_on_as_soon_as_a_person_say
         pods.restart_all(empty=[FIRST])
         time.sleep(2 * BY_LEASE_S)
         assert pods.primaries() == []
-        give_up(pods.api, NAMESPACE, INSTANCE, FIRST)
+        record_data_loss_consent(pods.api, NAMESPACE, INSTANCE, FIRST)
         eventually(pods.settled, pods, 60)
         assert pods.held_by(FIRST, keys)
 
@@ -151,7 +151,7 @@ def test_a_primary_whose_disk_is_full_hands_over_to_a_replica_that_takes_writes(
         log.parent.mkdir(parents=True)
         log.symlink_to("/dev/full")
         pods.start()
-        assert appoint(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=EVERYBODY)
+        assert assign_holder(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=EVERYBODY)
         eventually(lambda: pods.settled(FIRST), pods)
         with pytest.raises(valkey.ValkeyError, match="MISCONF"):
             pods.fill()
@@ -175,7 +175,7 @@ def test_the_pod_that_takes_the_place_of_the_only_one_goes_on_at_once(line: str)
     alone = replace(BY_LEASE, replicas=0, persistent=True, automatic_failover_s=term_s)
     with pods_of(line, alone, **LOG) as pods:
         pods.start()
-        assert appoint(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=[FIRST])
+        assert assign_holder(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=[FIRST])
         eventually(lambda: pods.primaries() == [FIRST], pods)
         keys = pods.fill()
         hook(pods.pods[FIRST])

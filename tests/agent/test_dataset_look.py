@@ -10,9 +10,9 @@ import pytest
 
 from tests.dataplane.datasets import FIRST, Dataset, spec_of
 from tests.dataplane.servers import PORT
-from valkeyctl.agent.client import Link
+from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.monitor import DATASET_LOOK, Phase, Watch, of_dataset
+from valkeyctl.agent.monitor import REPLICATION_POLL, ServerPhase, ServerPoller, replication_state
 from valkeyctl.dataplane.model import Endpoint
 
 
@@ -22,25 +22,28 @@ def test_an_error_that_a_client_made_up_is_no_matter(error: bytes) -> None:
     with Dataset(spec_of(0), "9.1") as dataset:
         dataset.start(FIRST, replicaof=None)
         address = dataset.servers[FIRST].address
-        link = Link(address, PORT, 5.0)
-        link.ask(("EVAL", b"return redis.error_reply(ARGV[1])", "0", error))
-        errorstats = link.ask(("INFO", "errorstats"))[0]
+        link = ServerConnection(address, PORT, 5.0)
+        link.execute(("EVAL", b"return redis.error_reply(ARGV[1])", "0", error))
+        errorstats = link.execute(("INFO", "errorstats"))[0]
         assert isinstance(errorstats, bytes)
         assert b"errorstat_" + error.split(b" ")[0].replace(b":", b"_") in errorstats
-        link.ask(("CONFIG", "SET", "requirepass", "x"))  # the agent always authenticates
+        link.execute(("CONFIG", "SET", "requirepass", "x"))  # the agent always authenticates
         link.close()
-        watch, stopping = Watch(address, PORT, lambda: (b"x",), Log(to=io.StringIO()), DATASET_LOOK), threading.Event()
+        watch, stopping = (
+            ServerPoller(address, PORT, lambda: (b"x",), Log(to=io.StringIO()), REPLICATION_POLL),
+            threading.Event(),
+        )
         thread = threading.Thread(target=watch.run, args=(stopping, lambda: None))
         thread.start()
         try:
             deadline = time.monotonic() + 10
-            while watch.state.phase is not Phase.SERVING and time.monotonic() < deadline:
+            while watch.state.phase is not ServerPhase.SERVING and time.monotonic() < deadline:
                 watch.wait(watch.state.number, 1.0)
-            live = of_dataset(watch.state)
+            live = replication_state(watch.state)
             assert live is not None, watch.state
             assert live.is_primary
             assert live.view(Endpoint(FIRST, "", "", address, PORT)).upstream is None
         finally:
             stopping.set()
-            watch.poke()
+            watch.request_poll()
             thread.join(10)

@@ -74,7 +74,7 @@ def test_what_the_server_refuses_is_reported_in_its_words_and_nothing_of_it_is_i
     scene.declare({POLICY: "noeviction", "hz": "33"}, raw={"slowlog-max-len": "many"})
     eventually(scene.events, lambda: scene.logs)
     event = scene.events()[0]
-    assert (event["type"], event["reason"]) == ("Warning", "SettingsRefused")
+    assert (event["type"], event["reason"]) == ("Warning", "ConfigRejected")
     assert event["involvedObject"]["name"] == place.environment.pod
     assert event["involvedObject"]["namespace"] == NAMESPACE
     assert "'slowlog-max-len'" in event["message"], "the server's own words name the setting"
@@ -188,7 +188,7 @@ def test_a_file_that_could_not_be_written_follows_the_server_all_the_same(
         scene.start({POLICY: "allkeys-lru"})
         eventually(lambda: "settings are up to date" in scene.logs)
         for policy, fails in (("noeviction", True), ("volatile-ttl", False), ("allkeys-random", True)):
-            failures += [render.NotRendered("no room")] * fails
+            failures += [render.RenderError("no room")] * fails
             scene.declare({POLICY: policy})
             eventually(lambda policy=policy: scene.place.written(POLICY) == policy, lambda: scene.logs)
             assert scene.place.told(POLICY) == policy
@@ -240,11 +240,11 @@ def test_a_changed_password_is_taken_under_load_and_nobody_is_locked_out(
         changed_at = time.monotonic()
         scene.keep(second)
         eventually(lambda: accepts(primary, second) and accepts(replica, second), lambda: scene.logs)
-        # The old password stays valid for at least `old_s`. Later clients are expected to have reread the Secret.
-        until[0] = changed_at + PACE.old_s / 2
+        # The old password stays valid for at least `grace_s`. Later clients are expected to have reread the Secret.
+        until[0] = changed_at + PACE.grace_s / 2
         eventually(lambda: replica.found("primaryauth") == second, lambda: scene.logs)
         eventually(lambda: not accepts(primary, first) and not accepts(replica, first), lambda: scene.logs)
-        assert time.monotonic() - changed_at >= PACE.old_s
+        assert time.monotonic() - changed_at >= PACE.grace_s
         ended.set()
         loader.join(10)
         assert failures == []
@@ -282,7 +282,7 @@ def test_the_former_password_stays_while_a_member_has_not_heard_of_the_new_one(f
         stale.thread.join(10)
         scene.keep(b"second")
         eventually(lambda: accepts(updated, b"second"), lambda: scene.logs)
-        time.sleep(PACE.old_s + 1)
+        time.sleep(PACE.grace_s + 1)
         assert accepts(updated, first)
         assert updated.found("primaryauth") == b"first", "the deaf one would refuse the new one"
         stale.stopping.clear()

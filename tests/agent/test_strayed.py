@@ -1,4 +1,4 @@
-"""`copy_anew` with real servers: a forced full resync discards a replica's own writes, but never a primary's data."""
+"""`force_full_sync` with real servers: it discards a replica's own writes, but never a primary's data."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import pytest
 
 from tests.dataplane.datasets import FIRST, SECOND, Dataset, spec_of
 from tests.dataplane.servers import LINES, PORT
-from valkeyctl.agent.client import Link
-from valkeyctl.agent.config.sync import copy_anew
+from valkeyctl.agent.client import ServerConnection
+from valkeyctl.agent.config.sync import force_full_sync
 
 
 @pytest.mark.parametrize("line", LINES)
@@ -15,15 +15,15 @@ def test_what_a_writable_replica_took_is_dropped(line: str) -> None:
     with Dataset(spec_of(1), line) as dataset:
         dataset.start(FIRST, replicaof=None)
         dataset.start(SECOND)
-        link = Link(dataset.servers[SECOND].address, PORT, 5.0)
-        assert not copy_anew(link), "its data may be the only one"
+        link = ServerConnection(dataset.servers[SECOND].address, PORT, 5.0)
+        assert not force_full_sync(link), "its data may be the only one"
         dataset.follow(SECOND, FIRST)
         dataset.await_link(SECOND, to=FIRST)
         dataset.write(FIRST, "kept", 3)
         dataset.ask(SECOND, "CONFIG", "SET", "replica-read-only", "no")
         dataset.ask(SECOND, "SET", "stray", "1")
         dataset.ask(SECOND, "CONFIG", "SET", "replica-read-only", "yes")
-        assert copy_anew(link)
+        assert force_full_sync(link)
         link.close()
         dataset.await_link(SECOND, to=FIRST)
         assert dataset.ask(SECOND, "GET", "stray") is None
@@ -34,7 +34,7 @@ def test_a_primary_keeps_what_it_has() -> None:
     with Dataset(spec_of(0), "9.1") as dataset:
         dataset.start(FIRST, replicaof=None)
         dataset.write(FIRST, "kept", 3)
-        link = Link(dataset.servers[FIRST].address, PORT, 5.0)
-        assert copy_anew(link)
+        link = ServerConnection(dataset.servers[FIRST].address, PORT, 5.0)
+        assert force_full_sync(link)
         link.close()
         assert dataset.ask(FIRST, "GET", "kept:0") == "0"

@@ -24,8 +24,8 @@ from tests.dataplane.servers import PORT, READY_S, Server, kill_at_once, new_add
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
-from valkeyctl.dataplane.plan import Plan, Round
-from valkeyctl.dataplane.replication.apply import apply, converge
+from valkeyctl.dataplane.plan import Plan, Steps
+from valkeyctl.dataplane.replication.apply import apply, reconcile_replication
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
@@ -172,13 +172,13 @@ def spec_of(replicas: int, **fields: object) -> ReplicationSpec:
 
 def run(dataset: Dataset, spec: ReplicationSpec | None = None, told: Told | None = None) -> ReplicationView:
     """Reconcile the replication group to `spec` (default: its own), and return the final observed state."""
-    return converge(
+    return reconcile_replication(
         spec or dataset.spec,
         dataset.directory,
         dataset.dialer,
         deadline_s=DEADLINE_S,
         progress=told or Told(),
-        may_go_on=lambda: None,
+        check_interrupted=lambda: None,
         settle_s=SETTLE_S,
     )
 
@@ -204,7 +204,7 @@ def take_steps(dataset: Dataset, count: int, spec: ReplicationSpec | None = None
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:
         next_plan = what_next(dataset, spec)
-        if not isinstance(next_plan, Round):
+        if not isinstance(next_plan, Steps):
             break
         assert time.monotonic() < deadline, next_plan.describe()
         if next_plan.actions:
@@ -215,11 +215,11 @@ def take_steps(dataset: Dataset, count: int, spec: ReplicationSpec | None = None
     return taken
 
 
-def blocked(dataset: Dataset, spec: ReplicationSpec | None = None) -> errors.Blocked:
+def blocked(dataset: Dataset, spec: ReplicationSpec | None = None) -> errors.BlockedError:
     """Reconcile, expecting a state that needs manual intervention, and return the `Blocked` error."""
     try:
         run(dataset, spec)
-    except errors.Blocked as error:
+    except errors.BlockedError as error:
         return error
     raise AssertionError("the converge wasn't blocked")
 

@@ -18,7 +18,7 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.model import Migration, Spec
-from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.slots import SLOTS, SlotSet, planned_layout, union
 from valkeyctl.dataplane.view import Role, View
 
@@ -93,10 +93,10 @@ class Life:
         while taken < most and time.monotonic() - idle_since < IDLE_S:
             next_plan = plan(self._fleet.spec, View(tracker.mark(self._observe().outcomes)))
             now = time.monotonic()
-            actions = next_plan.actions if isinstance(next_plan, Round) else ()
+            actions = next_plan.actions if isinstance(next_plan, Steps) else ()
             planned_since = {a: planned_since.get(a, now) for a in actions}
-            confirmed = [a for a in actions if now - planned_since[a] >= a.sure_in_s]
-            due = [a for a in confirmed if now - taken_at.get(a, float("-inf")) >= a.settles_in_s]
+            confirmed = [a for a in actions if now - planned_since[a] >= a.confirm_after_s]
+            due = [a for a in confirmed if now - taken_at.get(a, float("-inf")) >= a.retry_after_s]
             if not due:
                 time.sleep(0.05)
                 continue
@@ -171,7 +171,7 @@ class Life:
         """Return an observed state that needs no steps, waiting out link failures that the servers repair."""
         deadline = time.monotonic() + REST_S
         while (next_plan := plan(self._fleet.spec, view := self._observe())) != Done():
-            assert isinstance(next_plan, Round), next_plan
+            assert isinstance(next_plan, Steps), next_plan
             assert not next_plan.actions, next_plan.describe()
             assert time.monotonic() < deadline, next_plan.describe()
             time.sleep(0.1)

@@ -14,12 +14,12 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.apply import apply
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
-from valkeyctl.dataplane.cluster.plan import Plan, plan
-from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
@@ -65,17 +65,17 @@ def run(
     *,
     told: Told | None = None,
     deadline_s: float = DEADLINE_S,
-    may_go_on: Callable[[], None] = lambda: None,
+    check_interrupted: Callable[[], None] = lambda: None,
 ) -> View:
     """Reconcile to `spec` (default: the fleet's). As in `pulumi up`, migration progress extends the deadline."""
-    return converge(
+    return reconcile_cluster(
         spec or fleet.spec,
         fleet.directory,
         fleet.dialer,
         deadline_s=float("inf"),
         deadline=Deadline(time.monotonic() + deadline_s, deadline_s),
         progress=told or Told(),
-        may_go_on=may_go_on,
+        check_interrupted=check_interrupted,
     )
 
 
@@ -90,7 +90,9 @@ def look(fleet: Fleet, spec: Spec | None = None) -> View:
     return observe(spec or fleet.spec, fleet.directory(), fleet.dialer)
 
 
-def take_steps(fleet: Fleet, count: int, spec: Spec | None = None, decide: Callable[[Spec, View], Plan] = plan) -> int:
+def take_steps(
+    fleet: Fleet, count: int, spec: Spec | None = None, decide: Callable[[Spec, View], ClusterPlan] = plan
+) -> int:
     """Apply up to `count` steps, with a new plan before each. Return the number of steps applied."""
     spec = spec or fleet.spec
     tracker = NewNodeTracker(ping_cycle_s(spec))
@@ -98,11 +100,11 @@ def take_steps(fleet: Fleet, count: int, spec: Spec | None = None, decide: Calla
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:
         next_plan = decide(spec, View(tracker.mark(look(fleet, spec).outcomes)))
-        if not isinstance(next_plan, Round):
+        if not isinstance(next_plan, Steps):
             break
         now = time.monotonic()
         assert now < deadline, next_plan.describe()
-        due = [s for s in next_plan.actions if now - taken_at.get(s, float("-inf")) >= s.settles_in_s]
+        due = [s for s in next_plan.actions if now - taken_at.get(s, float("-inf")) >= s.retry_after_s]
         if not due:
             time.sleep(0.02)
             continue
@@ -210,11 +212,11 @@ def assert_only_reads(before: Mapping[Member, Mapping[str, int]], after: Mapping
         assert grown <= READS | BETWEEN_SERVERS, (str(member), grown - READS)
 
 
-def blocked_reason(fleet: Fleet, spec: Spec | None = None) -> errors.Blocked:
+def blocked_reason(fleet: Fleet, spec: Spec | None = None) -> errors.BlockedError:
     """Reconcile, expecting a state that needs manual intervention, and return the `Blocked` error."""
     try:
         run(fleet, spec)
-    except errors.Blocked as error:
+    except errors.BlockedError as error:
         return error
     raise AssertionError("the converge wasn't blocked")
 

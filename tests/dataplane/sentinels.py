@@ -19,11 +19,11 @@ from tests.dataplane.scenes import Told
 from tests.dataplane.servers import LINES, PORT, READY_S, Server, binary, new_address
 from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.plan import Round
-from valkeyctl.dataplane.sentinel.apply import SERVER_COMMANDS_NEEDED, reconcile_sentinels, working
+from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.sentinel.apply import SERVER_COMMANDS_NEEDED, open_reconciler, reconcile_sentinels
 from valkeyctl.dataplane.sentinel.model import (
     SENTINEL_COMMANDS_NEEDED,
-    SENTINELS_AT_SERVERS,
+    SENTINEL_RULES_ON_SERVERS,
     Parameters,
     Sentinel,
     SentinelSpec,
@@ -146,7 +146,7 @@ class Dataset:
         (directory / "users").write_text(
             f"user default on >{APPLICATION.password} ~* &* +@all\n"
             f"user {OPERATOR.user} on >{OPERATOR.password} {acl_rules}\n"
-            f"user {WATCHER.user} on >{WATCHER.password} {' '.join(SENTINELS_AT_SERVERS)}\n"
+            f"user {WATCHER.user} on >{WATCHER.password} {' '.join(SENTINEL_RULES_ON_SERVERS)}\n"
         )
         options = {
             "cluster-enabled": "no",
@@ -212,7 +212,7 @@ class Dataset:
         *,
         told: Told | None = None,
         deadline_s: float = DEADLINE_S,
-        may_go_on: Callable[[], None] = lambda: None,
+        check_interrupted: Callable[[], None] = lambda: None,
     ) -> SentinelsView:
         """Reconcile the Sentinels to `spec`, and return the final observed state."""
         return reconcile_sentinels(
@@ -223,7 +223,7 @@ class Dataset:
             DirectDialer(OPERATOR),
             deadline_s=deadline_s,
             progress=told or Told(),
-            may_go_on=may_go_on,
+            check_interrupted=check_interrupted,
             monitor_as=WATCHER,
         )
 
@@ -232,18 +232,18 @@ class Dataset:
         dialer, taken = DirectDialer(OPERATOR), 0
         deadline, planned_since = time.monotonic() + DEADLINE_S, dict[object, float]()
         while taken < count:
-            with working(
+            with open_reconciler(
                 spec, self.sentinel_directory, self.server_directory, dialer, dialer, monitor_as=WATCHER
             ) as work:
-                next_plan = work.decide(work.look())
-                if not isinstance(next_plan, Round):
+                next_plan = work.plan(work.observe())
+                if not isinstance(next_plan, Steps):
                     break
                 now = time.monotonic()
                 assert now < deadline, next_plan.describe()
                 planned_since = {step: planned_since.get(step, now) for step in next_plan.actions}
-                due = [step for step in next_plan.actions if now - planned_since[step] >= step.sure_in_s]
+                due = [step for step in next_plan.actions if now - planned_since[step] >= step.confirm_after_s]
                 if due:
-                    assert not work.carry_out(due[:1])
+                    assert not work.apply(due[:1])
                     taken += 1
                 else:
                     time.sleep(0.05)
@@ -290,7 +290,7 @@ class Dataset:
     def assert_as_declared(self, spec: SentinelSpec, primary: Member) -> None:
         """Assert that every Sentinel reports the settings and peers of `spec`, and `primary` as the primary."""
         others = [member for member in spec.servers if member != primary]
-        for member in spec.declared:
+        for member in spec.members:
             ordinal = member.ordinal
             # On a loaded machine, a Sentinel may briefly mark a process as down.
             self.await_(lambda o=ordinal: self.monitored(o)["flags"] == "master" and self.reaches_quorum(o))
@@ -301,7 +301,7 @@ class Dataset:
             assert int(monitored["failover-timeout"]) == spec.parameters.failover_timeout_ms
             assert int(monitored["parallel-syncs"]) == spec.parameters.parallel_syncs
             known = {entry["runid"] for entry in self.entries(ordinal, "SENTINELS")}
-            assert known == {self.sentinels[other].sentinel_id for other in spec.declared if other != member}
+            assert known == {self.sentinels[other].sentinel_id for other in spec.members if other != member}
             replicas = {(entry["ip"], int(entry["port"])) for entry in self.entries(ordinal, "REPLICAS")}
             assert replicas == {(self.address(other).host, self.address(other).port) for other in others}
         assert self.role(primary) == "master"

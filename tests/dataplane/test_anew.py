@@ -13,10 +13,10 @@ from tests.dataplane.follower import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_scale import LAYOUTS, assert_kept, become, declared, fill
 from valkeyctl.dataplane.cluster.membership import knows
-from valkeyctl.dataplane.cluster.plan import Plan, plan
-from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.steps import Leave
 from valkeyctl.dataplane.view import View
 
@@ -32,18 +32,18 @@ AGAIN_S = 30.0
 def drain(fleet: Fleet, spec: Spec) -> None:
     """Scale in up to the point where the leaving member would leave the cluster."""
 
-    def decide(spec: Spec, view: View) -> Plan:
+    def decide(spec: Spec, view: View) -> ClusterPlan:
         next_plan = plan(spec, view)
-        return Done() if isinstance(next_plan, Round) and Leave(LEAVES) in next_plan.actions else next_plan
+        return Done() if isinstance(next_plan, Steps) and Leave(LEAVES) in next_plan.actions else next_plan
 
-    converge(
+    reconcile_cluster(
         spec,
         fleet.directory,
         fleet.dialer,
         deadline_s=scenes.DEADLINE_S,
         progress=scenes.Told(),
-        may_go_on=lambda: None,
-        decide=decide,
+        check_interrupted=lambda: None,
+        planner=decide,
     )
     assert scenes.layout_of(scenes.look(fleet, spec)).keys() == set(range(spec.shards))
 

@@ -14,8 +14,8 @@ from tests.dataplane.scenes import layout_of, look, primaries, run_fresh, spec_o
 from tests.dataplane.servers import READY_S, Fleet
 from valkeyctl.agent.datadir import read_disk
 from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide
-from valkeyctl.agent.member_status import MemberStatus, Server
-from valkeyctl.dataplane.candidates import CandidateRanking, Kind
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.dataplane.candidates import CandidateRanking, DataKind
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.view import Phase, Role
@@ -61,7 +61,7 @@ def test_the_node_table_of_a_killed_server_is_what_it_told(line: str) -> None:
             }
             assert all(owner.node_id == view.nodes[m].node_id for m, owner in owners.items() if m is not None)
             shard = node.primary_id or node.node_id
-            assert {follower.member for follower in status.followers} == {
+            assert {follower.member for follower in status.shard_replicas} == {
                 m for m, n in view.nodes.items() if n.primary_id == shard and m != member
             }
 
@@ -79,7 +79,7 @@ def test_a_snapshot_has_a_place_in_the_stream_that_its_copy_has_too(line: str) -
         end = look(fleet).nodes[second]
         fleet.stop(first, second)
         old_primary, replica = told(fleet, first), told(fleet, second)
-        assert old_primary.data.kind is replica.data.kind is Kind.SNAPSHOT
+        assert old_primary.data.kind is replica.data.kind is DataKind.RDB
         assert old_primary.data.replication_id == replica.data.replication_id == end.replication_id
         assert old_primary.data.offset is not None
         assert replica.data.offset is not None
@@ -121,11 +121,11 @@ def test_a_log_is_read_where_the_server_loads_one(line: str) -> None:
         write(fleet, first, slots)
         fleet.stop(first, second)
         old_primary, replica = told(fleet, first, appendonly=True), told(fleet, second, appendonly=True)
-        assert old_primary.data.kind is replica.data.kind is Kind.FULL_LOG
+        assert old_primary.data.kind is replica.data.kind is DataKind.COMPLETE_AOF
         assert old_primary.data.offset is None
         assert not CandidateRanking([replica]).is_ahead(replica, old_primary)
         assert isinstance(decide(old_primary, {second: replica}, 0.0), Start)
-        assert told(fleet, first).data.kind is Kind.NOTHING, "without appendonly a server loads no log"
+        assert told(fleet, first).data.kind is DataKind.NONE, "without appendonly a server loads no log"
 
 
 def test_a_disk_without_room_is_told(line: str) -> None:
@@ -135,10 +135,10 @@ def test_a_disk_without_room_is_told(line: str) -> None:
         logs = fleet.servers[member].directory / "appendonlydir"
         logs.mkdir()
         (logs / "temp-appendonly.aof.incr").symlink_to("/dev/full")
-        assert look(fleet).nodes[member].disk_trouble == ""
+        assert look(fleet).nodes[member].disk_problem == ""
         fleet.ask(member, "CONFIG", "SET", "appendonly", "yes")
         deadline = time.monotonic() + READY_S
-        while not (trouble := look(fleet).nodes[member].disk_trouble):
+        while not (trouble := look(fleet).nodes[member].disk_problem):
             assert time.monotonic() < deadline
             # The server refuses writes after the first one that it could not persist.
             with suppress(valkey.ValkeyError):
@@ -160,14 +160,14 @@ def test_a_snapshot_that_fails_beside_a_log_is_told_where_snapshots_are_to_be_ta
             assert time.monotonic() < deadline
             time.sleep(0.02)
         fleet.ask(member, "SET", "a", "b")
-        assert look(fleet).nodes[member].disk_trouble == "", "nobody needs it"
+        assert look(fleet).nodes[member].disk_problem == "", "nobody needs it"
         fleet.ask(member, "CONFIG", "SET", "save", "3600 1")
         with pytest.raises(valkey.ValkeyError, match="MISCONF"):
             fleet.ask(member, "SET", "a", "b")
-        assert look(fleet).nodes[member].disk_trouble == "the last RDB save failed"
+        assert look(fleet).nodes[member].disk_problem == "the last RDB save failed"
         fleet.ask(member, "CONFIG", "SET", "stop-writes-on-bgsave-error", "no")
         fleet.ask(member, "SET", "a", "b")
-        assert look(fleet).nodes[member].disk_trouble == ""
+        assert look(fleet).nodes[member].disk_problem == ""
 
 
 @pytest.mark.parametrize("options", [{}, LOGGED], ids=["nothing kept", "log"])
@@ -176,7 +176,7 @@ def test_a_server_that_never_followed_anybody_has_nothing(line: str, options: Ma
         fleet.start(Member(0, 0), Member(0, 1))
         fleet.meet(Member(0, 0), Member(0, 1))
         new = told(fleet, Member(0, 0), appendonly=bool(options))
-        assert (new.role, bool(new.slots), new.server) == (Role.PRIMARY, False, Server.DOWN)
+        assert (new.role, bool(new.slots), new.server) == (Role.PRIMARY, False, ProcessState.DOWN)
         assert isinstance(decide(new, {}, 0.0), Start)
         primary_id = fleet.ids()[Member(0, 0)]
         await_known(fleet, Member(0, 1), primary_id)
@@ -185,7 +185,7 @@ def test_a_server_that_never_followed_anybody_has_nothing(line: str, options: Ma
         fleet.stop(Member(0, 1))
         orphan = told(fleet, Member(0, 1), appendonly=bool(options))
         assert (orphan.role, orphan.primary_id) == (Role.REPLICA, primary_id)
-        assert orphan.data.kind is Kind.NOTHING
+        assert orphan.data.kind is DataKind.NONE
 
 
 def test_a_primary_that_was_replaced_while_it_was_away_finds_its_heir(line: str) -> None:
@@ -204,6 +204,6 @@ def test_a_primary_that_was_replaced_while_it_was_away_finds_its_heir(line: str)
         # The promoted replica starts first. The former primary serves its own data only after the hold expires.
         verdict = decide(old_primary, {second: new_primary}, 0.0)
         assert isinstance(verdict, Hold)
-        assert "newer epoch" in verdict.why
+        assert "newer epoch" in verdict.reason
         assert isinstance(decide(new_primary, {first: old_primary}, 0.0), Start)
         assert isinstance(decide(old_primary, {second: new_primary}, verdict.until_s), Start)

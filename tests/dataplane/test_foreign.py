@@ -96,7 +96,7 @@ def test_is_not_done_beside_a_stranger_without_a_name(line: str) -> None:
         fleet.ask(Member(0, 0), "CLUSTER", "MEET", foreign, PORT, BUS_PORT)
         await_text(fleet, Member(0, 0), foreign_id)
         before = scenes.commands_counted(fleet)
-        with pytest.raises(errors.DeadlineExceeded) as caught:
+        with pytest.raises(errors.DeadlineExceededError) as caught:
             scenes.run(fleet, deadline_s=3)
         scenes.assert_only_reads(before, scenes.commands_counted(fleet))
         assert f"learns the host name of {foreign}:{PORT} (node {foreign_id[:8]})" in str(caught.value)

@@ -10,7 +10,7 @@ from tests.core import core_on
 from tests.dataplane import scenes
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.cluster.apply import COMMANDS_NEEDED, REQUIRED_COMMANDS_SINCE_9
+from valkeyctl.dataplane.cluster.apply import REQUIRED_COMMANDS, REQUIRED_COMMANDS_SINCE_9
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import parse_layout
 from valkeyctl.dataplane.steps import SetEpoch, SetNodeTimeout
@@ -104,7 +104,7 @@ def test_adopts_another_even_assignment(line: str) -> None:
 
 
 def rights_needed(line: str) -> list[str]:
-    return [*COMMANDS_NEEDED, *(REQUIRED_COMMANDS_SINCE_9 if line == "9.1" else ())]
+    return [*REQUIRED_COMMANDS, *(REQUIRED_COMMANDS_SINCE_9 if line == "9.1" else ())]
 
 
 @core_on("9.1")

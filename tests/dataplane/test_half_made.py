@@ -51,14 +51,14 @@ def test_completes_what_was_interrupted_and_lost_a_node(line: str, steps: int) -
 def test_completes_what_was_interrupted_between_rounds(line: str, rounds: int) -> None:
     remaining = iter(range(rounds))
 
-    def may_go_on() -> None:
+    def check_interrupted() -> None:
         if next(remaining, None) is None:
-            raise errors.Interrupted("the parent process is gone")
+            raise errors.ReconcileInterruptedError("the parent process is gone")
 
     with Fleet(SPEC, line) as fleet:
         fleet.start()
-        with pytest.raises(errors.Interrupted, match="parent process"):
-            scenes.run(fleet, may_go_on=may_go_on)
+        with pytest.raises(errors.ReconcileInterruptedError, match="parent process"):
+            scenes.run(fleet, check_interrupted=check_interrupted)
         ids = fleet.ids()
         view = scenes.run(fleet)
         scenes.assert_ready(fleet, view)
@@ -105,7 +105,7 @@ def test_goes_on_without_a_pod_that_never_comes() -> None:
     """The rest of the cluster is formed, and the error names the missing member."""
     with Fleet(SPEC, "9.1") as fleet:
         fleet.start(*(member for member in SPEC.members if member != Member(2, 1)))
-        with pytest.raises(errors.DeadlineExceeded, match="s2-1: wait until its Pod is running") as caught:
+        with pytest.raises(errors.DeadlineExceededError, match="s2-1: wait until its Pod is running") as caught:
             scenes.run(fleet, deadline_s=14)
         view = caught.value.view
         assert view is not None

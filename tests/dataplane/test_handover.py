@@ -16,13 +16,13 @@ from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.dataplane.writer import Writer
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.apply import apply
-from valkeyctl.dataplane.cluster.plan import Plan, plan
-from valkeyctl.dataplane.cluster.reconcile import RETRY_SUFFIX, converge
-from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_retreat, plan_roles
+from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
+from valkeyctl.dataplane.cluster.reconcile import RETRY_SUFFIX, reconcile_cluster
+from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_roles, plan_scale_in
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.steps import Switchover
+from valkeyctl.dataplane.steps import ClusterSwitchover
 from valkeyctl.dataplane.view import View
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
@@ -102,7 +102,7 @@ def test_a_handover_stopped_after_each_step_is_finished_by_the_next_run(line: st
 def test_a_handover_that_took_place_already_is_no_error(line: str) -> None:
     with Fleet(SPEC, line) as fleet:
         scenes.run_fresh(fleet)
-        apply(Switchover(Member(0, 0), Member(0, 1)), fleet.directory(), fleet.dialer)
+        apply(ClusterSwitchover(Member(0, 0), Member(0, 1)), fleet.directory(), fleet.dialer)
 
 
 def await_busy(fleet: Fleet, member: Member) -> None:
@@ -127,11 +127,11 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(lin
         fleet.ask(replica, "CONFIG", "SET", "cluster-manual-failover-timeout", 100)
         busy = threading.Thread(target=fleet.ask, args=(primary, "DEBUG", "SLEEP", "2.5"))
         messages: list[str] = []
-        plans: list[Plan] = []
+        plans: list[ClusterPlan] = []
 
-        def decide(spec: Spec, view: View) -> Plan:
+        def decide(spec: Spec, view: View) -> ClusterPlan:
             next_plan = plan(spec, view)
-            if isinstance(next_plan, Round) and Switchover(replica, primary) in next_plan.actions:
+            if isinstance(next_plan, Steps) and ClusterSwitchover(replica, primary) in next_plan.actions:
                 plans.append(next_plan)
                 # The step is applied once two consecutive plans contain it.
                 if len(plans) == 2:
@@ -140,19 +140,19 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(lin
             return next_plan
 
         def listen(progress: Progress) -> None:
-            messages.extend(step.message for step in progress.new if step.step_type is Switchover)
+            messages.extend(step.message for step in progress.new if step.step_type is ClusterSwitchover)
             if busy.ident and not busy.is_alive():
                 fleet.ask(replica, "CONFIG", "SET", "cluster-manual-failover-timeout", 5000)
 
         with Writer(fleet) as writer:
-            view = converge(
+            view = reconcile_cluster(
                 wanted,
                 fleet.directory,
                 fleet.dialer,
                 deadline_s=scenes.DEADLINE_S,
                 progress=listen,
-                may_go_on=lambda: None,
-                decide=decide,
+                check_interrupted=lambda: None,
+                planner=decide,
             )
             busy.join()
         assert roles(view) == {0: 0, 1: 1, 2: 0}
@@ -166,7 +166,7 @@ def test_a_frozen_replica_takes_nothing_over_and_the_others_do(line: str) -> Non
         scenes.run_fresh(fleet)
         fleet.servers[Member(0, 1)].freeze()
         try:
-            with pytest.raises(errors.DeadlineExceeded):
+            with pytest.raises(errors.DeadlineExceededError):
                 scenes.run(fleet, WANTED, deadline_s=12.0)
             assert {s: o for s, o in roles(scenes.look(fleet)).items() if s} == {1: 1, 2: 1}
         finally:
@@ -182,20 +182,20 @@ def test_primaries_retreat_before_members_go_and_these_are_forgotten(line: str) 
         view = scenes.run(fleet, replace(wide, primaries={0: 2, 1: 1, 2: 2}))
         assert [str(node.member) for node in leaving_primaries(wide, view, keep=2)] == ["s0-2", "s2-2"]
 
-        def retreat(spec: Spec, view: View) -> Plan:
-            return plan_retreat(spec, view, keep=2)
+        def retreat(spec: Spec, view: View) -> ClusterPlan:
+            return plan_scale_in(spec, view, keep=2)
 
         with Writer(fleet) as writer:
             # Simulate a run that stopped between its two switchovers. The next run continues.
             assert scenes.take_steps(fleet, 1, wide, retreat) == 1
-            view = converge(
+            view = reconcile_cluster(
                 wide,
                 fleet.directory,
                 fleet.dialer,
                 deadline_s=scenes.DEADLINE_S,
                 progress=scenes.Told(),
-                may_go_on=lambda: None,
-                decide=retreat,
+                check_interrupted=lambda: None,
+                planner=retreat,
             )
             final_roles = roles(view)
             assert max(final_roles.values()) < 2
@@ -216,14 +216,14 @@ def test_roles_alone_are_moved_though_a_former_primary_cannot_follow() -> None:
             fleet.line = "9.1"
             fleet.start(Member(0, 1))
             scenes.run(fleet)
-            view = converge(
+            view = reconcile_cluster(
                 replace(SPEC, primaries={0: 1}),
                 fleet.directory,
                 fleet.dialer,
                 deadline_s=scenes.DEADLINE_S,
                 progress=scenes.Told(),
-                may_go_on=lambda: None,
-                decide=plan_roles,
+                check_interrupted=lambda: None,
+                planner=plan_roles,
             )
             assert view.nodes[Member(0, 1)].version.startswith("9.1")
             assert roles(view)[0] == 1

@@ -268,7 +268,7 @@ def test_one_broken_shard_keeps_no_other_from_being_repaired(line: str) -> None:
         fleet.stop(Member(0, 0), Member(0, 1))
         fleet.start(Member(0, 0), Member(0, 1))
         fleet.ask(Member(2, 1), "CLUSTER", "REPLICATE", before.nodes[Member(1, 0)].node_id)
-        with pytest.raises(errors.Blocked, match="shard 0") as caught:
+        with pytest.raises(errors.BlockedError, match="shard 0") as caught:
             scenes.run(fleet)
         view = caught.value.view
         assert view is not None

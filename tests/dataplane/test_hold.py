@@ -15,14 +15,14 @@ from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster.pause import (
     PAUSE_COMMANDS,
-    disk_troubles,
-    hold_writes,
+    disk_problems,
+    pause_writes,
     plan_pause,
-    release_writes,
-    tell_settings,
+    set_config,
+    unpause_writes,
 )
-from valkeyctl.dataplane.cluster.plan import Plan
-from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.cluster.plan import ClusterPlan
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.pool import TIMEOUT_S
 from valkeyctl.dataplane.view import Role, View
@@ -60,21 +60,21 @@ class Writing:
 
 
 def come_to_rest(fleet: Fleet, primaries: Collection[Member]) -> View:
-    assert tell_settings(fleet.dialer, fleet.directory(), AT_REST) == {}
+    assert set_config(fleet.dialer, fleet.directory(), AT_REST) == {}
     endpoints = {member: fleet.directory()[member] for member in primaries}
-    assert hold_writes(fleet.dialer, endpoints, for_s=60) == {}
+    assert pause_writes(fleet.dialer, endpoints, for_s=60) == {}
 
-    def decide(spec: Spec, view: View) -> Plan:
+    def decide(spec: Spec, view: View) -> ClusterPlan:
         return plan_pause(spec, view, members=spec.members, exactly=True)
 
-    return converge(
+    return reconcile_cluster(
         fleet.spec,
         fleet.directory,
         fleet.dialer,
         deadline_s=20,
         progress=scenes.Told(),
-        may_go_on=lambda: None,
-        decide=decide,
+        check_interrupted=lambda: None,
+        planner=decide,
     )
 
 
@@ -110,7 +110,7 @@ def test_every_copy_has_all_that_was_acknowledged_when_all_stop_at_once(line: st
         writing = Writing(fleet, primary, slot)
         writing.until(500)
         come_to_rest(fleet, [member for member, node in view.nodes.items() if node.slots])
-        assert disk_troubles(fleet.dialer, fleet.directory()) == {}
+        assert disk_problems(fleet.dialer, fleet.directory()) == {}
         held = keys(fleet)
         assert {held[Member(0, 0)], held[Member(0, 1)]} == {writing.acknowledged}
         roles = {member: node.role for member, node in view.nodes.items()}
@@ -146,13 +146,13 @@ def test_writes_go_on_when_they_are_released_or_when_nobody_comes(line: str) -> 
         fleet.start()
         scenes.run(fleet)
         member = Member(0, 0)
-        hold_writes(fleet.dialer, fleet.directory(), for_s=60)
+        pause_writes(fleet.dialer, fleet.directory(), for_s=60)
         writing = Writing(fleet, member, "a")
         assert "paused_actions:write" in str(fleet.ask(member, "INFO", "clients"))
         assert writing.acknowledged == 0
-        assert release_writes(fleet.dialer, fleet.directory()) == {}
+        assert unpause_writes(fleet.dialer, fleet.directory()) == {}
         writing.until(1)
-        hold_writes(fleet.dialer, fleet.directory(), for_s=0.2)
+        pause_writes(fleet.dialer, fleet.directory(), for_s=0.2)
         writing.until(writing.acknowledged + 10)
         fleet.servers[member].kill()
         writing.end()
@@ -164,10 +164,10 @@ def test_who_gives_no_answer_for_a_moment_is_told_all_the_same(line: str) -> Non
         server = fleet.servers[Member(0, 0)]
         server.freeze()
         threading.Timer(1.5 * TIMEOUT_S, server.thaw).start()
-        assert tell_settings(fleet.dialer, fleet.directory(), AT_REST) == {}
+        assert set_config(fleet.dialer, fleet.directory(), AT_REST) == {}
         server.freeze()
         try:
-            assert list(hold_writes(fleet.dialer, fleet.directory(), for_s=1)) == [Member(0, 0)]
+            assert list(pause_writes(fleet.dialer, fleet.directory(), for_s=1)) == [Member(0, 0)]
         finally:
             server.thaw()
 
@@ -178,16 +178,16 @@ def test_it_needs_no_other_rights_than_those_listed(line: str) -> None:
         acl_rules = [f"+{command}" for command in PAUSE_COMMANDS]
         fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
-        assert tell_settings(fleet.dialer, fleet.directory(), AT_REST) == {}
-        assert hold_writes(fleet.dialer, fleet.directory(), for_s=1) == {}
-        assert disk_troubles(fleet.dialer, fleet.directory()) == {}
-        assert release_writes(fleet.dialer, fleet.directory()) == {}
+        assert set_config(fleet.dialer, fleet.directory(), AT_REST) == {}
+        assert pause_writes(fleet.dialer, fleet.directory(), for_s=1) == {}
+        assert disk_problems(fleet.dialer, fleet.directory()) == {}
+        assert unpause_writes(fleet.dialer, fleet.directory()) == {}
         assert fleet.ask(Member(0, 0), "ACL", "LOG") == []
 
 
 def test_a_setting_that_a_server_refuses_is_told_with_its_name(line: str) -> None:
     with Fleet(scenes.spec_of(1, 0), line) as fleet:
         fleet.start()
-        refused = tell_settings(fleet.dialer, fleet.directory(), {"shutdown-on-sigterm": "never"})
+        refused = set_config(fleet.dialer, fleet.directory(), {"shutdown-on-sigterm": "never"})
         assert list(refused) == [Member(0, 0)]
         assert "shutdown-on-sigterm" in str(refused[Member(0, 0)])

@@ -7,7 +7,7 @@ import threading
 from tests.dataplane import scenes
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.client import Reply, Session
-from valkeyctl.dataplane.errors import NoAnswer, Unreachable
+from valkeyctl.dataplane.errors import ReplyTimeoutError, UnreachableError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.pool import ConnectionPool
 
@@ -24,14 +24,14 @@ def test_a_talk_that_was_given_up_leaves_the_next_one_alone(line: str) -> None:
         def given_up(_: Session) -> list[Reply]:
             threads.append(threading.current_thread())
             may_end.wait(10)
-            raise Unreachable("its connection was closed")
+            raise UnreachableError("its connection was closed")
 
         def next_one(session: Session) -> list[Reply]:
             may_end.set()
             threads[0].join(10)
-            return session.ask([("PING",)])
+            return session.execute([("PING",)])
 
         with ConnectionPool(fleet.dialer, timeout_s=1, max_parallel=8) as pool:
-            assert isinstance(pool.each(fleet.directory(), given_up)[MEMBER], NoAnswer)
+            assert isinstance(pool.each(fleet.directory(), given_up)[MEMBER], ReplyTimeoutError)
             assert pool.each(fleet.directory(), next_one) == {MEMBER: [b"PONG"]}
             assert not threads[0].is_alive()

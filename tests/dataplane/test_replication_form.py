@@ -18,7 +18,7 @@ from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.replication.apply import COMMANDS_NEEDED, apply
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.plan import Announce, Promote, Switchover
-from valkeyctl.dataplane.view import Phase, Unreachable, Why
+from valkeyctl.dataplane.view import Phase, Unreachable, UnreachableReason
 
 
 @core_on("9.1")
@@ -91,7 +91,7 @@ def test_the_commands_named_are_enough(line: str) -> None:
         dataset.ask(FIRST, "ACL", "SETUSER", "operator", "-info")
         outcome = datasets.look(dataset).outcomes[FIRST]
         assert isinstance(outcome, Unreachable)
-        assert outcome.why is Why.RIGHT_MISSING
+        assert outcome.reason is UnreachableReason.NO_PERMISSION
 
 
 def test_a_server_in_cluster_mode_is_refused_and_left_alone() -> None:
@@ -112,7 +112,7 @@ def test_a_silent_member_is_unreachable_and_not_absent() -> None:
         view = datasets.look(dataset)
         outcome = view.outcomes[SECOND]
         assert isinstance(outcome, Unreachable)
-        assert outcome.why is Why.NO_ANSWER
+        assert outcome.reason is UnreachableReason.TIMEOUT
         status = report(spec_of(1, formed=True), view)
         assert (status.phase, status.primary) == (Phase.DEGRADED, "t-s0-0")
         assert status.condition("MembersPresent").reason == "NoReply"

@@ -8,7 +8,7 @@ from tests.dataplane import datasets
 from tests.dataplane.datasets import FIRST, SECOND, THIRD, Dataset, Writer, spec_of
 from tests.dataplane.scenes import Told
 from tests.dataplane.servers import PORT
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.replication.apply import apply
 from valkeyctl.dataplane.replication.model import SwitchoverState
 from valkeyctl.dataplane.replication.plan import AbortSwitchover, Switchover, plan
@@ -51,7 +51,7 @@ def test_a_handover_asked_for_twice_is_one(line: str) -> None:
         spec = spec_of(1, formed=True, primary=1)
         dataset.await_listing(FIRST, SECOND)
         next_plan = datasets.what_next(dataset, spec)
-        assert isinstance(next_plan, Round)
+        assert isinstance(next_plan, Steps)
         (step,) = next_plan.actions
         assert isinstance(step, Switchover)
         for _ in range(3):
@@ -64,7 +64,7 @@ def test_a_replica_that_is_not_in_sync_gets_no_role(line: str) -> None:
         datasets.run_fresh(dataset)
         dataset.ask(SECOND, "REPLICAOF", "127.0.0.1", 1)
         next_plan = datasets.what_next(dataset, spec_of(1, formed=True, primary=1))
-        assert isinstance(next_plan, Round)
+        assert isinstance(next_plan, Steps)
         assert not any(isinstance(step, Switchover) for step in next_plan.actions)
 
 
@@ -80,9 +80,9 @@ def test_a_handover_that_does_not_end_is_given_up(line: str, by: str) -> None:
         timeout = ["TIMEOUT", 5000] if by == "itself" else []
         dataset.ask(FIRST, "FAILOVER", "TO", dataset.servers[SECOND].host, PORT, *timeout)
         view = datasets.look(dataset)
-        assert view.nodes[FIRST].handover is SwitchoverState.WAITING
+        assert view.nodes[FIRST].switchover is SwitchoverState.WAITING
         next_plan = plan(dataset.spec, view)
-        assert isinstance(next_plan, Round)
+        assert isinstance(next_plan, Steps)
         assert next_plan.actions == (AbortSwitchover(FIRST),)
         if by == "us":
             apply(next_plan.actions[0], dataset.directory(), dataset.dialer)

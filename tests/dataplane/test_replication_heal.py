@@ -17,8 +17,8 @@ from tests.dataplane.scenes import Told
 from tests.dataplane.servers import NEWEST, PORT, new_address
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.plan import Round
-from valkeyctl.dataplane.replication.apply import converge
+from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.plan import Demote, Promote
 
 SNAPSHOTS = {"save": "3600 1000000"}
@@ -137,7 +137,7 @@ def test_a_replica_promoted_by_hand_is_attached_again_and_it_is_told_what_that_d
         dataset.ask(SECOND, "SET", "stray", "1")
         keys |= dataset.write(FIRST, "b")
         next_plan = datasets.what_next(dataset)
-        assert isinstance(next_plan, Round)
+        assert isinstance(next_plan, Steps)
         (step,) = next_plan.actions
         assert isinstance(step, Demote)
         assert "DATA LOSS" in step.describe()
@@ -220,14 +220,14 @@ def test_nobody_is_promoted_while_others_reach_the_primary() -> None:
         spec = spec_of(1, formed=True, patience_s=0.0)
         endpoints = dataset.directory()
         visible = {**endpoints, FIRST: replace(endpoints[FIRST], address=new_address())}
-        with pytest.raises(errors.DeadlineExceeded) as raised:
-            converge(
+        with pytest.raises(errors.DeadlineExceededError) as raised:
+            reconcile_replication(
                 spec,
                 lambda: visible,
                 dataset.dialer,
                 deadline_s=1.0,
                 progress=Told(),
-                may_go_on=lambda: None,
+                check_interrupted=lambda: None,
             )
         assert "it is running and may be the primary" in raised.value.problem
         assert dataset.told(SECOND)["role"] == "slave"
@@ -245,7 +245,7 @@ def test_a_disk_of_unknown_age_is_not_promoted_while_others_may_be_newer() -> No
         dataset.resume(SECOND)
         away = spec_of(1, formed=True, persistent=True, patience_s=0.0)
         next_plan = datasets.what_next(dataset, away)
-        assert isinstance(next_plan, Round)
+        assert isinstance(next_plan, Steps)
         assert not any(isinstance(step, Promote) for step in next_plan.actions)
         assert any("it may have newer data" in line for line in next_plan.describe())
         dataset.resume(FIRST)
@@ -258,14 +258,14 @@ def test_the_converge_waits_for_a_pod_that_is_away_and_serves_meanwhile() -> Non
         datasets.run_fresh(dataset)
         dataset.kill(FIRST)
         began = time.monotonic()
-        with pytest.raises(errors.DeadlineExceeded) as raised:
-            converge(
+        with pytest.raises(errors.DeadlineExceededError) as raised:
+            reconcile_replication(
                 spec_of(2, formed=True),
                 dataset.directory,
                 dataset.dialer,
                 deadline_s=2.0,
                 progress=Told(),
-                may_go_on=lambda: None,
+                check_interrupted=lambda: None,
             )
         assert time.monotonic() - began < TIMEOUT_S
         assert "s0-0: wait until its Pod is running" in raised.value.problem

@@ -17,7 +17,7 @@ from tests.dataplane.test_weigh import fill
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import View
@@ -49,14 +49,14 @@ def fleet_info(fleet: Fleet, shard: int) -> dict[str, str]:
 
 def run(fleet: Fleet, spec: Spec, warned: list[str], **settings: str) -> View:
     check = CapacityCheck(fleet.dialer, settings, warned.append)
-    return converge(
+    return reconcile_cluster(
         spec,
         fleet.directory,
         fleet.dialer,
         deadline_s=LONG_S,
         progress=scenes.Told(),
-        may_go_on=lambda: None,
-        decide=lambda spec, view: check.judge(spec, view, plan(spec, view)),
+        check_interrupted=lambda: None,
+        planner=lambda spec, view: check.filter_plan(spec, view, plan(spec, view)),
     )
 
 
@@ -68,7 +68,7 @@ def keys(fleet: Fleet) -> int:
 def test_what_would_stop_writes_is_refused_before_a_slot_moves(line: str) -> None:
     with filled(line, 0.85) as fleet:
         before, count = scenes.layout_of(scenes.look(fleet)), keys(fleet)
-        with pytest.raises(errors.Blocked) as refused:
+        with pytest.raises(errors.BlockedError) as refused:
             run(fleet, THREE, [])
         assert "shard 0 would need about 23 of 21 MB of `maxmemory`" in str(refused.value)
         assert "`noeviction` refuses writes" in str(refused.value)
@@ -82,7 +82,7 @@ def test_what_was_moved_in_part_can_go_back(line: str) -> None:
     """A scale-in without the check stops in the middle of a migration, with the remaining shards full."""
     with filled(line, 0.85, slots=16) as fleet:
         count = keys(fleet)
-        with pytest.raises(errors.Blocked):
+        with pytest.raises(errors.BlockedError):
             scenes.run(fleet, THREE)
         run(fleet, FOUR, [])
         assert scenes.layout_of(scenes.look(fleet)) == dict(enumerate(FOUR.layout))

@@ -15,7 +15,7 @@ from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster import migrate
-from valkeyctl.dataplane.cluster.apply import COMMANDS_NEEDED, REQUIRED_COMMANDS_SINCE_9
+from valkeyctl.dataplane.cluster.apply import REQUIRED_COMMANDS, REQUIRED_COMMANDS_SINCE_9
 from valkeyctl.dataplane.model import Member, Migration, Spec
 from valkeyctl.dataplane.slots import Layout, parse_layout, planned_layout, slots_moved
 from valkeyctl.dataplane.view import View
@@ -75,8 +75,8 @@ def scale(fleet: Fleet, spec: Spec, told: scenes.Told | None = None) -> View:
 
 def meet_all(fleet: Fleet, spec: Spec) -> None:
     """Join new members to the cluster without migrating slots."""
-    with contextlib.suppress(errors.Blocked):
-        scenes.run(fleet, replace(spec, may_move=False))
+    with contextlib.suppress(errors.BlockedError):
+        scenes.run(fleet, replace(spec, allow_migration=False))
 
 
 def assert_kept(fleet: Fleet, written: Written, keys: dict[str, str]) -> None:
@@ -181,7 +181,7 @@ def test_while_slots_stay_one_that_was_on_its_way_to_a_newer_server_is_ended(
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
         keys = scenes.write(fleet, Member(0, 0), spec.layout[3] & first.layout[0])
         killed_at(monkeypatch, fleet, spec, phase)
-        view = scenes.run(fleet, replace(spec, slots_stay=True))
+        view = scenes.run(fleet, replace(spec, keep_slots=True))
         assert not any(node.migrating or node.importing for node in view.nodes.values())
         taken = view.nodes[Member(3, 0)].slots
         assert len(taken) == (0 if phase == "send" else 1)
@@ -388,7 +388,7 @@ def test_a_move_that_servers_fail_is_told_in_their_words_and_tried_again() -> No
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
         fleet.ask(Member(0, 0), "CONFIG", "SET", "primaryauth", "wrong")
         reports = scenes.Told()
-        with pytest.raises(errors.Blocked) as caught:
+        with pytest.raises(errors.BlockedError) as caught:
             scenes.run(fleet, spec, told=reports)
         assert "s0-0: migrate slots 4096-5460 to s3-0 (CLUSTER MIGRATESLOTS) failed 5 times" in str(caught.value)
         assert "WRONGPASS" in str(caught.value)
@@ -409,7 +409,7 @@ def test_needs_no_other_rights_than_those_listed(line: str, method: str) -> None
         keys = fill(fleet)
         four = declared(4, 0, planned_layout(4, first.layout), method)
         spec = become(fleet, four)
-        names = [*COMMANDS_NEEDED, *(REQUIRED_COMMANDS_SINCE_9 if line == "9.1" else ())]
+        names = [*REQUIRED_COMMANDS, *(REQUIRED_COMMANDS_SINCE_9 if line == "9.1" else ())]
         for member in spec.members:
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names))
         fleet.login = Credentials("op", "secret")
@@ -465,7 +465,7 @@ def test_an_agent_moves_nothing_and_says_what_is_to_be_moved() -> None:
     with Fleet(first, "9.1") as fleet:
         scenes.run_fresh(fleet)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
-        error = scenes.blocked_reason(fleet, replace(spec, may_move=False))
+        error = scenes.blocked_reason(fleet, replace(spec, allow_migration=False))
         assert "4096 slots are not on their desired shard" in str(error)
         assert "`pulumi up` to migrate them" in str(error)
         view = scenes.look(fleet, spec)

@@ -18,8 +18,8 @@ from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import DirectDialer, Session
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.sentinel.apply import move
-from valkeyctl.dataplane.sentinel.state import ReportedPrimary, word_of
+from valkeyctl.dataplane.sentinel.apply import run_switchover
+from valkeyctl.dataplane.sentinel.state import ReportedPrimary, primary_reported_by
 
 FIRST, SECOND, THIRD = Member(0, 0), Member(0, 1), Member(0, 2)
 
@@ -104,13 +104,13 @@ def test_in_a_failover_their_word_is_for_whom_they_have_promoted(dataset: Datase
         spec = dataset.spec
         dataset.run(spec)
         dataset.servers[FIRST].kill()
-        reported, promoting = ReportedPrimary(decides=True, primary=FIRST), True
+        reported, promoting = ReportedPrimary(authoritative=True, primary=FIRST), True
         while promoting and reported.primary == FIRST:
             views = dataset.look(spec).sentinels
-            reported = word_of(spec, views)
+            reported = primary_reported_by(spec, views)
             promoting = not any(o.monitored and o.monitored.failover_state == "reconf_slaves" for o in views.values())
         promoted = next(member for member in (SECOND, THIRD) if dataset.role(member) == "master")
-        assert reported == ReportedPrimary(decides=True, primary=promoted)
+        assert reported == ReportedPrimary(authoritative=True, primary=promoted)
 
 
 @core_on("8.1")
@@ -122,7 +122,7 @@ def test_the_role_is_handed_over_under_a_writer(dataset: Dataset) -> None:
         for wanted in (THIRD, FIRST):
             with StubbornWriter(dataset) as writer:
                 reports = Told()
-                dataset.run(replace(spec, wanted=wanted), told=reports)
+                dataset.run(replace(spec, requested_primary=wanted), told=reports)
                 time.sleep(0.2)
             dataset.assert_as_declared(spec, wanted)
             assert len([line for line in reports.done if "switch over orders" in line]) == 1, reports.done
@@ -131,14 +131,14 @@ def test_the_role_is_handed_over_under_a_writer(dataset: Dataset) -> None:
             for member in spec.servers:
                 assert dataset.ask(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
         rerun_reports = Told()
-        dataset.run(replace(spec, wanted=FIRST), told=rerun_reports)
+        dataset.run(replace(spec, requested_primary=FIRST), told=rerun_reports)
         assert rerun_reports.done == ()
 
 
 def test_newer_sentinels_hand_over_between_older_servers() -> None:
     with Dataset("8.1", members=2, newer=True) as dataset:
         dataset.start()
-        spec = replace(dataset.spec, wanted=SECOND)
+        spec = replace(dataset.spec, requested_primary=SECOND)
         reports = Told()
         with StubbornWriter(dataset) as writer:
             dataset.run(spec, told=reports)
@@ -154,9 +154,9 @@ def test_a_handover_stopped_after_each_step_is_finished_by_the_next_run(dataset:
         dataset.run(spec)
         with StubbornWriter(dataset) as writer:
             for _ in range(8):
-                if not dataset.take_steps(replace(spec, wanted=SECOND), 1):
+                if not dataset.take_steps(replace(spec, requested_primary=SECOND), 1):
                     break
-            dataset.run(replace(spec, wanted=SECOND))
+            dataset.run(replace(spec, requested_primary=SECOND))
         dataset.assert_as_declared(spec, SECOND)
         assert writer.lost(SECOND) == []
 
@@ -178,7 +178,7 @@ def test_sentinels_follow_a_role_that_moved_without_them(dataset: Dataset, *, pr
             endpoint = dataset.server_directory()[FIRST]
             session = Session(endpoint, DirectDialer(APPLICATION), 5.0)
             address = dataset.address(THIRD)
-            move(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 2000))
+            run_switchover(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 2000))
             session.close()
             assert dataset.role(THIRD) == "master"
             dataset.run(spec)
@@ -199,8 +199,8 @@ def test_a_replica_that_cannot_catch_up_takes_nothing_over_and_writes_go_on(data
             session = Session(dataset.server_directory()[FIRST], DirectDialer(APPLICATION), 5.0)
             with StubbornWriter(dataset) as writer:
                 address = dataset.address(SECOND)
-                with pytest.raises(errors.ErrorReply, match="remains the primary"):
-                    move(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 300))
+                with pytest.raises(errors.ReplyError, match="remains the primary"):
+                    run_switchover(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 300))
                 count, deadline = len(writer.acknowledged), time.monotonic() + TIMEOUT_S
                 while len(writer.acknowledged) < count + 10:
                     assert time.monotonic() < deadline, "nothing is written any more"

@@ -67,7 +67,7 @@ def test_refuses_a_certificate_with_another_name(tmp_path: Path, name: str) -> N
     authority = Authority(tmp_path)
     with (
         listening(authority.server(name)) as endpoint,
-        pytest.raises(errors.ConnectFailed, match=r"TLS failed: .*CERTIFICATE_VERIFY_FAILED"),
+        pytest.raises(errors.ConnectFailedError, match=r"TLS failed: .*CERTIFICATE_VERIFY_FAILED"),
     ):
         dialer(authority).dial(endpoint, 5)
 
@@ -75,7 +75,7 @@ def test_refuses_a_certificate_with_another_name(tmp_path: Path, name: str) -> N
 def test_refuses_a_certificate_that_nobody_vouches_for(tmp_path: Path) -> None:
     with (
         listening(Authority(tmp_path / "one").server(NAME)) as endpoint,
-        pytest.raises(errors.ConnectFailed, match="Check that the server has TLS enabled"),
+        pytest.raises(errors.ConnectFailedError, match="Check that the server has TLS enabled"),
     ):
         dialer(Authority(tmp_path / "other")).dial(endpoint, 5)
 

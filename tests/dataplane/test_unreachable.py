@@ -20,7 +20,7 @@ from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.view import Absent, Outcome, Phase, Unreachable, Why
+from valkeyctl.dataplane.view import Absent, Outcome, Phase, Unreachable, UnreachableReason
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
 ONE = scenes.spec_of(1, 0)
@@ -92,31 +92,47 @@ def outcome_of(endpoint: Endpoint, *, password: str | None = None) -> Unreachabl
 @pytest.mark.parametrize(
     ("answer", "why", "text"),
     [
-        (always(b"-LOADING server is loading the dataset in memory\r\n"), Why.LOADING, "still loading its dataset"),
-        (always(b"-NOAUTH Authentication required.\r\n"), Why.AUTH_FAILED, "authentication failed"),
-        (always(b"-WRONGPASS invalid username-password pair\r\n"), Why.AUTH_FAILED, "password in the Secret"),
-        (always(b"-NOPERM User default has no permissions\r\n"), Why.RIGHT_MISSING, "ACL rules"),
-        (always(b"-ERR something is odd\r\n"), Why.ERROR_REPLY, "something is odd"),
-        (always(b"-ERR This instance has cluster support disabled\r\n"), Why.ERROR_REPLY, "cluster support disabled"),
-        (always(b"-ERR max number of clients reached\r\n"), Why.CONNECT_FAILED, "max number of clients"),
-        (always(b"+OK\r\n"), Why.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (always(b":1\r\n"), Why.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (always(b"$-1\r\n"), Why.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (always(b"*0\r\n"), Why.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (always(b"$5\r\n\xff\xfe\xfd\xfc\xfb\r\n"), Why.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (always(b"HTTP/1.1 400 Bad Request\r\n\r\n"), Why.INVALID_REPLY, "not valid RESP"),
-        (always(b"$nonsense\r\n"), Why.INVALID_REPLY, "cannot parse the reply"),
-        (hangs_up, Why.CONNECT_FAILED, ""),
-        (drips, Why.NO_ANSWER, "no reply within 0.7 s"),
-        (is_silent, Why.NO_ANSWER, "reply"),
+        (
+            always(b"-LOADING server is loading the dataset in memory\r\n"),
+            UnreachableReason.LOADING,
+            "still loading its dataset",
+        ),
+        (always(b"-NOAUTH Authentication required.\r\n"), UnreachableReason.AUTH_FAILED, "authentication failed"),
+        (
+            always(b"-WRONGPASS invalid username-password pair\r\n"),
+            UnreachableReason.AUTH_FAILED,
+            "password in the Secret",
+        ),
+        (always(b"-NOPERM User default has no permissions\r\n"), UnreachableReason.NO_PERMISSION, "ACL rules"),
+        (always(b"-ERR something is odd\r\n"), UnreachableReason.ERROR_REPLY, "something is odd"),
+        (
+            always(b"-ERR This instance has cluster support disabled\r\n"),
+            UnreachableReason.ERROR_REPLY,
+            "cluster support disabled",
+        ),
+        (always(b"-ERR max number of clients reached\r\n"), UnreachableReason.CONNECT_FAILED, "max number of clients"),
+        (always(b"+OK\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
+        (always(b":1\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
+        (always(b"$-1\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
+        (always(b"*0\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
+        (
+            always(b"$5\r\n\xff\xfe\xfd\xfc\xfb\r\n"),
+            UnreachableReason.INVALID_REPLY,
+            "not that of a Valkey cluster node",
+        ),
+        (always(b"HTTP/1.1 400 Bad Request\r\n\r\n"), UnreachableReason.INVALID_REPLY, "not valid RESP"),
+        (always(b"$nonsense\r\n"), UnreachableReason.INVALID_REPLY, "cannot parse the reply"),
+        (hangs_up, UnreachableReason.CONNECT_FAILED, ""),
+        (drips, UnreachableReason.TIMEOUT, "no reply within 0.7 s"),
+        (is_silent, UnreachableReason.TIMEOUT, "reply"),
     ],
 )
-def test_tells_failures_apart(answer: Callable[[socket.socket], None], why: Why, text: str) -> None:
+def test_tells_failures_apart(answer: Callable[[socket.socket], None], why: UnreachableReason, text: str) -> None:
     with something_that_answers(answer) as endpoint:
         began = time.monotonic()
         outcome = outcome_of(endpoint)
         assert time.monotonic() - began < TIMEOUT_S
-        assert outcome.why is why, outcome.detail
+        assert outcome.reason is why, outcome.detail
         assert text in outcome.detail
 
 
@@ -125,13 +141,13 @@ def test_tells_a_login_apart_that_the_server_did_not_expect() -> None:
         always(b"-ERR AUTH <password> called without any password configured for the default user.\r\n")
     ) as endpoint:
         outcome = outcome_of(endpoint, password="hunter2")  # noqa: S106
-        assert outcome.why is Why.AUTH_FAILED
+        assert outcome.reason is UnreachableReason.AUTH_FAILED
         assert "hunter2" not in repr(outcome)
 
 
 def test_nobody_listening_is_unreachable_and_no_endpoint_is_absent() -> None:
     endpoint = Endpoint(Member(0, 0), "t-s0-0", "t-s0-0.t-headless.test.svc", new_address(), PORT, PORT + 10000)
-    assert outcome_of(endpoint).why is Why.NOT_LISTENING
+    assert outcome_of(endpoint).reason is UnreachableReason.NOT_LISTENING
     view = observe(ONE, {}, DirectDialer(Credentials()))
     assert view.outcomes == {Member(0, 0): Absent(Member(0, 0))}
 
@@ -148,7 +164,7 @@ def test_a_silent_member_holds_up_no_other(line: str) -> None:
         assert took_s < TIMEOUT_S
         silent = view.outcomes[Member(0, 1)]
         assert isinstance(silent, Unreachable)
-        assert silent.why is Why.NO_ANSWER
+        assert silent.reason is UnreachableReason.TIMEOUT
         assert len(view.nodes) == 5
 
 
@@ -171,7 +187,7 @@ def test_a_member_that_could_not_be_reached_for_a_moment_is_tried_once_more() ->
         def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
             if not tried:
                 tried.append(endpoint)
-                raise errors.ConnectFailed("the tunnel couldn't be opened in time", where=endpoint.pod)
+                raise errors.ConnectFailedError("the tunnel couldn't be opened in time", where=endpoint.pod)
             return super().dial(endpoint, timeout_s)
 
     tried: list[Endpoint] = []
@@ -189,7 +205,7 @@ def test_a_frozen_replica_is_awaited_and_nothing_is_written_meanwhile(line: str)
         fleet.servers[Member(0, 1)].freeze()
         running = {m: e for m, e in fleet.directory().items() if m != Member(0, 1)}
         before = scenes.commands_counted(fleet, running)
-        with pytest.raises(errors.DeadlineExceeded, match="s0-1: wait until it responds"):
+        with pytest.raises(errors.DeadlineExceededError, match="s0-1: wait until it responds"):
             scenes.run(fleet, deadline_s=4)
         scenes.assert_only_reads(before, scenes.commands_counted(fleet, running))
         threading.Timer(1.0, fleet.servers[Member(0, 1)].thaw).start()
@@ -203,7 +219,7 @@ def test_a_frozen_primary_is_taken_over_from_and_taken_back(line: str) -> None:
         scenes.run(fleet)
         keys = scenes.write(fleet, Member(0, 0), SPEC.layout[0])
         fleet.servers[Member(0, 0)].freeze()
-        with pytest.raises(errors.DeadlineExceeded) as caught:
+        with pytest.raises(errors.DeadlineExceededError) as caught:
             scenes.run(fleet, deadline_s=9)
         view = caught.value.view
         assert view is not None
@@ -241,7 +257,7 @@ def test_a_loading_member_is_live_and_awaited(line: str) -> None:
         fleet.servers[member].start()
         outcome = await_port(fleet)
         assert isinstance(outcome, Unreachable)
-        assert outcome.why is Why.LOADING
+        assert outcome.reason is UnreachableReason.LOADING
         assert outcome.node_id == node_id
         view = scenes.run(fleet)
         assert view.nodes[member].keys == 800
@@ -250,10 +266,10 @@ def test_a_loading_member_is_live_and_awaited(line: str) -> None:
 def await_port(fleet: Fleet) -> Outcome:
     """Return the first observation of a newly started server that gets a response."""
     deadline = time.monotonic() + 10
-    silent = {Why.NOT_LISTENING, Why.CONNECT_FAILED, Why.NO_ANSWER}
+    silent = {UnreachableReason.NOT_LISTENING, UnreachableReason.CONNECT_FAILED, UnreachableReason.TIMEOUT}
     while True:
         outcome = scenes.look(fleet).outcomes[Member(0, 0)]
-        if not (isinstance(outcome, Unreachable) and outcome.why in silent):
+        if not (isinstance(outcome, Unreachable) and outcome.reason in silent):
             return outcome
         assert time.monotonic() < deadline
         time.sleep(0.02)

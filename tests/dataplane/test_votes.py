@@ -9,7 +9,7 @@ from tests.dataplane.follower import writing
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.cluster.apply import apply
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.steps import Switchover
+from valkeyctl.dataplane.steps import ClusterSwitchover
 
 SPEC = scenes.spec_of(3, 1, node_timeout_ms=5000, formed=True)
 
@@ -25,7 +25,7 @@ def test_a_handover_whose_request_for_votes_is_lost_is_asked_for_again_at_once(l
                 for voter in voters:
                     fleet.ask(replica, "DEBUG", "CLUSTERLINK", "KILL", "to", voter)
                 began = time.monotonic()
-                apply(Switchover(replica, primary), fleet.directory(), fleet.dialer)
+                apply(ClusterSwitchover(replica, primary), fleet.directory(), fleet.dialer)
                 took_s = time.monotonic() - began
                 assert fleet.ask(replica, "ROLE")[0] == "master"
             assert written.errors == []

@@ -13,12 +13,12 @@ from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import progress
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster import rebalance
-from valkeyctl.dataplane.cluster.apply import COMMANDS_NEEDED
-from valkeyctl.dataplane.cluster.migrate import giving, weigh
+from valkeyctl.dataplane.cluster.apply import REQUIRED_COMMANDS
+from valkeyctl.dataplane.cluster.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.pool import ConnectionPool
-from valkeyctl.dataplane.progress import MB, Weight
+from valkeyctl.dataplane.progress import MB, SlotSizes
 from valkeyctl.dataplane.slots import SlotSet, planned_layout, union
 
 THREE = Spec("t", 3, 0, planned_layout(3), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
@@ -40,10 +40,10 @@ def fill(fleet: Fleet, shard: int, slots: SlotSet, count: int) -> None:
         pipe.execute()
 
 
-def weighed(fleet: Fleet, spec: Spec) -> Weight:
+def weighed(fleet: Fleet, spec: Spec) -> SlotSizes:
     state = ClusterState(spec, scenes.look(fleet, spec))
     with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as pool:
-        return weigh(pool, giving(state), fleet.directory())
+        return measure_slots(pool, outgoing_slots(state), fleet.directory())
 
 
 def assert_about(size: float, count: int) -> None:
@@ -82,17 +82,17 @@ def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unk
         state = ClusterState(two, scenes.look(fleet, two))
         fleet.servers[Member(2, 0)].freeze()
         with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as pool:
-            weight = weigh(pool, giving(state), fleet.directory())
+            weight = measure_slots(pool, outgoing_slots(state), fleet.directory())
         fleet.servers[Member(2, 0)].thaw()
         assert weight.unknown == THREE.layout[2]
         assert sum(weight.keys.values()) == 150
 
-        names = [name for name in COMMANDS_NEEDED if name != "cluster|countkeysinslot"]
+        names = [name for name in REQUIRED_COMMANDS if name != "cluster|countkeysinslot"]
         for member in THREE.members:
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names))
         fleet.login = Credentials("op", "secret")
         with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as pool:
-            weight = weigh(pool, giving(state), fleet.directory())
+            weight = measure_slots(pool, outgoing_slots(state), fleet.directory())
         assert weight.unknown == union(THREE.layout[1:])
         assert weight.keys == {}
 

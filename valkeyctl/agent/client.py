@@ -24,12 +24,12 @@ from valkeyctl.dataplane.client import SocketConnection, open_tcp
 from valkeyctl.dataplane.info import parse_info
 
 Command = Sequence[str | int | bytes]
-Secure = Callable[[socket.socket], socket.socket]
+TlsHandshake = Callable[[socket.socket], socket.socket]
 """A function that does the TLS handshake on a new connection. Raises OSError."""
 
 
 @dataclass(frozen=True)
-class ErrorReply:
+class ReplyError:
     """An error reply to one command, verbatim: "LOADING Valkey is loading the dataset in memory"."""
 
     text: str
@@ -40,10 +40,10 @@ class ErrorReply:
         return self.text.partition(" ")[0]
 
 
-Reply = bytes | int | None | ErrorReply | list["Reply"]
+Reply = bytes | int | None | ReplyError | list["Reply"]
 
 
-class MalformedReply(Exception):  # noqa: N818
+class MalformedReplyError(Exception):
     """A reply that is not valid RESP, or that has an unexpected type."""
 
 
@@ -55,13 +55,13 @@ class _Parser(_RESP2Parser):
 
     @classmethod
     def parse_error(cls, response: str) -> Any:
-        return ErrorReply(response)
+        return ReplyError(response)
 
 
-class Link:
+class ServerConnection:
     """One connection to one server, for one thread. After a failure, every further command raises OSError."""
 
-    def __init__(self, address: str, port: int, timeout_s: float, secure: Secure | None = None) -> None:
+    def __init__(self, address: str, port: int, timeout_s: float, tls: TlsHandshake | None = None) -> None:
         """Connect over TCP, or to a Unix socket if `address` is a path.
 
         `timeout_s` limits connecting, and each read and write. Raises ConnectionRefusedError if no server listens,
@@ -70,7 +70,7 @@ class Link:
         # Opened here, because valkey-py would replace the error types above with one of its own.
         plain = _open_unix(address, timeout_s) if address.startswith("/") else open_tcp(address, port, timeout_s)
         try:
-            sock = plain if secure is None else secure(plain)
+            sock = plain if tls is None else tls(plain)
         except BaseException:
             plain.close()
             raise
@@ -87,21 +87,21 @@ class Link:
         )
         self._connection.connect()
 
-    def sign_in(self, password: bytes, user: str = "") -> ErrorReply | None:
+    def authenticate(self, password: bytes, user: str = "") -> ReplyError | None:
         """Send AUTH, by default for the `default` user, and return the error reply if any. Raises as `ask`."""
-        reply = self.ask(("AUTH", user, password) if user else ("AUTH", password))[0]
-        return reply if isinstance(reply, ErrorReply) else None
+        reply = self.execute(("AUTH", user, password) if user else ("AUTH", password))[0]
+        return reply if isinstance(reply, ReplyError) else None
 
-    def ask(self, *commands: Command) -> list[Reply]:
+    def execute(self, *commands: Command) -> list[Reply]:
         """Send the commands as one pipeline and return their replies in order, error replies included.
 
-        Raises TimeoutError or ConnectionResetError, in which case the commands may have run, and MalformedReply.
+        Raises TimeoutError or ConnectionResetError, in which case the commands may have run, and MalformedReplyError.
         """
-        self.tell(*commands)
+        self.send(*commands)
         with _translated_errors():
             return [cast("Reply", self._connection.read_response(disable_decoding=True)) for _ in commands]
 
-    def tell(self, *commands: Command) -> None:
+    def send(self, *commands: Command) -> None:
         """Send commands without reading a reply. Raises TimeoutError or ConnectionResetError."""
         with _translated_errors():
             self._connection.send_packed_command(self._connection.pack_commands(commands), check_health=False)
@@ -110,7 +110,7 @@ class Link:
         """Return the file descriptor, for `select`. It becomes readable when the server closes the connection."""
         return self._socket.fileno()
 
-    def gone(self) -> bool:
+    def is_closed(self) -> bool:
         """Return whether either side has closed the connection. Only valid while no reply is outstanding."""
         return self.fileno() < 0 or bool(select.select([self], [], [], 0)[0])
 
@@ -118,34 +118,34 @@ class Link:
         """Close the connection. Idempotent; never raises."""
         self._connection.disconnect()
 
-    def __enter__(self) -> Link:
+    def __enter__(self) -> ServerConnection:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
 
-def connected(
+def connect_authenticated(
     address: str,
     port: int,
     passwords: Iterable[bytes],
     timeout_s: float,
     *,
     user: str = "",
-    secure: Secure | None = None,
-) -> Link:
+    tls: TlsHandshake | None = None,
+) -> ServerConnection:
     """Return a connection that is authenticated with the first password that the server accepts.
 
     Raises PermissionError if the server accepts none, and otherwise as `Link` and `Link.ask`.
     """
     candidates = tuple(passwords)
     if not candidates:
-        Link(address, port, timeout_s, secure).close()  # A server that is down is reported as such, even so.
+        ServerConnection(address, port, timeout_s, tls).close()  # A server that is down is reported as such, even so.
     reason = "no password is known"
     for password in candidates:
-        link = Link(address, port, timeout_s, secure)
+        link = ServerConnection(address, port, timeout_s, tls)
         try:
-            error = link.sign_in(password, user)
+            error = link.authenticate(password, user)
         except BaseException:
             link.close()
             raise
@@ -156,16 +156,16 @@ def connected(
     raise PermissionError(reason)
 
 
-def text_of(reply: Reply) -> bytes:
-    """Return a string reply. Raises MalformedReply for any other type."""
+def string_reply(reply: Reply) -> bytes:
+    """Return a string reply. Raises MalformedReplyError for any other type."""
     if not isinstance(reply, bytes):
-        raise MalformedReply("expected a string reply")
+        raise MalformedReplyError("expected a string reply")
     return reply
 
 
-def fields_of(reply: Reply) -> dict[str, str]:
-    """Return the fields of a reply to `INFO`. Raises MalformedReply if the reply is not a string."""
-    return parse_info(text_of(reply))
+def info_fields(reply: Reply) -> dict[str, str]:
+    """Return the fields of a reply to `INFO`. Raises MalformedReplyError if the reply is not a string."""
+    return parse_info(string_reply(reply))
 
 
 @contextmanager
@@ -178,7 +178,7 @@ def _translated_errors() -> Generator[None]:
     except exceptions.ConnectionError as error:
         raise ConnectionResetError(f"the server closed the connection: {error}") from error
     except (exceptions.InvalidResponse, ValueError) as error:
-        raise MalformedReply("the reply is not valid RESP") from error
+        raise MalformedReplyError("the reply is not valid RESP") from error
 
 
 def _open_unix(path: str, timeout_s: float) -> socket.socket:

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from valkeyctl.agent.config.files import read_shared
-from valkeyctl.agent.member_status import Follower, MemberStatus, Owner
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.agent.member_status import MemberStatus, ShardReplica, SlotOwner
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import SlotSet
@@ -21,33 +21,33 @@ from valkeyctl.dataplane.view import Peer, Role
 # An RDB file starts with a nine-byte magic string, followed by AUX fields (the byte 0xFA, a name and a value) and then
 # the keys. A string is encoded either as a length and its bytes, or as a small integer.
 
-HEAD_BYTES = 4096
+RDB_HEADER_BYTES = 4096
 """Bytes to read from the start of an RDB file. The AUX fields take a few hundred."""
 _MAGIC = (b"REDIS", b"VALKEY")
 _OPCODE_AUX, _OPCODE_EOF = 0xFA, 0xFF
 
 
 @dataclass(frozen=True)
-class Head:
+class RdbHeader:
     """The metadata in an RDB header. Missing fields are "" or None.
 
     Attributes:
         replication_id: The replication stream that the file was saved from.
         offset: The position in that stream, in bytes.
         empty: True only if the file certainly has no keys.
-        begun_at: Unix time in whole seconds at which the save began. The file has all earlier writes.
+        started_at: Unix time in whole seconds at which the save began. The file has all earlier writes.
     """
 
     replication_id: str = ""
     offset: int | None = None
     empty: bool = False
-    begun_at: int | None = None
+    started_at: int | None = None
 
 
-def read_head(start: bytes) -> Head:
-    """Parse the first `HEAD_BYTES` of an RDB file. Returns a default `Head` if they are malformed."""
+def parse_rdb_header(start: bytes) -> RdbHeader:
+    """Parse the first `RDB_HEADER_BYTES` of an RDB file. Returns a default `RdbHeader` if they are malformed."""
     if not start.startswith(_MAGIC):
-        return Head()
+        return RdbHeader()
     fields: dict[bytes, bytes] = {}
     try:
         at = 9
@@ -58,9 +58,9 @@ def read_head(start: bytes) -> Head:
         offset = int(fields[b"repl-offset"]) if b"repl-offset" in fields else None
         begun_at = int(fields[b"ctime"]) if b"ctime" in fields else None
     except (IndexError, ValueError):
-        return Head()
+        return RdbHeader()
     replication_id = fields.get(b"repl-id", b"").decode("ascii", "replace")
-    return Head(replication_id, offset, empty=next_opcode == _OPCODE_EOF, begun_at=begun_at)
+    return RdbHeader(replication_id, offset, empty=next_opcode == _OPCODE_EOF, started_at=begun_at)
 
 
 def _read_string(start: bytes, at: int) -> tuple[bytes, int]:
@@ -98,16 +98,16 @@ def _read_integer(start: bytes, at: int, encoding: int) -> tuple[bytes, int]:
 # ----------------------------------------------------------------------------------------------------------------------
 # The cluster state that a stopped server left on disk, and the data that it would load.
 
-NODE_TABLE, SNAPSHOT = "nodes.conf", "dump.rdb"
-LOG_FOLDER, LOG_MANIFEST = "appendonlydir", "appendonly.aof.manifest"
-LOG_TO_BE = "temp-appendonly.aof.incr"
+NODE_TABLE, RDB_FILE = "nodes.conf", "dump.rdb"
+AOF_DIRECTORY, AOF_MANIFEST = "appendonlydir", "appendonly.aof.manifest"
+TEMPORARY_AOF = "temp-appendonly.aof.incr"
 """The temporary AOF that a server writes after a full sync. The manifest lists it only once the rewrite is done."""
 
 MemberNamed = Callable[[str], Member | None]
 """A function that maps an announced host name to its member, or to None if the name is foreign."""
 
 
-class Unreadable(ValueError):  # noqa: N818
+class NodeTableError(ValueError):
     """An error raised when `nodes.conf` exists but cannot be parsed, so the member's status is unknown."""
 
 
@@ -122,7 +122,7 @@ def read_disk(
         folder: The server's data directory.
         member: The member that owns the directory.
         member_named: Resolves the host names in `nodes.conf`.
-        appendonly: Whether the server will load the AOF rather than the RDB file (see `loads_log`).
+        appendonly: Whether the server will load the AOF rather than the RDB file (see `loads_aof`).
         always: Whether the server runs with `appendfsync always`.
 
     Raises:
@@ -136,7 +136,7 @@ def read_disk(
         epoch = _current_epoch(table)
         myself, others = node_table(table)
     except (ValueError, IndexError, KeyError) as error:
-        raise Unreadable(f"cannot parse {NODE_TABLE}: {error}") from error
+        raise NodeTableError(f"cannot parse {NODE_TABLE}: {error}") from error
     return MemberStatus(
         member=member,
         node_id=myself.node_id,
@@ -148,11 +148,11 @@ def read_disk(
         current_epoch=epoch,
         data=_data(folder, myself.role, appendonly=appendonly, always=always),
         owners=owners(myself.primary_id, others.values(), member_named),
-        followers=followers(myself.primary_id or myself.node_id, others.values(), member_named),
+        shard_replicas=shard_replicas(myself.primary_id or myself.node_id, others.values(), member_named),
     )
 
 
-def read_data(folder: Path, *, appendonly: bool, always: bool) -> Data:
+def read_data(folder: Path, *, appendonly: bool, always: bool) -> DataState:
     """Return the data that the server of a replication group would load. See `read_disk`. Raises OSError.
 
     The disk does not record the server's role, so files without keys and without an offset count as no data.
@@ -160,19 +160,19 @@ def read_data(folder: Path, *, appendonly: bool, always: bool) -> Data:
     return _data(folder, Role.REPLICA, appendonly=appendonly, always=always)
 
 
-def owners(primary_id: str, others: Iterable[Peer], member_named: MemberNamed) -> tuple[Owner, ...]:
+def owners(primary_id: str, others: Iterable[Peer], member_named: MemberNamed) -> tuple[SlotOwner, ...]:
     """Return the other nodes that own slots, and the primary `primary_id` ("" for none) even if it owns none."""
     return tuple(
-        Owner(peer.node_id, member_named(peer.host), peer.config_epoch, peer.slots)
+        SlotOwner(peer.node_id, member_named(peer.host), peer.config_epoch, peer.slots)
         for peer in others
         if peer.slots or peer.node_id == primary_id
     )
 
 
-def followers(shard_id: str, others: Iterable[Peer], member_named: MemberNamed) -> tuple[Follower, ...]:
+def shard_replicas(shard_id: str, others: Iterable[Peer], member_named: MemberNamed) -> tuple[ShardReplica, ...]:
     """Return the other nodes that are replicas of the primary with the node ID `shard_id`."""
     return tuple(
-        Follower(peer.node_id, member_named(peer.host), peer.primary_id)
+        ShardReplica(peer.node_id, member_named(peer.host), peer.primary_id)
         for peer in others
         if peer.role is Role.REPLICA and peer.primary_id == shard_id
     )
@@ -188,13 +188,13 @@ def persistence(*files: str) -> tuple[bool, bool]:
     return values["appendonly"] == "yes", values["appendfsync"] == "always"
 
 
-def saves(*files: str) -> bool:
+def saves_rdb(*files: str) -> bool:
     """Return whether the valkey.conf texts enable automatic RDB saves."""
     lines = [line for text in files for line in text.splitlines()]
     return any(line.startswith("save ") and line.removeprefix("save ").strip("\"' ") for line in lines)
 
 
-def loads_log(folder: Path, *files: str) -> bool:
+def loads_aof(folder: Path, *files: str) -> bool:
     """Return whether a server with these valkey.conf texts should load the AOF rather than the RDB file.
 
     Valkey loads only the file that `appendonly` selects. After that setting changes, the server would start empty or
@@ -202,17 +202,17 @@ def loads_log(folder: Path, *files: str) -> bool:
     kinds of persistence are disabled, a leftover AOF is ignored. Raises OSError.
     """
     appendonly, _ = persistence(*files)
-    aof_written_at = _aof_data(folder / LOG_FOLDER, Role.PRIMARY, Kind.LOG).written_at
+    aof_written_at = _aof_data(folder / AOF_DIRECTORY, Role.PRIMARY, DataKind.AOF).written_at
     try:
-        header, written_at = _read_rdb_header(folder / SNAPSHOT)
+        header, written_at = _read_rdb_header(folder / RDB_FILE)
     except FileNotFoundError:
-        return appendonly or (aof_written_at is not None and saves(*files))
+        return appendonly or (aof_written_at is not None and saves_rdb(*files))
     if aof_written_at is None:
         return appendonly and header.empty
     # The RDB file covers the AOF only if the save began after the AOF's last write. A file received from a primary
     # carries that machine's time, so the local modification time must be later too.
-    newer = header.begun_at is not None and min(header.begun_at, written_at) > aof_written_at
-    return not newer and (appendonly or saves(*files))
+    newer = header.started_at is not None and min(header.started_at, written_at) > aof_written_at
+    return not newer and (appendonly or saves_rdb(*files))
 
 
 def node_table(text: str) -> tuple[Peer, Mapping[str, Peer]]:
@@ -224,7 +224,7 @@ def _nodes(text: str) -> str:
     return "\n".join(line for line in text.splitlines() if not line.startswith("vars "))
 
 
-def ceded(folder: Path, successor_id: str) -> str:
+def node_table_as_replica(folder: Path, successor_id: str) -> str:
     """Return `nodes.conf` rewritten so that the server starts as a replica of node `successor_id`, without slots.
 
     With the unchanged file, stale slot claims could win over newer ones. A takeover without a majority can give two
@@ -244,43 +244,45 @@ def ceded(folder: Path, successor_id: str) -> str:
     return "".join(" ".join(line) + "\n" for line in lines)
 
 
-def _data(folder: Path, role: Role, *, appendonly: bool, always: bool) -> Data:
+def _data(folder: Path, role: Role, *, appendonly: bool, always: bool) -> DataState:
     if not appendonly:
-        return _rdb_data(folder / SNAPSHOT, role)
-    return _aof_data(folder / LOG_FOLDER, role, Kind.FULL_LOG if always else Kind.LOG)
+        return _rdb_data(folder / RDB_FILE, role)
+    return _aof_data(folder / AOF_DIRECTORY, role, DataKind.COMPLETE_AOF if always else DataKind.AOF)
 
 
-def _rdb_data(file: Path, role: Role) -> Data:
+def _rdb_data(file: Path, role: Role) -> DataState:
     try:
         header, written_at = _read_rdb_header(file)
     except FileNotFoundError:
-        return Data()
+        return DataState()
     if role is Role.REPLICA and _never_synced(header):
-        return Data()
-    return Data(Kind.SNAPSHOT, header.replication_id, header.offset, written_at)
+        return DataState()
+    return DataState(DataKind.RDB, header.replication_id, header.offset, written_at)
 
 
-def _read_rdb_header(snapshot: Path) -> tuple[Head, float]:
+def _read_rdb_header(snapshot: Path) -> tuple[RdbHeader, float]:
     """Return the header and the modification time of an RDB file."""
     with snapshot.open("rb") as file:
-        return read_head(file.read(HEAD_BYTES)), os.fstat(file.fileno()).st_mtime
+        return parse_rdb_header(file.read(RDB_HEADER_BYTES)), os.fstat(file.fileno()).st_mtime
 
 
-def _aof_data(folder: Path, role: Role, kind: Kind) -> Data:
+def _aof_data(folder: Path, role: Role, kind: DataKind) -> DataState:
     """Describe the AOF, whose manifest lists a base file and incremental files."""
-    entries = [line.split() for line in read_text(folder / LOG_MANIFEST).splitlines()]
+    entries = [line.split() for line in read_text(folder / AOF_MANIFEST).splitlines()]
     names = [entry[1] for entry in entries if len(entry) >= 6 and entry[0] == "file" and entry[5] != "h"]
     parts = [folder / name for name in names if (folder / name).exists()]
     if not parts:
-        return Data()
+        return DataState()
     written_at = max(part.stat().st_mtime for part in parts)
     # A primary's empty AOF is valid data, unless the primary was promoted before its full sync reached the AOF, or
     # `appendonly` had only just been enabled.
     behind = _is_behind(folder, written_at)
     if (role is Role.REPLICA or behind) and all(_is_empty_part(part) for part in parts):
-        return Data()
+        return DataState()
     # An incomplete AOF does not reach the server's last offset, so report offset 0.
-    return Data(Kind.LOG, offset=0, written_at=written_at) if behind else Data(kind, written_at=written_at)
+    return (
+        DataState(DataKind.AOF, offset=0, written_at=written_at) if behind else DataState(kind, written_at=written_at)
+    )
 
 
 def _is_behind(folder: Path, written_at: float) -> bool:
@@ -289,18 +291,18 @@ def _is_behind(folder: Path, written_at: float) -> bool:
     A temporary file that is older than the AOF's last write was left by an earlier server, and is ignored.
     """
     try:
-        return (folder / LOG_TO_BE).stat().st_mtime >= written_at
+        return (folder / TEMPORARY_AOF).stat().st_mtime >= written_at
     except FileNotFoundError:
         return False
 
 
 def _is_empty_part(part: Path) -> bool:
     with part.open("rb") as file:
-        start = file.read(HEAD_BYTES)
-    return not start or read_head(start).empty
+        start = file.read(RDB_HEADER_BYTES)
+    return not start or parse_rdb_header(start).empty
 
 
-def _never_synced(header: Head) -> bool:
+def _never_synced(header: RdbHeader) -> bool:
     """Return whether a replica's RDB file is from a server that never synced: no keys and no offset."""
     return header.empty and header.offset is None
 

@@ -39,7 +39,8 @@ class Environment:
         config: The directory of the mounted ConfigMap.
         secret: The mounted password file.
         data: The server's data directory.
-        declared: The mounted desired state. It exists from the start if it was published before the Pod was created.
+        desired_state_file: The mounted desired state. It exists from the start if it was published before the Pod was
+            created.
         run: The directory on a memory volume that the agent and the server share.
         tls: The directory of the certificates, or None without TLS.
         architecture: The instance's topology.
@@ -62,7 +63,7 @@ class Environment:
     config: Path = Path("/etc/valkey")
     secret: Path = Path("/etc/valkey-secret/password")
     data: Path = Path("/data")
-    declared: Path = Path("/etc/valkey-declared/declared.json")
+    desired_state_file: Path = Path("/etc/valkey-declared/declared.json")
     run: Path = Path("/run/valkey")
     tls: Path | None = None
     architecture: str = CLUSTER
@@ -72,7 +73,7 @@ class Environment:
     sentinel_secret: Path = Path("/etc/valkey-sentinel/password")
 
     @property
-    def own_server(self) -> tuple[str, int]:
+    def local_server(self) -> tuple[str, int]:
         """Return the address and port of the local server.
 
         With TLS, the address is the path of the Unix socket, so that invalid certificates cannot lock the agent out.
@@ -88,7 +89,7 @@ class Environment:
         """Return the host name that a member's server announces."""
         return f"{self.instance}-{member}.{self.domain}"
 
-    def member_named(self, host: str) -> Member | None:
+    def member_of(self, host: str) -> Member | None:
         """Return the member whose server announces `host`, or None if the name is not of this instance."""
         return member_of_host(self.instance, host) if host.partition(".")[2] == self.domain else None
 
@@ -132,7 +133,7 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         config=Path(variables.get("VALKEY_CONFIG_DIR", "/etc/valkey")),
         secret=Path(variables.get("VALKEY_SECRET", "/etc/valkey-secret/password")),
         data=Path(variables.get("VALKEY_DATA", "/data")),
-        declared=Path(variables.get("VALKEY_DECLARED", "/etc/valkey-declared/declared.json")),
+        desired_state_file=Path(variables.get("VALKEY_DECLARED", "/etc/valkey-declared/declared.json")),
         run=Path(variables.get("VALKEY_RUN", "/run/valkey")),
         tls=Path(variables["VALKEY_TLS"]) if variables.get("VALKEY_TLS") else None,
         architecture=architecture,

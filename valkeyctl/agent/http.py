@@ -143,7 +143,7 @@ def probe(check: Check) -> Route:
     return route
 
 
-class Web(socketserver.ThreadingTCPServer):
+class AgentHttpServer(socketserver.ThreadingTCPServer):
     """A server that handles one request per connection, each in its own thread.
 
     Not an `http.server.HTTPServer`, which looks up its own address in DNS and would delay the start if DNS is down.
@@ -234,4 +234,6 @@ class _Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(length))
         if len(body) < int(length):
             return Response(400, b"the body is shorter than Content-Length\n")
-        return cast("Web", self.server).dispatch(Request(self.command, self.path.partition("?")[0], headers, body))
+        return cast("AgentHttpServer", self.server).dispatch(
+            Request(self.command, self.path.partition("?")[0], headers, body)
+        )

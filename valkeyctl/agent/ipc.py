@@ -46,7 +46,7 @@ class IpcChannel:
         with suppress(BlockingIOError):  # The pipe is full, so a wake-up is already pending.
             os.write(self._wake, b"\n")
 
-    def asked(self) -> str:
+    def pending_token(self) -> str:
         """Return the token of the pending request, or "" if there is none."""
         token = _read_token(self._folder / "request")
         return "" if token == _read_token(self._folder / "permit").lstrip(_REVOKED) else token
@@ -70,7 +70,7 @@ class IpcChannel:
         with self._write_lock:  # The monitor's thread revokes while the gate's thread may answer.
             replace_file(self._folder / "permit", f"{line}\n".encode())
 
-    def still(self, beat: Callable[[], None]) -> Callable[[], None]:
+    def keepalive(self, beat: Callable[[], None]) -> Callable[[], None]:
         """Return a heartbeat for a slow request, which calls `beat` and signals the script to keep waiting."""
 
         def heartbeat() -> None:

@@ -12,8 +12,8 @@ import threading
 import time
 
 from valkeyctl.agent.env import Environment, Log, read_environment
-from valkeyctl.agent.http import Web, probe
-from valkeyctl.agent.monitor import Phase, ServerState, is_without_its_shard
+from valkeyctl.agent.http import AgentHttpServer, probe
+from valkeyctl.agent.monitor import ServerPhase, ServerState, is_unattached_primary
 from valkeyctl.agent.runtime import Runtime, ShutdownSignal, Threads
 from valkeyctl.agent.topology import create_topology
 
@@ -45,7 +45,9 @@ class Agent:
         self._topology = create_topology(environment, log)
         self._local = self._topology.local
         probes = {"/started": probe(self._started), "/ready": probe(self._ready), "/alive": probe(self._threads.alive)}
-        self._http = Web(environment.address, environment.agent_port, {**probes, **self._topology.routes()}, log)
+        self._http = AgentHttpServer(
+            environment.address, environment.agent_port, {**probes, **self._topology.routes()}, log
+        )
         self._runtime = Runtime(
             environment=environment,
             log=log,
@@ -72,7 +74,7 @@ class Agent:
                 break
         while not shutdown.wait(FAILURE_CHECK_S):
             pass
-        self._local.monitor.poke()
+        self._local.monitor.request_poll()
         self._threads.join("leader", LEASE_RELEASE_S)
         return not self._threads.failed
 
@@ -98,7 +100,7 @@ class Agent:
         return should_load_api_parts(
             serving=self._local.monitor.state.serving,
             held_s=0.0 if held_since is None else now - held_since,
-            has_desired_state=self._environment.declared.exists(),
+            has_desired_state=self._environment.desired_state_file.exists(),
             uptime_s=now - self._created_at,
         )
 
@@ -107,20 +109,20 @@ class Agent:
 
         That is urgent: until the server writes the configured file (AOF or RDB), a crash loses writes.
         """
-        aof_enabled = self._local.monitor.state.facts.get("aof_enabled")
-        return aof_enabled is not None and self._local.files.wants_other_file(log=aof_enabled != "0")
+        aof_enabled = self._local.monitor.state.fields.get("aof_enabled")
+        return aof_enabled is not None and self._local.files.appendonly_differs(aof_enabled=aof_enabled != "0")
 
     def _started(self) -> tuple[bool, str]:
         state = self._local.monitor.state
-        if state.phase in (Phase.SERVING, Phase.LOADING, Phase.REFUSING):
+        if state.phase in (ServerPhase.SERVING, ServerPhase.LOADING, ServerPhase.REJECTING):
             return True, f"the server is {state.phase}"
         return False, self._topology.gate.hold_reason or f"the server is {state.phase}"
 
     def _ready(self) -> tuple[bool, str]:
         state = self._local.monitor.state
         # A drain may evict Pods that are not ready, so a replica stays ready while a failover may need its data.
-        reason = ("" if state.may_be_promoted else state.not_ready) or self._write_refusal(state)
-        if not reason and not state.is_replica and is_without_its_shard(state.nodes, self._environment.pod):
+        reason = ("" if state.may_be_promoted else state.not_ready_reason) or self._write_refusal(state)
+        if not reason and not state.is_replica and is_unattached_primary(state.nodes, self._environment.pod):
             reason = "is not yet a replica of its shard's primary"
         return not reason, reason or "ready"
 

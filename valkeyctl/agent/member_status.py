@@ -11,7 +11,7 @@ from functools import cache, cached_property, lru_cache
 from types import UnionType
 from typing import Any, get_args, get_origin, get_type_hints
 
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import History
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
@@ -22,7 +22,7 @@ from valkeyctl.kube.primary_lease import HolderIdentity
 # The parts of a status.
 
 
-class Server(StrEnum):
+class ProcessState(StrEnum):
     """The state of a member's server process."""
 
     DOWN = "down"
@@ -34,7 +34,7 @@ class Server(StrEnum):
 
 
 @dataclass(frozen=True)
-class Owner:
+class SlotOwner:
     """A node that owns slots, according to the reporter's node table. `member` is None for an unknown host name."""
 
     node_id: str
@@ -44,7 +44,7 @@ class Owner:
 
 
 @dataclass(frozen=True)
-class Follower:
+class ShardReplica:
     """Another replica in the reporter's shard, according to the reporter's node table."""
 
     node_id: str
@@ -57,7 +57,7 @@ PING_S = 10
 
 
 @dataclass(frozen=True)
-class LeasePeerStatus:
+class LeaseSection:
     """The Lease section of a `MemberStatus`, which the HA loops exchange both as a request and as a response.
 
     Attributes:
@@ -65,71 +65,72 @@ class LeasePeerStatus:
         token: The token in the sender's holder identity.
         phase: The server's `monitor.Phase`.
         held: Whether no server is running and the startup gate is closed.
-        kept: Whether the server has been the primary, or in sync with one, since it started. If not, the age of its
-            data is unknown.
+        has_current_data: Whether the server has been the primary, or in sync with one, since it started. If not, the
+            age of its data is unknown.
         info: The `INFO` fields that describe role and data. None while the server is not serving.
         writable_s: Seconds until the hard deadline; 0 if the server may not accept writes.
-        in_touch: Whether the agent reached the API server recently, and so could take the Lease.
-        disk_works: Whether the server is serving and reports no disk error that makes it reject writes.
-        logged_at: Modification time of the AOF that the server loaded, as Unix time on the member's machine. 0 if it
-            loaded no AOF or if `kept` is true.
-        full_log: Whether that AOF contains every acknowledged write (`appendfsync always`).
-        stream: The replication ID from when the server was last a primary; "" if unknown.
-        due: The offset in `stream` that a replica without lag must have reached (`monitor.ReplicaOffsets`); 0 if
-            unknown.
+        api_reachable: Whether the agent reached the API server recently, and so could take the Lease.
+        disk_ok: Whether the server is serving and reports no disk error that makes it reject writes.
+        aof_written_at: Modification time of the AOF that the server loaded, as Unix time on the member's machine. 0 if
+            it loaded no AOF or if `has_current_data` is true.
+        aof_is_complete: Whether that AOF contains every acknowledged write (`appendfsync always`).
+        replication_id: The replication ID from when the server was last a primary; "" if unknown.
+        baseline_offset: The offset in `replication_id` that a replica without lag must have reached
+            (`monitor.ReplicaOffsets`); 0 if unknown.
         holder: The Lease holder as the sender last read it.
-        asks: In a request, the seconds for which the receiver should promise not to take over (failsafe mode).
-        promises_s: In a response, the seconds promised; 0 is a refusal.
+        failsafe_request_s: In a request, the seconds for which the receiver should promise not to take over (failsafe
+            mode).
+        failsafe_granted_s: In a response, the seconds promised; 0 is a refusal.
     """
 
     member: Member
     token: str
     phase: str = ""
     held: bool = False
-    kept: bool = False
+    has_current_data: bool = False
     info: Mapping[str, str] | None = None
     writable_s: float = 0.0
-    in_touch: bool = False
-    disk_works: bool = False
-    logged_at: float = 0.0
-    full_log: bool = False
-    stream: str = ""
-    due: int = 0
+    api_reachable: bool = False
+    disk_ok: bool = False
+    aof_written_at: float = 0.0
+    aof_is_complete: bool = False
+    replication_id: str = ""
+    baseline_offset: int = 0
     holder: str = ""
-    asks: float = 0.0
-    promises_s: float = 0.0
+    failsafe_request_s: float = 0.0
+    failsafe_granted_s: float = 0.0
 
     @property
-    def seat(self) -> HolderIdentity:
+    def identity(self) -> HolderIdentity:
         """Return the sender's holder identity."""
         return HolderIdentity(self.member, self.token)
 
     @cached_property
-    def facts(self) -> Mapping[str, str]:
+    def fields(self) -> Mapping[str, str]:
         """Return the `INFO` fields; empty while the server is not serving."""
         return self.info or {}
 
     @property
     def is_primary(self) -> bool:
         """Return whether the server reports the primary role."""
-        return self.facts.get("role") == "master"
+        return self.fields.get("role") == "master"
 
     @property
     def is_settled_replica(self) -> bool:
         """Return whether the server is a replica with no `FAILOVER` in progress that could make it a primary again."""
-        state = self.facts.get("master_failover_state", "no-failover")
-        return self.facts.get("role") == "slave" and state == "no-failover"
+        state = self.fields.get("master_failover_state", "no-failover")
+        return self.fields.get("role") == "slave" and state == "no-failover"
 
     @property
-    def hears_primary(self) -> bool:
+    def receives_from_primary(self) -> bool:
         """Return whether the server is a replica whose last data from its primary is at most a second old."""
-        idle_s = self.facts.get("master_last_io_seconds_ago", "-1")
-        return self.facts.get("master_link_status") == "up" and idle_s in ("0", "1")
+        idle_s = self.fields.get("master_last_io_seconds_ago", "-1")
+        return self.fields.get("master_link_status") == "up" and idle_s in ("0", "1")
 
     @property
-    def is_cut_off(self) -> bool:
+    def is_disconnected(self) -> bool:
         """Return whether the server is a replica whose link is down or idle beyond `PING_S`, outside a full sync."""
-        facts = self.facts
+        facts = self.fields
         receiving = (
             facts.get("master_link_status") == "up" and int(facts.get("master_last_io_seconds_ago", "0")) <= PING_S
         )
@@ -157,16 +158,16 @@ class MemberStatus:
             True if the link broke because the primary died, and becomes False if the primary kept running or may have.
             None if not observed, as when the server started while its primary was down. The exit of the member's own
             server does not change it.
-        wants_to_stop: Whether the server is about to stop, and so must not be promoted.
+        stopping: Whether the server is about to stop, and so must not be promoted.
 
     Cluster, from the running server or from `nodes.conf`:
         node_id: The cluster node ID, or "" if the member has no node table yet.
         primary_id: The node ID of the member's primary, or "" for a primary.
         importing: The slots that are being migrated key by key to this node or its primary.
         owners: All other nodes that own slots, and the member's primary even if it owns none.
-        followers: The other replicas in the member's shard.
-        knows_asker: Whether the running server has the requesting node in its node table. None if no server runs, the
-            server could not be polled in time, or the request had no node ID.
+        shard_replicas: The other replicas in the member's shard.
+        knows_requester: Whether the running server has the requesting node in its node table. None if no server runs,
+            the server could not be polled in time, or the request had no node ID.
 
     Replication group:
         upstream: The member that a replica is configured to replicate, or None if it is no member of the instance.
@@ -184,12 +185,12 @@ class MemberStatus:
     """
 
     member: Member
-    server: Server = Server.DOWN
+    server: ProcessState = ProcessState.DOWN
     held: bool = False
     role: Role = Role.PRIMARY
-    data: Data = field(default_factory=Data)
+    data: DataState = field(default_factory=DataState)
     synced: bool | None = None
-    wants_to_stop: bool = False
+    stopping: bool = False
 
     # Cluster.
     node_id: str = ""
@@ -198,9 +199,9 @@ class MemberStatus:
     importing: SlotSet = EMPTY
     config_epoch: int = 0
     current_epoch: int = 0
-    owners: tuple[Owner, ...] = ()
-    followers: tuple[Follower, ...] = ()
-    knows_asker: bool | None = None
+    owners: tuple[SlotOwner, ...] = ()
+    shard_replicas: tuple[ShardReplica, ...] = ()
+    knows_requester: bool | None = None
 
     # Replication group.
     upstream: Member | None = None
@@ -214,7 +215,7 @@ class MemberStatus:
     primary: Member | None = None
 
     # Lease failover.
-    lease: LeasePeerStatus | None = None
+    lease: LeaseSection | None = None
 
     def __post_init__(self) -> None:
         if self.lease is not None and self.lease.member != self.member:
@@ -223,12 +224,12 @@ class MemberStatus:
     @property
     def running(self) -> bool:
         """Return whether a server process is loading or serving."""
-        return self.server is not Server.DOWN
+        return self.server is not ProcessState.DOWN
 
     @property
     def is_primary(self) -> bool:
         """Return whether the server is serving and reports the primary role."""
-        return self.server is Server.UP and self.role is Role.PRIMARY
+        return self.server is ProcessState.UP and self.role is Role.PRIMARY
 
     @property
     def history(self) -> History:
@@ -236,14 +237,14 @@ class MemberStatus:
         return History(self.data.replication_id, self.data.offset or 0, self.second_id, self.second_end)
 
     @property
-    def entrusted(self) -> bool:
+    def may_hold_keys(self) -> bool:
         """Return whether the shard may hold keys that no other shard has: it owns slots or is importing some."""
         return bool(self.slots or self.importing)
 
     @cached_property
-    def claims(self) -> tuple[Owner, ...]:
+    def claims(self) -> tuple[SlotOwner, ...]:
         """Return all slot owners known to this member, including itself."""
-        own = (Owner(self.node_id, self.member, self.config_epoch, self.slots),) if self.slots else ()
+        own = (SlotOwner(self.node_id, self.member, self.config_epoch, self.slots),) if self.slots else ()
         return own + self.owners
 
     def encode(self) -> bytes:
@@ -260,7 +261,7 @@ class MemberStatus:
     def decode(cls, text: bytes) -> MemberStatus:
         """Parse a status from JSON. Unknown keys are ignored, and missing keys get their defaults.
 
-        Raises ValueError if the input is not a valid status (InvalidSlots for a malformed slot set).
+        Raises ValueError if the input is not a valid status (InvalidSlotsError for a malformed slot set).
         """
         try:
             return _decoder(cls)(json.loads(text))
@@ -308,7 +309,7 @@ def _record_decoder(record: Any) -> _Decoder:
 
     # All peers report the same owners. With 128 shards, parsing 127 x 127 entries without a cache takes longer than a
     # status stays valid, so the startup gate could never decide in time.
-    create = lru_cache(maxsize=1 << 9, typed=True)(build) if record is Owner else build
+    create = lru_cache(maxsize=1 << 9, typed=True)(build) if record is SlotOwner else build
     return lambda value: create(**{name: one for name, one in _checked(value, dict).items() if name in decoders})
 
 
@@ -331,7 +332,7 @@ def _parse_member(text: str) -> Member:
 _FROM_STRING: dict[type, _Decoder] = {
     Member: _parse_member,
     SlotSet: SlotSet.parse,
-    Server: Server,
-    Kind: Kind,
+    ProcessState: ProcessState,
+    DataKind: DataKind,
     Role: Role,
 }

@@ -14,13 +14,21 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cached_property
 
-from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply, Reply, connected, text_of
+from valkeyctl.agent.client import (
+    Command,
+    MalformedReplyError,
+    Reply,
+    ReplyError,
+    ServerConnection,
+    connect_authenticated,
+    string_reply,
+)
 from valkeyctl.agent.env import Log
-from valkeyctl.dataplane.candidates import AOF_KINDS, Data
+from valkeyctl.dataplane.candidates import AOF_KINDS, DataState
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.info import ListedReplica, is_database, listed_replicas, parse_info
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.replication.model import LEAST_REPLICAS, OBSERVATION, ServerView, server_view
+from valkeyctl.dataplane.replication.model import GET_MIN_REPLICAS, OBSERVATION, ServerView, server_view
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -30,12 +38,12 @@ FAILOVER_S = 60
 """Seconds that a failover may take, including a failed first attempt."""
 
 
-class Phase(StrEnum):
+class ServerPhase(StrEnum):
     """The state of the server as observed over a connection."""
 
     DOWN = "down"  # The connection is refused: no process is listening.
-    SILENT = "unresponsive"  # The server listens but does not respond: frozen or busy.
-    REFUSING = "rejecting commands"  # The server rejects the agent's password or commands.
+    UNRESPONSIVE = "unresponsive"  # The server listens but does not respond: frozen or busy.
+    REJECTING = "rejecting commands"  # The server rejects the agent's password or commands.
     LOADING = "loading"  # The server is loading its dataset from disk or from its primary.
     SERVING = "serving"  # The server responds to all commands.
 
@@ -57,7 +65,7 @@ class ServerState:
     """
 
     number: int
-    phase: Phase
+    phase: ServerPhase
     at: float
     since: float
     nodes: bytes = b""
@@ -68,27 +76,27 @@ class ServerState:
     @property
     def serving(self) -> bool:
         """Return whether the server answered all commands of the poll."""
-        return self.phase is Phase.SERVING
+        return self.phase is ServerPhase.SERVING
 
     @cached_property
-    def facts(self) -> Mapping[str, str]:
+    def fields(self) -> Mapping[str, str]:
         """Return the fields of `INFO` and `CLUSTER INFO` by name. Empty unless the server is serving."""
         return parse_info(b"\n".join((self.info, self.cluster_info)))
 
     @cached_property
-    def holds_keys(self) -> bool:
+    def has_keys(self) -> bool:
         """Return whether any database has a key."""
-        return any(is_database(name) for name in self.facts)
+        return any(is_database(name) for name in self.fields)
 
     @cached_property
     def online_replicas(self) -> tuple[ListedReplica, ...]:
         """Return the replicas of this server that have received the RDB file of their full sync."""
-        return tuple(replica for replica in listed_replicas(self.facts) if replica.online and replica.at.host)
+        return tuple(replica for replica in listed_replicas(self.fields) if replica.online and replica.at.host)
 
     @property
     def is_replica(self) -> bool:
         """Return whether the server reports the replica role."""
-        return self.facts.get("role") == "slave"
+        return self.fields.get("role") == "slave"
 
     @cached_property
     def primary_id(self) -> str:
@@ -102,17 +110,17 @@ class ServerState:
     @property
     def link_up(self) -> bool:
         """Return whether the server is a replica whose replication link is up."""
-        return self.is_replica and self.facts.get("master_link_status") == "up"
+        return self.is_replica and self.fields.get("master_link_status") == "up"
 
     @property
     def may_be_promoted(self) -> bool:
         """Return whether this replica recently lost its primary and is not syncing. It may hold the last copy."""
         # The field exists only while the link is down. -1 means that the link has never been up.
-        lost_s = int(self.facts.get("master_link_down_since_seconds", "-1"))
-        return 0 <= lost_s < FAILOVER_S and self.facts.get("master_sync_in_progress") == "0"
+        lost_s = int(self.fields.get("master_link_down_since_seconds", "-1"))
+        return 0 <= lost_s < FAILOVER_S and self.fields.get("master_sync_in_progress") == "0"
 
     @cached_property
-    def misses_primary(self) -> bool:
+    def primary_unreachable(self) -> bool:
         """Return whether the server is a replica that cannot reach its primary.
 
         When the primary's machine is lost, the link counts as up for a minute. The node flags show the failure sooner.
@@ -124,7 +132,7 @@ class ServerState:
         return not {"fail?", "fail", "noaddr"}.isdisjoint(flags.split(","))
 
     @cached_property
-    def not_ready(self) -> str:
+    def not_ready_reason(self) -> str:
         """Return why the server is not ready, or "" if it is.
 
         A cluster must serve slots, and a replica must be linked and in sync. A PodDisruptionBudget therefore counts a
@@ -136,47 +144,47 @@ class ServerState:
         if self.is_replica:
             if not self.link_up:
                 return "is a replica whose link to its primary is down"
-            if self.facts.get("master_sync_in_progress") != "0":
+            if self.fields.get("master_sync_in_progress") != "0":
                 return "is a replica that is not yet in sync"
         return "" if self._serves_keys else "is not in a cluster that serves slots"
 
     @property
     def _serves_keys(self) -> bool:
-        return self.facts.get("cluster_size", "0") != "0"
+        return self.fields.get("cluster_size", "0") != "0"
 
 
 @dataclass(frozen=True)
-class DatasetState(ServerState):
+class ReplicationServerState(ServerState):
     """The result of one successful poll of a replication group's server.
 
     Attributes:
-        announces: The value of `replica-announce-ip`, or "" if it is not set.
-        least_replicas: The value of `min-replicas-to-write`.
+        announced_host: The value of `replica-announce-ip`, or "" if it is not set.
+        min_replicas: The value of `min-replicas-to-write`.
     """
 
-    announces: str = ""
-    least_replicas: int = 0
+    announced_host: str = ""
+    min_replicas: int = 0
 
     @cached_property
     def upstream(self) -> Address | None:
         """Return the address that a replica is configured to replicate, or None for a primary."""
-        host, port = self.facts.get("master_host", ""), self.facts.get("master_port", "")
+        host, port = self.fields.get("master_host", ""), self.fields.get("master_port", "")
         return Address(host, int(port)) if self.is_replica and host and port.isdigit() else None
 
     @property
     def is_primary(self) -> bool:
         """Return whether the server reports the primary role."""
-        return self.facts.get("role") == "master"
+        return self.fields.get("role") == "master"
 
     @property
     def linked(self) -> bool:
         """Return whether the server is a replica whose link is up, with no full sync in progress."""
-        return self.link_up and self.facts.get("master_sync_in_progress") == "0"
+        return self.link_up and self.fields.get("master_sync_in_progress") == "0"
 
     @property
     def priority(self) -> int:
         """Return `replica-priority`. Sentinels prefer lower values, and never promote a replica with 0."""
-        return int(self.facts.get("slave_priority") or DEFAULT_PRIORITY)
+        return int(self.fields.get("slave_priority") or DEFAULT_PRIORITY)
 
     @property
     def is_candidate(self) -> bool:
@@ -189,26 +197,26 @@ class DatasetState(ServerState):
 
     def view(self, endpoint: Endpoint) -> ServerView:
         """Convert the state to a `ServerView`. Raises ValueError, KeyError or IndexError for malformed `INFO`."""
-        return server_view(endpoint, self.info, [b"replica-announce-ip", self.announces.encode()])
+        return server_view(endpoint, self.info, [b"replica-announce-ip", self.announced_host.encode()])
 
 
-def of_dataset(state: ServerState) -> DatasetState | None:
-    """Return the state as a `DatasetState`, or None if the server is not serving."""
-    return state if isinstance(state, DatasetState) else None
+def replication_state(state: ServerState) -> ReplicationServerState | None:
+    """Return the state as a `ReplicationServerState`, or None if the server is not serving."""
+    return state if isinstance(state, ReplicationServerState) else None
 
 
-def in_sync(
-    state: ServerState, member_at: Callable[[str], Member | None], *, silent_s: float = math.inf
+def in_sync_replicas(
+    state: ServerState, member_at: Callable[[str], Member | None], *, max_lag_s: float = math.inf
 ) -> dict[Member, ListedReplica]:
     """Return the online replicas of the local primary by member. Empty if the server is not a primary.
 
-    Replicas that have not acknowledged an offset for `silent_s` seconds are omitted.
+    Replicas that have not acknowledged an offset for `max_lag_s` seconds are omitted.
     """
-    responsive = () if state.is_replica else (one for one in state.online_replicas if (one.lag_s or 0) < silent_s)
+    responsive = () if state.is_replica else (one for one in state.online_replicas if (one.lag_s or 0) < max_lag_s)
     return {member: one for one in responsive if (member := member_at(one.at.host)) is not None}
 
 
-def is_without_its_shard(nodes: bytes, pod: str) -> bool:
+def is_unattached_primary(nodes: bytes, pod: str) -> bool:
     """Return whether the server has yet to become a replica: it is a slotless primary, and its shard has a slot owner.
 
     `nodes` is the server's reply to `CLUSTER NODES` (empty outside cluster mode), and `pod` is its Pod's name.
@@ -243,50 +251,50 @@ class PollQuery:
     """The commands of a poll, and the parser of their replies.
 
     Attributes:
-        questions: The commands, sent as one pipeline.
-        read: Adds the replies, none of which is an error, to a state. Raises MalformedReply.
-        at_rest_s: Seconds between polls of a healthy server.
+        commands: The commands, sent as one pipeline.
+        read: Adds the replies, none of which is an error, to a state. Raises MalformedReplyError.
+        idle_interval_s: Seconds between polls of a healthy server.
     """
 
-    questions: tuple[Command, ...]
+    commands: tuple[Command, ...]
     read: Callable[[ServerState, Sequence[Reply]], ServerState]
-    at_rest_s: float = IDLE_POLL_S
+    idle_interval_s: float = IDLE_POLL_S
 
 
 def _read_cluster_replies(state: ServerState, replies: Sequence[Reply]) -> ServerState:
-    nodes, cluster_info, info = (text_of(reply) for reply in replies)
+    nodes, cluster_info, info = (string_reply(reply) for reply in replies)
     return replace(state, nodes=nodes, cluster_info=cluster_info, info=info)
 
 
-CLUSTER_LOOK = PollQuery(tuple(parse.OBSERVATION), _read_cluster_replies)
+CLUSTER_POLL = PollQuery(tuple(parse.OBSERVATION), _read_cluster_replies)
 
 
 def _read_replication_replies(state: ServerState, replies: Sequence[Reply]) -> ServerState:
     info, *settings = replies
     announces, min_replicas = (_setting(reply) for reply in settings)
     if not min_replicas.isdigit():
-        raise MalformedReply(f"min-replicas-to-write is not a number: {min_replicas!r}")
-    return DatasetState(
+        raise MalformedReplyError(f"min-replicas-to-write is not a number: {min_replicas!r}")
+    return ReplicationServerState(
         state.number,
         state.phase,
         state.at,
         state.since,
-        info=text_of(info),
-        announces=announces,
-        least_replicas=int(min_replicas),
+        info=string_reply(info),
+        announced_host=announces,
+        min_replicas=int(min_replicas),
     )
 
 
 def _setting(reply: Reply) -> str:
     if not isinstance(reply, list) or len(reply) != 2:
-        raise MalformedReply("expected one name and one value in the reply to CONFIG GET")
-    return text_of(reply[1]).decode(errors="replace")
+        raise MalformedReplyError("expected one name and one value in the reply to CONFIG GET")
+    return string_reply(reply[1]).decode(errors="replace")
 
 
-DATASET_LOOK = PollQuery((*OBSERVATION, LEAST_REPLICAS), _read_replication_replies, REPLICATION_IDLE_POLL_S)
+REPLICATION_POLL = PollQuery((*OBSERVATION, GET_MIN_REPLICAS), _read_replication_replies, REPLICATION_IDLE_POLL_S)
 
 
-class Watch:
+class ServerPoller:
     """The monitor of one server. `run` polls in its own thread, and any thread may read `state`.
 
     The polling thread calls the `listeners` with each new state before it publishes the state, so they must be fast.
@@ -298,7 +306,7 @@ class Watch:
         port: int,
         passwords: Callable[[], tuple[bytes, ...]],
         log: Log,
-        query: PollQuery = CLUSTER_LOOK,
+        query: PollQuery = CLUSTER_POLL,
     ) -> None:
         """Create the monitor. `passwords` returns the passwords to try, in order, on each new connection."""
         self._query = query
@@ -306,7 +314,7 @@ class Watch:
         self._passwords = passwords
         self._log = log
         now = time.monotonic()
-        self._state = ServerState(0, Phase.DOWN, now, now)
+        self._state = ServerState(0, ServerPhase.DOWN, now, now)
         self._changed = threading.Condition()
         self._stopped = False
         self._changed_at = now
@@ -325,15 +333,15 @@ class Watch:
             self._changed.wait_for(lambda: self._stopped or self._state.number > after, timeout_s)
             return self._state
 
-    def poke(self) -> None:
+    def request_poll(self) -> None:
         """Request an immediate poll, without waiting for it."""
         with suppress(BlockingIOError):  # The pipe is full, so a poll is already pending.
             os.write(self._wakeup_write, b".")
 
-    def look_again(self, timeout_s: float) -> ServerState:
+    def refresh(self, timeout_s: float) -> ServerState:
         """Return the state from a poll that begins after this call, or the latest state after `timeout_s` seconds."""
         called_at = time.monotonic()
-        self.poke()
+        self.request_poll()
         with self._changed:
             self._changed.wait_for(lambda: self._state.at >= called_at, timeout_s)
             return self._state
@@ -360,49 +368,55 @@ class Watch:
                     self._poll(link)
                     if self._wait_for_next_poll(link):
                         break
-            except (OSError, MalformedReply) as error:
+            except (OSError, MalformedReplyError) as error:
                 self._handle_error(error)
             finally:
                 link.close()
 
-    def _connect(self) -> Link | None:
+    def _connect(self) -> ServerConnection | None:
         """Return an authenticated connection, or record the failure and return None."""
         try:
-            return connected(*self._address, self._passwords(), REPLY_TIMEOUT_S)
+            return connect_authenticated(*self._address, self._passwords(), REPLY_TIMEOUT_S)
         except PermissionError as error:
-            self._publish_phase(Phase.REFUSING, detail=str(error))
-        except (OSError, MalformedReply) as error:
+            self._publish_phase(ServerPhase.REJECTING, detail=str(error))
+        except (OSError, MalformedReplyError) as error:
             self._handle_error(error)
         return None
 
     def _handle_error(self, error: Exception) -> None:
         if isinstance(error, TimeoutError):
-            self._publish_phase(Phase.SILENT, detail=f"no reply within {REPLY_TIMEOUT_S:g} s")
+            self._publish_phase(ServerPhase.UNRESPONSIVE, detail=f"no reply within {REPLY_TIMEOUT_S:g} s")
         elif isinstance(error, ConnectionRefusedError):
-            self._publish_phase(Phase.DOWN)
+            self._publish_phase(ServerPhase.DOWN)
         # Any other error ends only the connection. Reconnecting shows whether the server has exited.
 
-    def _poll(self, link: Link) -> None:
+    def _poll(self, link: ServerConnection) -> None:
         began_at = time.monotonic()
-        replies = link.ask(*self._query.questions)
-        errors = [reply for reply in replies if isinstance(reply, ErrorReply)]
+        replies = link.execute(*self._query.commands)
+        errors = [reply for reply in replies if isinstance(reply, ReplyError)]
         if errors:
             code = errors[0].code
-            phase = Phase.LOADING if code == "LOADING" else Phase.SILENT if code == "BUSY" else Phase.REFUSING
+            phase = (
+                ServerPhase.LOADING
+                if code == "LOADING"
+                else ServerPhase.UNRESPONSIVE
+                if code == "BUSY"
+                else ServerPhase.REJECTING
+            )
             self._publish_phase(phase, detail=errors[0].text)
             return
-        state = self._query.read(replace(self._next_state(Phase.SERVING), at=began_at), replies)
-        if state.facts.get("loading", "0") != "0" or state.facts.get("async_loading", "0") != "0":
-            self._publish_phase(Phase.LOADING)
+        state = self._query.read(replace(self._next_state(ServerPhase.SERVING), at=began_at), replies)
+        if state.fields.get("loading", "0") != "0" or state.fields.get("async_loading", "0") != "0":
+            self._publish_phase(ServerPhase.LOADING)
         else:
             self._publish(state)
 
-    def _wait_for_next_poll(self, link: Link | None) -> bool:
+    def _wait_for_next_poll(self, link: ServerConnection | None) -> bool:
         """Wait until the next poll is due or requested, and return whether the server closed the connection."""
         now = time.monotonic()
         recently_changed = now - self._changed_at < FAST_POLL_WINDOW_S
-        if self._state.serving and not self._state.not_ready:
-            pause_s = self._query.at_rest_s * max(1.0, len(self._state.nodes) / LARGE_TABLE_BYTES)
+        if self._state.serving and not self._state.not_ready_reason:
+            pause_s = self._query.idle_interval_s * max(1.0, len(self._state.nodes) / LARGE_TABLE_BYTES)
         else:
             pause_s = FAST_POLL_S if recently_changed else IDLE_POLL_S
         readable = select.select([self._wakeup_read, *([link] if link else [])], [], [], pause_s)[0]
@@ -412,10 +426,10 @@ class Watch:
                 self._changed_at = now
         return link in readable
 
-    def _publish_phase(self, phase: Phase, *, detail: str = "") -> None:
+    def _publish_phase(self, phase: ServerPhase, *, detail: str = "") -> None:
         self._publish(replace(self._next_state(phase), detail=detail))
 
-    def _next_state(self, phase: Phase) -> ServerState:
+    def _next_state(self, phase: ServerPhase) -> ServerState:
         now, last = time.monotonic(), self._state
         return ServerState(last.number + 1, phase, now, last.since if phase is last.phase else now)
 
@@ -437,8 +451,8 @@ def _description(state: ServerState) -> str:
         return f"the server is {state.phase}{f': {state.detail}' if state.detail else ''}"
     role = "a replica" if state.is_replica else "a primary"
     return (
-        f"the server is {role} and not ready: it {state.not_ready}"
-        if state.not_ready
+        f"the server is {role} and not ready: it {state.not_ready_reason}"
+        if state.not_ready_reason
         else f"the server is {role}, ready"
     )
 
@@ -458,30 +472,30 @@ class ReplicaOffsets:
     this Pod is a primary again or is linked to one.
 
     Attributes:
-        place: The replication ID and the baseline offset; ("", 0) if there is none.
+        baseline: The replication ID and the baseline offset; ("", 0) if there is none.
     """
 
     def __init__(self) -> None:
         self._samples: deque[tuple[float, int]] = deque()
-        self.place = ("", 0)
+        self.baseline = ("", 0)
 
-    def note(self, state: ServerState) -> None:
+    def record_poll(self, state: ServerState) -> None:
         """Update the baseline from a poll of the local server, which must be serving."""
         if state.is_replica:
-            self.place = ("", 0) if state.link_up else self.place
+            self.baseline = ("", 0) if state.link_up else self.baseline
             return
-        stream = state.facts.get("master_replid", "")
-        if stream != self.place[0]:
+        stream = state.fields.get("master_replid", "")
+        if stream != self.baseline[0]:
             self._samples.clear()
         if not self._samples or state.at > self._samples[-1][0]:
-            self._samples.append((state.at, int(state.facts.get("master_repl_offset", "0"))))
+            self._samples.append((state.at, int(state.fields.get("master_repl_offset", "0"))))
         while len(self._samples) > 1 and self._samples[1][0] <= state.at - MAX_ACK_AGE_S:
             self._samples.popleft()
-        self.place = (stream, self._samples[0][1])
+        self.baseline = (stream, self._samples[0][1])
 
-    def placed(self, on_disk: Data) -> Data:
+    def with_baseline(self, on_disk: DataState) -> DataState:
         """Add the baseline to `on_disk`, the data on disk, if that is an AOF without an offset of its own."""
-        stream, due = self.place
+        stream, due = self.baseline
         if on_disk.kind in AOF_KINDS and on_disk.offset is None and due:
             return replace(on_disk, replication_id=stream, offset=due)
         return on_disk

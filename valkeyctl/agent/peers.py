@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from valkeyctl.agent import http
-from valkeyctl.agent.client import Secure
-from valkeyctl.agent.config.files import read_together
+from valkeyctl.agent.client import TlsHandshake
+from valkeyctl.agent.config.files import read_consistent
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.member_status import MemberStatus, Server
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.dataplane.model import Member
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 _PURPOSE = b"valkeyctl agents 1"
 
 
-def key_of(password: bytes, namespace: str, instance: str) -> bytes:
+def signing_key(password: bytes, namespace: str, instance: str) -> bytes:
     """Derive the instance's signing key, which is valid only for the peer API."""
     return hmac.digest(password, b"\0".join((_PURPOSE, namespace.encode(), instance.encode())), hashlib.sha256)
 
@@ -64,7 +64,7 @@ _MAX_SIGNATURES = 8
 """The maximum number of signatures that are checked per message."""
 
 
-class NotOurs(Exception):  # noqa: N818
+class InvalidMessageError(Exception):
     """An error raised for a message that is invalid, not signed by this instance, or addressed to another member."""
 
 
@@ -84,41 +84,41 @@ class PeerApi:
     path: str = PATH
     topic: str = ""
 
-    def question(self, to: Member, nonce: str, own: MemberStatus) -> http.Request:
+    def build_request(self, to: Member, nonce: str, own: MemberStatus) -> http.Request:
         """Build a request that sends the local status `own` to the member `to`. Raises NotOurs without a password."""
         body = own.encode()
         signed = self._sign("request", str(self.environment.member), str(to), nonce, body)
         headers = {_FROM: str(self.environment.member), _NONCE: nonce, _SIGNATURE: signed}
         return http.Request("POST", self.path, {"host": self.environment.host_of(to), **headers}, body)
 
-    def read_question(self, request: http.Request) -> tuple[MemberStatus, str]:
+    def verify_request(self, request: http.Request) -> tuple[MemberStatus, str]:
         """Verify a request, and return the sender's status and the nonce for the response. Raises NotOurs.
 
         The request may be a replay. The only action that it may trigger is a request back to the sender.
         """
         nonce = request.headers.get(_NONCE, "")
         if len(nonce) not in _NONCE_LENGTHS:
-            raise NotOurs("the nonce is missing or invalid")
+            raise InvalidMessageError("the nonce is missing or invalid")
         sender = request.headers.get(_FROM, "")
         self._verify("request", sender, str(self.environment.member), nonce, request)
         return self._decode_status(request.body, sender), nonce
 
-    def answer(self, to: Member, nonce: str, own: MemberStatus) -> http.Response:
+    def build_response(self, to: Member, nonce: str, own: MemberStatus) -> http.Response:
         """Build the signed response with the local status `own`. Raises NotOurs without a password."""
         body = own.encode()
         signed = self._sign("response", str(self.environment.member), str(to), nonce, body)
         return http.Response(200, body, {_SIGNATURE: signed, "Content-Type": "application/json"})
 
-    def read_answer(self, sender: Member, nonce: str, response: http.Response) -> MemberStatus:
+    def verify_response(self, sender: Member, nonce: str, response: http.Response) -> MemberStatus:
         """Verify a response and return the status of `sender`. Raises NotOurs."""
         if response.status != 200:
-            raise NotOurs(f"the agent responded with HTTP {response.status}")
+            raise InvalidMessageError(f"the agent responded with HTTP {response.status}")
         self._verify("response", str(sender), str(self.environment.member), nonce, response)
         return self._decode_status(response.body, str(sender))
 
     def _keys(self) -> tuple[bytes, ...]:
         env = self.environment
-        return tuple(key_of(password, env.namespace, env.instance) for password in self.passwords())
+        return tuple(signing_key(password, env.namespace, env.instance) for password in self.passwords())
 
     def _signatures(self, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> list[str]:
         """Return one signature per key."""
@@ -130,22 +130,22 @@ class PeerApi:
     def _sign(self, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> str:
         signatures = self._signatures(kind, sender, receiver, nonce, body)
         if not signatures:
-            raise NotOurs("cannot sign the message: no password is mounted yet")
+            raise InvalidMessageError("cannot sign the message: no password is mounted yet")
         return " ".join(signatures)
 
     def _verify(self, kind: str, sender: str, receiver: str, nonce: str, message: http.Request | http.Response) -> None:
         signed = message.headers.get(_SIGNATURE, "").split(" ")[:_MAX_SIGNATURES]
         expected = self._signatures(kind, sender, receiver, nonce, message.body)
         if not any(_equal(given, valid) for given in signed for valid in expected):
-            raise NotOurs("not signed with this instance's key")
+            raise InvalidMessageError("not signed with this instance's key")
 
     def _decode_status(self, body: bytes, sender: str) -> MemberStatus:
         try:
             status = MemberStatus.decode(body)
         except ValueError as error:
-            raise NotOurs(f"invalid member status: {error}") from error
+            raise InvalidMessageError(f"invalid member status: {error}") from error
         if str(status.member) != sender:
-            raise NotOurs(f"{sender} sent the status of {status.member}")
+            raise InvalidMessageError(f"{sender} sent the status of {status.member}")
         return status
 
 
@@ -153,17 +153,17 @@ class PeerApi:
 # TLS for the agent's connections to other servers and to Sentinels.
 
 
-def certificates(environment: Environment) -> Certificates | None:
+def mounted_certificates(environment: Environment) -> Certificates | None:
     """Read the currently mounted certificates, or return None without TLS. Raises OSError."""
     if environment.tls is None:
         return None
-    from valkeyctl.dataplane.tls import AUTHORITY, CERTIFICATE, KEY, Certificates  # noqa: PLC0415 - only with TLS
+    from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates  # noqa: PLC0415 - only with TLS
 
-    contents = read_together(environment.tls / name for name in (AUTHORITY, CERTIFICATE, KEY))
+    contents = read_consistent(environment.tls / name for name in (CA_FILE, CERT_FILE, KEY_FILE))
     return Certificates(*(text.decode(errors="replace") for text in contents.values()))
 
 
-def secure(environment: Environment, host: str = "") -> Secure | None:
+def tls_handshake(environment: Environment, host: str = "") -> TlsHandshake | None:
     """Return the TLS handshake for connections to other members, or to the Sentinel `host`; None without TLS.
 
     All members share one certificate, so a member is verified against this Pod's own host name.
@@ -174,7 +174,7 @@ def secure(environment: Environment, host: str = "") -> Secure | None:
     def handshake(plain: socket.socket) -> socket.socket:
         from valkeyctl.dataplane.tls import client_context  # noqa: PLC0415 - only with TLS
 
-        mounted = certificates(environment)
+        mounted = mounted_certificates(environment)
         assert mounted is not None  # noqa: S101 - environment.tls is set
         return client_context(mounted).wrap_socket(plain, server_hostname=host or environment.host)
 
@@ -184,7 +184,7 @@ def secure(environment: Environment, host: str = "") -> Secure | None:
 # ----------------------------------------------------------------------------------------------------------------------
 # The peer API client, and the addresses of the other members.
 
-MISSING_S = 5.0
+UNRESPONSIVE_S = 5.0
 """Seconds for which a member counts as missing after an unanswered request."""
 
 
@@ -210,14 +210,14 @@ class Peers:
         with self._lock:
             return dict(self._known)
 
-    def learn(self, addresses: Mapping[Member, str]) -> None:
+    def update_addresses(self, addresses: Mapping[Member, str]) -> None:
         """Record addresses from the API server. Members that are not listed keep their known address."""
         with self._lock:
             self._known |= {
                 member: address for member, address in addresses.items() if member != self._environment.member
             }
 
-    def read_table(self, nodes: bytes) -> None:
+    def update_from_node_table(self, nodes: bytes) -> None:
         """Record the addresses that have changed in a node table (`CLUSTER NODES` or `nodes.conf`).
 
         An unchanged entry is ignored, because the API server may have reported a newer address since.
@@ -227,7 +227,7 @@ class Peers:
             self._known |= {member: address for member, address in table.items() if self._table.get(member) != address}
             self._table = table
 
-    def ask(self, members: Iterable[Member], timeout_s: float) -> Mapping[Member, MemberStatus]:
+    def query(self, members: Iterable[Member], timeout_s: float) -> Mapping[Member, MemberStatus]:
         """Query the members concurrently, and return the statuses that arrive within `timeout_s` seconds.
 
         A response without a valid signature is dropped, because the address may now belong to another Pod.
@@ -242,9 +242,9 @@ class Peers:
         return statuses
 
     @property
-    def missing(self) -> frozenset[Member]:
+    def unresponsive(self) -> frozenset[Member]:
         """Return the members that did not answer a recent request. Their addresses may have changed."""
-        oldest = time.monotonic() - MISSING_S
+        oldest = time.monotonic() - UNRESPONSIVE_S
         with self._lock:
             return frozenset(member for member, asked_at in self._unanswered_at.items() if asked_at > oldest)
 
@@ -256,14 +256,16 @@ class Peers:
         status, nonce, port = self._local_status(), new_nonce(), self._environment.agent_port
         statuses: dict[Member, MemberStatus] = {}
         try:
-            requests = {peer: ((known[peer], port), self._peer_api.question(peer, nonce, status)) for peer in members}
-        except NotOurs as error:
+            requests = {
+                peer: ((known[peer], port), self._peer_api.build_request(peer, nonce, status)) for peer in members
+            }
+        except InvalidMessageError as error:
             self._log.warning("peers", str(error))
             return statuses
         for member, response in http.send_all(requests, timeout_s).items():
             try:
-                statuses[member] = self._peer_api.read_answer(member, nonce, response)
-            except NotOurs as error:
+                statuses[member] = self._peer_api.verify_response(member, nonce, response)
+            except InvalidMessageError as error:
                 self._log_rejected(member, known[member], str(error))
         return statuses
 
@@ -287,7 +289,7 @@ def _addresses(nodes: bytes, environment: Environment) -> dict[Member, str]:
         if len(words) < 4 or "@" not in words[1] or "noaddr" in words[2] or "myself" in words[2]:
             continue
         host_port, *names = words[1].split(",")
-        member = environment.member_named(names[0]) if names else None
+        member = environment.member_of(names[0]) if names else None
         address = host_port.rpartition(":")[0]
         if member is not None and _is_address(address) and member != environment.member:
             addresses[member] = address
@@ -312,16 +314,16 @@ def _is_address(text: str) -> bool:
 # Loading can take an hour, with several requests per second, so some request will go unanswered because an agent is
 # busy or restarting. A member with older data must not take that as permission to start without the newer data.
 
-SILENT_S = 15.0
+STATUS_CACHE_S = 15.0
 """Seconds for which a loading peer's last status stays valid. An agent restarts within that time."""
 
 
 _Status = TypeVar("_Status")
 
 
-def loads(status: MemberStatus) -> bool:
+def is_server_loading(status: MemberStatus) -> bool:
     """Return whether the member's server is loading its dataset, or is about to."""
-    return status.server is Server.LOADING
+    return status.server is ProcessState.LOADING
 
 
 class RecentStatusCache(Generic[_Status]):
@@ -333,12 +335,14 @@ class RecentStatusCache(Generic[_Status]):
         self._now = now
         self._loading: dict[Member, tuple[float, _Status]] = {}
 
-    def added_to(self, statuses: Mapping[Member, _Status]) -> Mapping[Member, _Status]:
+    def with_cached(self, statuses: Mapping[Member, _Status]) -> Mapping[Member, _Status]:
         """Return `statuses`, plus the cached status of each loading peer that did not respond.
 
         Also updates the cache, so call it with the result of every query.
         """
         now = self._now()
-        silent = {m: entry for m, entry in self._loading.items() if m not in statuses and now - entry[0] <= SILENT_S}
+        silent = {
+            m: entry for m, entry in self._loading.items() if m not in statuses and now - entry[0] <= STATUS_CACHE_S
+        }
         self._loading = {**silent, **{m: (now, status) for m, status in statuses.items() if self._is_loading(status)}}
         return {**{member: status for member, (_, status) in silent.items()}, **statuses}

@@ -14,19 +14,19 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent import http
-from valkeyctl.agent.client import ErrorReply, Link, MalformedReply, fields_of
+from valkeyctl.agent.client import MalformedReplyError, ReplyError, ServerConnection, info_fields
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.monitor import Phase, ServerState, Watch
+from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
 from valkeyctl.dataplane.candidates import Candidate, best_first
-from valkeyctl.dataplane.cluster.parse import SAY_HOW_FAR
-from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
+from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
+from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member, pod_name
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
-from valkeyctl.dataplane.steps import see_through
-from valkeyctl.kube.errors import ApiForbidden
-from valkeyctl.kube.labels import SERVES_ON_ANNOTATION, workload_name
+from valkeyctl.dataplane.steps import retry_election
+from valkeyctl.kube.errors import ApiForbiddenError
+from valkeyctl.kube.labels import STILL_SERVING_ANNOTATION, workload_name
 
 if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
@@ -57,8 +57,8 @@ class PreStop:
 
         Args:
             channel: The channel on which the hook sends its request.
-            switch_over: Switches over and returns the outcome; see `ShutdownSwitchover.to_best`.
-            wait: `LastCopy.wait`, which is called first.
+            switch_over: Switches over and returns the outcome; see `ShutdownSwitchover.to_best_replica`.
+            wait: `LastCopyGuard.wait`, which is called first.
             before: Called before the switchover.
             after: Called after the switchover, whatever its outcome.
         """
@@ -73,9 +73,9 @@ class PreStop:
         """Handle requests until `stopping` is set."""
         while not stopping.is_set():
             beat()
-            token = self._channel.asked()
+            token = self._channel.pending_token()
             if token:
-                self._wait(self._channel.still(beat))
+                self._wait(self._channel.keepalive(beat))
                 self._before()
                 outcome = self._switch_over(time.monotonic() + SWITCHOVER_TIMEOUT_S)
                 self._log.info(SOURCE, outcome)
@@ -84,22 +84,22 @@ class PreStop:
             self._channel.wait(1.0)
 
 
-def holds_writes(own_server: Callable[[], Link]) -> bool:
+def writes_paused(own_server: Callable[[], ServerConnection]) -> bool:
     """Return whether `CLIENT PAUSE` is in effect, as before an instance is paused. False on a connection error."""
     try:
         with own_server() as link:
-            return fields_of(link.ask(("INFO", "clients"))[0]).get("paused_reason") == "client_pause"
-    except (OSError, MalformedReply):
+            return info_fields(link.execute(("INFO", "clients"))[0]).get("paused_reason") == "client_pause"
+    except (OSError, MalformedReplyError):
         return False
 
 
-def must_not_take_over(link: Link) -> bool:
+def failover_disabled(link: ServerConnection) -> bool:
     """Return whether `cluster-replica-no-failover` is set, as while an instance is being paused. Raises as `Link.ask`.
 
     The setting only prevents automatic elections. The server still obeys `CLUSTER FAILOVER`, so callers must check it
     before they send that command.
     """
-    reply = link.ask(("CONFIG", "GET", "cluster-replica-no-failover"))[0]
+    reply = link.execute(("CONFIG", "GET", "cluster-replica-no-failover"))[0]
     return isinstance(reply, list) and reply[1:] == [b"yes"]
 
 
@@ -118,19 +118,21 @@ class ShutdownSwitchover(ABC):
     _MIN_ATTEMPT_S = 0.0
     """Seconds that must remain until the deadline to start another attempt."""
 
-    def __init__(self, watch: Watch, log: Log, member_at: Callable[[str], Member | None] = lambda _host: None) -> None:
+    def __init__(
+        self, watch: ServerPoller, log: Log, member_at: Callable[[str], Member | None] = lambda _host: None
+    ) -> None:
         """Create the switchover. `member_at` maps the address under which a replica is listed to its member."""
         self._watch = watch
         self._member_at = member_at
         self._log = log
 
-    def to_best(self, deadline: float) -> str:
+    def to_best_replica(self, deadline: float) -> str:
         """Try the online replicas, best candidate first, until one is promoted. Return the outcome for the log.
 
         `deadline` is a monotonic time. Never raises.
         """
         tried: set[Address] = set()
-        while (state := self._watch.look_again(POLL_TIMEOUT_S)).serving:
+        while (state := self._watch.refresh(POLL_TIMEOUT_S)).serving:
             if state.is_replica:
                 return (
                     "switchover complete: the server is a replica now"
@@ -168,7 +170,7 @@ class ClusterSwitchover(ShutdownSwitchover):
     """Seconds allowed per replica. The server abandons a manual failover after five seconds."""
     _POLL_S = 0.05
 
-    def __init__(self, watch: Watch, connect: Callable[[str, int], Link], log: Log) -> None:
+    def __init__(self, watch: ServerPoller, connect: Callable[[str, int], ServerConnection], log: Log) -> None:
         """Create the switchover. `connect` returns an authenticated connection to a server, or raises OSError."""
         super().__init__(watch, log)
         self._connect = connect
@@ -178,24 +180,24 @@ class ClusterSwitchover(ShutdownSwitchover):
         deadline = min(deadline, time.monotonic() + self._ATTEMPT_S)
         try:
             with self._connect(host, replica.at.port) as link:
-                if must_not_take_over(link):
+                if failover_disabled(link):
                     self._log.info(
                         SOURCE, f"skipping replica {host}: cluster-replica-no-failover is set, as for a pause"
                     )
                     return
-                reply = link.ask(command)[0]
-                if isinstance(reply, ErrorReply):
+                reply = link.execute(command)[0]
+                if isinstance(reply, ReplyError):
                     self._log.warning(SOURCE, f"replica {host} rejected CLUSTER FAILOVER: {reply.text}")
                     return
-                see_through(self._is_over, lambda: link.ask(command))
-        except (OSError, MalformedReply) as error:
+                retry_election(self._is_over, lambda: link.execute(command))
+        except (OSError, MalformedReplyError) as error:
             self._log.warning(SOURCE, f"cannot send CLUSTER FAILOVER to replica {host}: {error}")
             return
         while time.monotonic() < deadline and not self._is_over():
             time.sleep(self._POLL_S)
 
     def _is_over(self) -> bool:
-        state = self._watch.look_again(POLL_TIMEOUT_S)
+        state = self._watch.refresh(POLL_TIMEOUT_S)
         return state.is_replica or not state.serving
 
 
@@ -209,9 +211,9 @@ class ReplicationSwitchover(ShutdownSwitchover):
 
     def __init__(
         self,
-        watch: Watch,
-        own_server: Callable[[], Link],
-        server_of: Callable[[Member], Link],
+        watch: ServerPoller,
+        own_server: Callable[[], ServerConnection],
+        server_of: Callable[[Member], ServerConnection],
         member_at: Callable[[str], Member | None],
         log: Log,
     ) -> None:
@@ -226,18 +228,18 @@ class ReplicationSwitchover(ShutdownSwitchover):
             return
         try:
             with self._own_server() as link:
-                reply = link.ask(failover_to(replica.at, self._CATCH_UP_MS))[0]
-        except (OSError, MalformedReply) as error:
+                reply = link.execute(failover_to(replica.at, self._CATCH_UP_MS))[0]
+        except (OSError, MalformedReplyError) as error:
             self._log.warning(SOURCE, f"cannot send FAILOVER TO {member} to the local server: {error}")
             return
-        if isinstance(reply, ErrorReply):
+        if isinstance(reply, ReplyError):
             self._log.warning(SOURCE, f"the local server rejected FAILOVER TO {member}: {reply.text}")
             return
         threading.Thread(target=self._request_acks, args=(member,), name="request-acks", daemon=True).start()
         deadline = min(deadline, time.monotonic() + self._CATCH_UP_MS / 1000 + 1.0)
         while time.monotonic() < deadline:
-            state = self._watch.look_again(POLL_TIMEOUT_S)
-            if not state.serving or switchover_result(state.facts) is not None:
+            state = self._watch.refresh(POLL_TIMEOUT_S)
+            if not state.serving or switchover_result(state.fields) is not None:
                 return
             time.sleep(self._POLL_S)
 
@@ -250,9 +252,9 @@ class ReplicationSwitchover(ShutdownSwitchover):
         try:
             with self._server_of(member) as link:
                 while time.monotonic() < deadline:
-                    link.tell(SAY_HOW_FAR)
+                    link.send(REQUEST_ACK)
                     time.sleep(self._POLL_S)
-        except (OSError, MalformedReply):
+        except (OSError, MalformedReplyError):
             pass
 
 
@@ -263,7 +265,7 @@ class SentinelSwitchover(ShutdownSwitchover):
 
     def __init__(
         self,
-        watch: Watch,
+        watch: ServerPoller,
         member_at: Callable[[str], Member | None],
         log: Log,
         *,
@@ -287,15 +289,15 @@ class SentinelSwitchover(ShutdownSwitchover):
             return
         try:
             self._reconcile(member, deadline - time.monotonic(), lambda: self._interrupt_when_done(member))
-        except Interrupted:
+        except ReconcileInterruptedError:
             pass
         except (ValkeyctlError, OSError) as error:
             self._log.warning(SOURCE, f"switchover to {member} through the Sentinels failed: {_problem(error)}")
 
     def _interrupt_when_done(self, target: Member) -> None:
-        state = self._watch.look_again(0.2)
+        state = self._watch.refresh(0.2)
         if not state.serving or (state.is_replica and self._reported_primary() == target):
-            raise Interrupted("the switchover is complete")
+            raise ReconcileInterruptedError("the switchover is complete")
 
 
 def _problem(error: Exception) -> str:
@@ -336,7 +338,7 @@ class ShardPods:
     def has_surviving_replica(self, state: ServerState) -> bool:
         """Return whether the primary described by `state` has an in-sync replica that will outlive it."""
         # A replica is listed as online once the RDB is sent, but reports an offset only after loading it.
-        loaded = (one for one in state.online_replicas if one.offset or state.facts.get("master_repl_offset") == "0")
+        loaded = (one for one in state.online_replicas if one.offset or state.fields.get("master_repl_offset") == "0")
         return any(self.surviving is None or one.at.host in self.surviving for one in loaded)
 
 
@@ -345,7 +347,7 @@ UNKNOWN = ShardPods(5.0, replica_expected=True, surviving=None)
 """The assumption until the API server has responded."""
 
 
-class LastCopy:
+class LastCopyGuard:
     """A guard that delays the local server's shutdown while it holds the only copy of the data. Thread-safe."""
 
     def __init__(
@@ -364,10 +366,10 @@ class LastCopy:
         """
         since, shard_pods, queried_at, annotated = time.monotonic(), UNKNOWN, float("-inf"), False
         state = self._poll(QUERY_S)
-        while state.phase is Phase.SILENT and time.monotonic() - since < UNRESPONSIVE_S:
+        while state.phase is ServerPhase.UNRESPONSIVE and time.monotonic() - since < UNRESPONSIVE_S:
             beat()
             state = self._poll(QUERY_S)
-        while state.serving and not state.is_replica and state.holds_keys:
+        while state.serving and not state.is_replica and state.has_keys:
             beat()
             now = time.monotonic()
             if now - queried_at >= QUERY_S:
@@ -384,11 +386,11 @@ class LastCopy:
             time.sleep(LAST_COPY_POLL_S)
             # A primary may be briefly unresponsive, as when it forks for a full sync. Keep its last state.
             latest = self._poll(QUERY_S)
-            state = state if latest.phase is Phase.SILENT else latest
+            state = state if latest.phase is ServerPhase.UNRESPONSIVE else latest
         if annotated:
             self._annotate_pod(None)
 
-    def answer(self, request: http.Request) -> http.Response:
+    def handle_request(self, request: http.Request) -> http.Response:
         """Run `wait` for the HTTP preStop hook, which the kubelet calls for servers that switch over on SIGTERM."""
         if request.method != "GET":
             return http.Response(405, b"method not allowed\n", {"Allow": "GET"})
@@ -405,10 +407,12 @@ class LastCopy:
         env = self._environment
         try:
             path = path_of("v1", "pods", env.namespace, env.pod)
-            self._api().hasty(QUERY_S).merge(path, {"metadata": {"annotations": {SERVES_ON_ANNOTATION: text}}})
+            self._api().with_timeout(QUERY_S).merge(
+                path, {"metadata": {"annotations": {STILL_SERVING_ANNOTATION: text}}}
+            )
         except ValkeyctlError as error:
             self._log.warning(
-                SOURCE, f"cannot update the annotation {SERVES_ON_ANNOTATION} of this Pod: {error.problem}"
+                SOURCE, f"cannot update the annotation {STILL_SERVING_ANNOTATION} of this Pod: {error.problem}"
             )
             return False
         return True
@@ -424,7 +428,7 @@ class LastCopy:
             return api.find(path_of("v1", "pods", namespace, pod_name(env.instance, member)))
 
         try:
-            api = self._api().hasty(QUERY_S)
+            api = self._api().with_timeout(QUERY_S)
             own_pod = pod(env.member)
             if own_pod is None or not terminating(own_pod):
                 # Only the container is being restarted, usually because the server hangs. Do not delay that.
@@ -435,10 +439,10 @@ class LastCopy:
             desired = (Member(shard, ordinal) for ordinal in range(int(workload["spec"].get("replicas", 0))))
             others: dict[Member, Object | None] = {}
             for member in desired:
-                with suppress(ApiForbidden):  # A scale-in has already revoked access to this Pod.
+                with suppress(ApiForbiddenError):  # A scale-in has already revoked access to this Pod.
                     if member != env.member:
                         others[member] = pod(member)
-        except ApiForbidden:
+        except ApiForbiddenError:
             # The RBAC rules are deleted with the instance or the shard.
             return NO_REPLICA_EXPECTED
         except ValkeyctlError as error:

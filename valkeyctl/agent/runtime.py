@@ -130,11 +130,11 @@ class ServerMonitor(Protocol):
         """Return the latest state once its number exceeds `after`, or after `timeout_s` seconds."""
         ...
 
-    def look_again(self, timeout_s: float) -> ServerState:
+    def refresh(self, timeout_s: float) -> ServerState:
         """Poll now and return the result, or the latest state after `timeout_s` seconds."""
         ...
 
-    def poke(self) -> None:
+    def request_poll(self) -> None:
         """Request an immediate poll, without waiting for it."""
         ...
 
@@ -146,12 +146,12 @@ class PeerAddressBook(Protocol):
         """Return the known IP addresses of the other members, from the API server or the local node table."""
         ...
 
-    def learn(self, addresses: Mapping[Member, str]) -> None:
+    def update_addresses(self, addresses: Mapping[Member, str]) -> None:
         """Record addresses from the API server. Members that are not listed keep their known address."""
         ...
 
     @property
-    def missing(self) -> frozenset[Member]:
+    def unresponsive(self) -> frozenset[Member]:
         """Return the members that did not answer a recent request. Their addresses may have changed."""
         ...
 
@@ -205,13 +205,13 @@ class DesiredStateCache:
         self.empty = False
         """Whether the instance's status, when last read, reported a dataset without keys."""
 
-    def learn(self, declared: DesiredState | None) -> None:
+    def store(self, state: DesiredState | None) -> None:
         """Store a desired state that was read from the API server. None and a cluster's state are ignored."""
-        if declared is not None and declared.replication is not None:
-            self._from_api, self._mounted_at_read = declared, self._read_mounted()
+        if state is not None and state.replication is not None:
+            self._from_api, self._mounted_at_read = state, self._read_mounted()
 
     @property
-    def declared(self) -> DesiredState | None:
+    def current(self) -> DesiredState | None:
         """Return the latest known desired state, or None if there is none."""
         mounted = self._read_mounted()
         return mounted if self._from_api is None or mounted not in (None, self._mounted_at_read) else self._from_api
@@ -219,7 +219,7 @@ class DesiredStateCache:
     @property
     def members(self) -> tuple[Member, ...]:
         """Return the members in the spec, or none if the spec is unknown."""
-        declared = self.declared
+        declared = self.current
         return declared.members if declared is not None else ()
 
     @property
@@ -231,7 +231,7 @@ class DesiredStateCache:
         """Return the member with this host name or IP address, or None if it is foreign or `host` is None."""
         if host is None:
             return None
-        named = self._environment.member_named(host)
+        named = self._environment.member_of(host)
         if named is not None:
             return named
         if host == self._environment.address:
@@ -240,7 +240,7 @@ class DesiredStateCache:
 
     def _read_mounted(self) -> DesiredState | None:
         try:
-            text = self._environment.declared.read_text()
+            text = self._environment.desired_state_file.read_text()
             state = parse_desired_state({"data": {KEY: text}}, self._environment.instance)
         except (OSError, ValkeyctlError):
             return None

@@ -9,23 +9,23 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from valkeyctl.agent.config.files import BASE, LIVE, AppliedConfig, read_together
+from valkeyctl.agent.config.files import BASE, LIVE, AppliedConfig, read_consistent
 from valkeyctl.agent.datadir import (
     NODE_TABLE,
-    Unreadable,
-    followers,
-    loads_log,
+    NodeTableError,
+    loads_aof,
     owners,
     persistence,
     read_data,
     read_disk,
-    saves,
+    saves_rdb,
+    shard_replicas,
 )
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.cluster_startup import RULES, Rules
-from valkeyctl.agent.member_status import MemberStatus, Server
-from valkeyctl.agent.monitor import DatasetState, Phase, ReplicaOffsets, ServerState, Watch
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Timeouts
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.agent.monitor import ReplicaOffsets, ReplicationServerState, ServerPhase, ServerPoller, ServerState
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.info import directive
 from valkeyctl.dataplane.model import Address, Endpoint, Member
@@ -37,51 +37,55 @@ from valkeyctl.dataplane.view import Role
 # The files that the last server left, and those that the next server will start with.
 
 
-class StoppedServerFiles:
+class ServerFiles:
     """A reader of the server's data and configuration files. Thread-safe; every call reads the files again."""
 
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
         self._applied = AppliedConfig(environment.run)
 
-    def tale(self) -> MemberStatus:
-        """Return this member's status from its data directory. Raises `datadir.Unreadable` or OSError."""
+    def status_on_disk(self) -> MemberStatus:
+        """Return this member's status from its data directory. Raises `datadir.NodeTableError` or OSError."""
         env = self._environment
         aof, always = self._aof_mode()
-        return read_disk(env.data, env.member, env.member_named, appendonly=aof, always=always)
+        return read_disk(env.data, env.member, env.member_of, appendonly=aof, always=always)
 
-    def data(self) -> Data:
+    def data(self) -> DataState:
         """Return the data that the server of a replication group would load. Raises OSError."""
         aof, always = self._aof_mode()
         return read_data(self._environment.data, appendonly=aof, always=always)
 
-    def snapshots(self) -> bool:
+    def stops_writes_on_save_error(self) -> bool:
         """Return whether the server saves RDB files automatically and refuses writes after a failed save."""
         try:
             settings = self._settings()
         except OSError:
             return False
         ignore_errors = directive("stop-writes-on-bgsave-error", "no")
-        return saves(*settings) and not any(ignore_errors in text.splitlines() for text in settings)
+        return saves_rdb(*settings) and not any(ignore_errors in text.splitlines() for text in settings)
 
-    def wants_other_file(self, *, log: bool) -> bool:
-        """Return whether the server's AOF state, `log`, differs from the configured `appendonly`.
+    def appendonly_differs(self, *, aof_enabled: bool) -> bool:
+        """Return whether the server's AOF state, `aof_enabled`, differs from the configured `appendonly`.
 
         That happens when the server was started with the newer of the AOF and the RDB file (ADR 0012).
         """
         try:
-            return persistence(*self._settings())[0] is not log
+            return persistence(*self._settings())[0] is not aof_enabled
         except OSError:
             return False
 
-    def rules(self) -> Rules:
+    def startup_rules(self) -> Timeouts:
         """Return the startup gate's timeouts, derived from the configured `cluster-node-timeout`."""
         try:
             lines = "".join(f"{text}\n" for text in self._settings()).splitlines()
         except OSError:
-            return RULES
+            return DEFAULT_TIMEOUTS
         timeouts = [line.split()[1].strip("\"'") for line in lines if line.startswith("cluster-node-timeout ")]
-        return Rules.for_node_timeout(int(timeouts[-1]) / 1000) if timeouts and timeouts[-1].isdigit() else RULES
+        return (
+            Timeouts.for_node_timeout(int(timeouts[-1]) / 1000)
+            if timeouts and timeouts[-1].isdigit()
+            else DEFAULT_TIMEOUTS
+        )
 
     def node_table(self) -> bytes:
         """Return the contents of `nodes.conf`, or nothing if the file is missing or unreadable."""
@@ -110,7 +114,7 @@ class StoppedServerFiles:
         """Return whether the next server loads the AOF, and whether the AOF has every acknowledged write."""
         settings = self._settings()
         appendonly, always = persistence(*settings)
-        return loads_log(self._environment.data, *settings), appendonly and always
+        return loads_aof(self._environment.data, *settings), appendonly and always
 
     def _settings(self) -> Sequence[str]:
         """Return the valkey.conf texts without the Pod-specific lines.
@@ -121,7 +125,7 @@ class StoppedServerFiles:
             return (self._applied.base, self._applied.live)
         except OSError:  # No configuration has been rendered in this Pod yet.
             pass
-        contents = read_together(self._environment.config / name for name in (BASE, LIVE))
+        contents = read_consistent(self._environment.config / name for name in (BASE, LIVE))
         return tuple(text.decode() for text in contents.values())
 
 
@@ -138,113 +142,115 @@ class StatusReporter(ABC):
     """The builder of the local `MemberStatus`. A subclass adds the section of its topology. Thread-safe.
 
     Attributes:
-        wants_to_stop: Whether the server is about to stop. Set by the preStop hook, and cleared by the next start.
+        stopping: Whether the server is about to stop. Set by the preStop hook, and cleared by the next start.
     """
 
-    _UNREADABLE_DATA: Data
+    _UNREADABLE_DATA: DataState
     """The data to report in place of that on a disk that cannot be read."""
 
     def __init__(
-        self, endpoint: Endpoint, watch: Watch, disk: Callable[[], MemberStatus], held: Callable[[], bool]
+        self, endpoint: Endpoint, watch: ServerPoller, disk: Callable[[], MemberStatus], held: Callable[[], bool]
     ) -> None:
         """Create the reporter. `disk` reads the status from disk, and `held` returns `MemberStatus.held`."""
         self.endpoint = endpoint
-        self.wants_to_stop = False
+        self.stopping = False
         self._watch = watch
         self._disk = disk
         self._held = held
         self._lock = threading.Lock()
         self._disk_cache: tuple[float, int, MemberStatus] | None = None
         self._phase_changes = 0
-        self._phase = Phase.DOWN
+        self._phase = ServerPhase.DOWN
         self._last_serving: ServerState | None = None
         self._replica_offsets = ReplicaOffsets()
-        self._loaded: Data | None = None
+        self._loaded: DataState | None = None
         self._synced: bool | None = None
         self._has_replicated = False
 
-    def note(self, state: ServerState) -> None:
+    def record_poll(self, state: ServerState) -> None:
         """Record the parts of a poll that later statuses depend on. Call it with every poll."""
         if state.phase is not self._phase:
-            if self._phase is Phase.DOWN:
+            if self._phase is ServerPhase.DOWN:
                 self._on_server_start()
             self._phase, self._phase_changes = state.phase, self._phase_changes + 1
         if state.serving:
-            self._replica_offsets.note(state)
+            self._replica_offsets.record_poll(state)
             self._last_serving = state
-        elif state.phase in (Phase.DOWN, Phase.LOADING):
+        elif state.phase in (ServerPhase.DOWN, ServerPhase.LOADING):
             self._last_serving = None
-        if state.phase is Phase.DOWN:
+        if state.phase is ServerPhase.DOWN:
             self._loaded, self._has_replicated = None, False
             return
         if self._loaded is None:
             # Record the data that this server process loads. After a read error, the next poll retries.
-            with suppress(OSError, Unreadable):
+            with suppress(OSError, NodeTableError):
                 self._loaded = self._data_on_disk()
-        if state.phase is Phase.LOADING and self._has_replicated:
+        if state.phase is ServerPhase.LOADING and self._has_replicated:
             self._synced = False
         elif state.serving:
             self._record_upstream(state)
-            if state.facts.get("master_sync_in_progress") == "1":
+            if state.fields.get("master_sync_in_progress") == "1":
                 self._synced = False
             elif state.link_up:
                 self._synced = self._has_replicated = True
 
     @property
-    def loaded(self) -> Data:
+    def loaded(self) -> DataState:
         """Return the data that the server loaded from disk, or no data once its memory has diverged from that."""
         if self._has_replicated:
-            return Data()
+            return DataState()
         return self._UNREADABLE_DATA if self._loaded is None else self._loaded
 
-    def missed_some(self) -> None:
+    def mark_out_of_sync(self) -> None:
         """Mark this replica as out of sync, because its primary kept running without it."""
         self._synced = False
 
-    def now(self) -> MemberStatus:
-        """Return the status as of the latest poll. Raises OSError or `datadir.Unreadable` if the disk is unreadable."""
+    def current(self) -> MemberStatus:
+        """Return the status of the latest poll. Raises OSError or NodeTableError if the disk is unreadable."""
         return self._status_from(self._watch.state)
 
-    def fresh_for(self, requester: MemberStatus, timeout_s: float = 0.2) -> MemberStatus:
-        """Poll the server and return the status for the peer `requester`, with `knows_asker` set.
+    def poll_for(self, requester: MemberStatus, timeout_s: float = 0.2) -> MemberStatus:
+        """Poll the server and return the status for the peer `requester`, with `knows_requester` set.
 
         Falls back to the latest poll after `timeout_s` seconds. Raises as `now`.
         """
         requested_at = time.monotonic()
-        state = self._watch.look_again(timeout_s)
-        return replace(self._status_from(state), knows_asker=_is_in_node_table(state, requester.node_id, requested_at))
+        state = self._watch.refresh(timeout_s)
+        return replace(
+            self._status_from(state), knows_requester=_is_in_node_table(state, requester.node_id, requested_at)
+        )
 
-    def or_nothing(self) -> MemberStatus:
+    def current_or_placeholder(self) -> MemberStatus:
         """Return the status, or a placeholder if it cannot be built. Used in requests to peers."""
         try:
-            return self.now()
+            return self.current()
         except (OSError, ValueError, KeyError, IndexError):  # A disk error or a malformed reply.
-            return MemberStatus(self.endpoint.member, Server.LOADING, data=self._UNREADABLE_DATA)
+            return MemberStatus(self.endpoint.member, ProcessState.LOADING, data=self._UNREADABLE_DATA)
 
     def _status_from(self, state: ServerState) -> MemberStatus:
         status = self._serving(state) if state.serving else self._not_serving(state)
         synced = self._synced if status.role is Role.REPLICA else None
-        return replace(status, synced=synced, wants_to_stop=self.wants_to_stop)
+        return replace(status, synced=synced, stopping=self.stopping)
 
     def _not_serving(self, state: ServerState) -> MemberStatus:
-        frozen = state.phase is Phase.SILENT and time.monotonic() - state.since > FROZEN_S
-        held = state.phase is Phase.DOWN and self._held()
+        frozen = state.phase is ServerPhase.UNRESPONSIVE and time.monotonic() - state.since > FROZEN_S
+        held = state.phase is ServerPhase.DOWN and self._held()
         # Until a restarted agent has polled, the phase is DOWN even if a previously permitted server is running.
-        on_disk = state.phase in (Phase.DOWN, Phase.LOADING) and (state.number > 0 or held)
+        on_disk = state.phase in (ServerPhase.DOWN, ServerPhase.LOADING) and (state.number > 0 or held)
         return replace(
             self._without_server(),
-            server=Server.DOWN if held or frozen else Server.LOADING,
+            server=ProcessState.DOWN if held or frozen else ProcessState.LOADING,
             held=held,
             data=self._data_on_disk() if on_disk else self._data_in_memory(),
         )
 
-    def _data_in_memory(self) -> Data:
+    def _data_in_memory(self) -> DataState:
         """Return the last reported data of an unresponsive server, whose memory is ahead of its disk."""
         last = self._last_serving
-        return Data(Kind.UNKNOWN) if last is None else self._serving(last).data
+        return DataState(DataKind.UNKNOWN) if last is None else self._serving(last).data
 
-    def _data_on_disk(self) -> Data:
-        return self._replica_offsets.placed(self._from_disk().data)
+    def _data_on_disk(self) -> DataState:
+        return self._replica_offsets.with_baseline(self._from_disk().data)
 
     def _from_disk(self) -> MemberStatus:
         with self._lock:
@@ -255,7 +261,7 @@ class StatusReporter(ABC):
 
     def _on_server_start(self) -> None:
         """Reset the state that applied to the previous server process."""
-        self.wants_to_stop = False
+        self.stopping = False
 
     @abstractmethod
     def _serving(self, state: ServerState) -> MemberStatus:
@@ -273,16 +279,16 @@ class StatusReporter(ABC):
 class ClusterStatusReporter(StatusReporter):
     """The `StatusReporter` of a cluster member, which reports its node table."""
 
-    _UNREADABLE_DATA = Data(Kind.UNKNOWN)
+    _UNREADABLE_DATA = DataState(DataKind.UNKNOWN)
 
     def __init__(
-        self, environment: Environment, watch: Watch, disk: Callable[[], MemberStatus], held: Callable[[], bool]
+        self, environment: Environment, watch: ServerPoller, disk: Callable[[], MemberStatus], held: Callable[[], bool]
     ) -> None:
         """Create the reporter; see `StatusReporter`."""
         env = environment
         endpoint = Endpoint(env.member, env.pod, env.host, env.address, env.client_port, env.bus_port)
         super().__init__(endpoint, watch, disk, held)
-        self._member_named = env.member_named
+        self._member_named = env.member_of
         self._primary_id = ""
 
     def _serving(self, state: ServerState) -> MemberStatus:
@@ -292,9 +298,9 @@ class ClusterStatusReporter(StatusReporter):
         never_synced = node.link is not None and not node.link.was_up and not self._has_replicated
         return MemberStatus(
             member=node.member,
-            server=Server.UP,
+            server=ProcessState.UP,
             role=node.role,
-            data=self.loaded if never_synced else Data(Kind.LIVE, node.replication_id, node.offset),
+            data=self.loaded if never_synced else DataState(DataKind.IN_MEMORY, node.replication_id, node.offset),
             node_id=node.node_id,
             primary_id=node.primary_id,
             slots=node.slots,
@@ -302,7 +308,7 @@ class ClusterStatusReporter(StatusReporter):
             config_epoch=node.config_epoch,
             current_epoch=node.current_epoch,
             owners=owners(node.primary_id, peers, self._member_named),
-            followers=followers(node.primary_id or node.node_id, peers, self._member_named),
+            shard_replicas=shard_replicas(node.primary_id or node.node_id, peers, self._member_named),
         )
 
     def _without_server(self) -> MemberStatus:
@@ -317,13 +323,13 @@ class ReplicationStatusReporter(StatusReporter):
     """The `StatusReporter` of a replication group's member."""
 
     # The Sentinel rules also rank the local status. Unknown data would rank above that of every peer.
-    _UNREADABLE_DATA = Data()
+    _UNREADABLE_DATA = DataState()
 
     def __init__(
         self,
         environment: Environment,
-        watch: Watch,
-        disk: Callable[[], Data],
+        watch: ServerPoller,
+        disk: Callable[[], DataState],
         *,
         held: Callable[[], bool],
         primary: Callable[[], Member | None],
@@ -350,14 +356,14 @@ class ReplicationStatusReporter(StatusReporter):
         server = live.view(self.endpoint)
         return MemberStatus(
             member=server.member,
-            server=Server.UP,
+            server=ProcessState.UP,
             role=server.role,
             data=self._live_data(server),
             upstream=None if server.upstream is None else self._member_at(server.upstream.host),
             linked=server.linked,
             second_id=server.history.second_id,
             second_end=server.history.second_end,
-            established=server.established,
+            established=server.has_backlog,
             run_id=server.run_id,
             uptime_s=server.uptime_s,
             candidate=live.is_candidate,
@@ -383,19 +389,19 @@ class ReplicationStatusReporter(StatusReporter):
         if live.linked:
             self._was_primary = False
 
-    def _live_data(self, server: ServerView) -> Data:
+    def _live_data(self, server: ServerView) -> DataState:
         history = server.history
         if server.role is Role.REPLICA and not server.was_linked and not self._has_replicated:
             # The server has neither synced nor been the primary since it started, so it has only the data it loaded.
             loaded = self.loaded
-            if loaded.kind is Kind.SNAPSHOT and server.placed:
-                return Data(loaded.kind, history.replication_id, history.offset, loaded.written_at)
+            if loaded.kind is DataKind.RDB and server.has_offset:
+                return DataState(loaded.kind, history.replication_id, history.offset, loaded.written_at)
             return loaded
-        return Data(Kind.LIVE, history.replication_id, history.offset)
+        return DataState(DataKind.IN_MEMORY, history.replication_id, history.offset)
 
 
-def _replication_state(state: ServerState) -> DatasetState:
-    assert isinstance(state, DatasetState)  # noqa: S101 - the poll of a serving server outside cluster mode
+def _replication_state(state: ServerState) -> ReplicationServerState:
+    assert isinstance(state, ReplicationServerState)  # noqa: S101 - the poll of a serving server outside cluster mode
     return state
 
 

@@ -19,17 +19,17 @@ from typing import Protocol
 
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.config.files import replace_file
-from valkeyctl.agent.datadir import NODE_TABLE, Unreadable, ceded, read_text
+from valkeyctl.agent.datadir import NODE_TABLE, NodeTableError, node_table_as_replica, read_text
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.base import FailoverMode, StartAs, Wait
-from valkeyctl.agent.failover.cluster_startup import Hold, Rules, Start, decide, follows
-from valkeyctl.agent.failover.cluster_takeover import Upstream
+from valkeyctl.agent.failover.cluster_startup import Hold, Start, Timeouts, decide, is_replica_of
+from valkeyctl.agent.failover.cluster_takeover import UpstreamVerifier
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.member_status import MemberStatus, Server
-from valkeyctl.agent.monitor import Phase, ServerState, Watch
-from valkeyctl.agent.peers import Peers, RecentStatusCache, loads
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
+from valkeyctl.agent.peers import Peers, RecentStatusCache, is_server_loading
 from valkeyctl.agent.self_report import StatusReporter
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import Role
@@ -132,7 +132,7 @@ class StartDecision:
     Attributes:
         message: The decision and its reason, for the log and the startup probe.
         prepare: Writes the files that the server starts with, or is None to hold the start. Raises
-            `render.NotRendered` or OSError.
+            `render.RenderError` or OSError.
         warning: Whether starting may lose newer data.
         max_age_s: Seconds, from when the policy was called, after which the decision must be made again.
     """
@@ -163,7 +163,7 @@ class StartPolicy(Protocol):
 class StartupGate:
     """The handler of start requests. Call `on_poll` with every poll, and `run` in its own thread."""
 
-    def __init__(self, environment: Environment, monitor: Watch, policy: StartPolicy, log: Log) -> None:
+    def __init__(self, environment: Environment, monitor: ServerPoller, policy: StartPolicy, log: Log) -> None:
         """Create the IPC channel for the server container. Raises OSError."""
         self._monitor = monitor
         self._policy = policy
@@ -191,7 +191,7 @@ class StartupGate:
         """Process a poll, and revoke the permission to start once the server has exited."""
         if state.serving:
             self._policy.on_serving()
-        if state.phase is not Phase.DOWN:
+        if state.phase is not ServerPhase.DOWN:
             self._server_seen = True
         elif self._server_seen:
             self._server_seen = False
@@ -205,11 +205,11 @@ class StartupGate:
         while not stopping.is_set():
             beat()
             self._report_exit()
-            token = self._channel.asked()
+            token = self._channel.pending_token()
             if token:
                 self._handle_request(token, stopping, beat)
                 continue
-            if not self.held and self._monitor.state.phase is Phase.DOWN:
+            if not self.held and self._monitor.state.phase is ServerPhase.DOWN:
                 self._channel.wake_script()  # The previous agent may have exited before it woke the script.
             self._channel.wait(IDLE_WAIT_S)
 
@@ -225,12 +225,12 @@ class StartupGate:
         self._policy.on_request()
         self._message = ""
         requested_at = self.held_since = time.monotonic()
-        while not stopping.is_set() and self._channel.asked() == token:
+        while not stopping.is_set() and self._channel.pending_token() == token:
             beat()
-            if self._monitor.state.phase is not Phase.DOWN:
+            if self._monitor.state.phase is not ServerPhase.DOWN:
                 # The requesting script is the container's only process, so the previous server has exited. Wait for the
                 # monitor to notice, rather than decide on that server's stale state.
-                self._monitor.poke()
+                self._monitor.request_poll()
                 self._channel.wait(EXIT_CHECK_S)
                 continue
             self._report_exit()
@@ -250,14 +250,14 @@ class StartupGate:
     def _permit(self, token: str, prepare: Callable[[], None]) -> None:
         try:
             prepare()
-        except (render.NotRendered, OSError) as error:
+        except (render.RenderError, OSError) as error:
             # The container exits with this message, which then appears in the Pod's status.
             self._log.error("gate", f"cannot start the server: {error}")
             self._channel.answer(token, str(error))
         else:
             self.failsafe.permit()
             self._channel.answer(token)
-            self._monitor.poke()
+            self._monitor.request_poll()
 
     def _log_if_changed(self, decision: StartDecision) -> None:
         if decision.message != self._message:
@@ -286,15 +286,15 @@ class ReplicationStartPolicy(StartPolicy):
         self._status = status
         self._peers = peers
         self._other_members = other_members
-        self._recent = RecentStatusCache[MemberStatus](loads)
+        self._recent = RecentStatusCache[MemberStatus](is_server_loading)
 
     def decide(self, waited_s: float) -> StartDecision:
         """Query the peers and apply the failover mode's startup rules.
 
         The decision has no maximum age, because a query to an unreachable Sentinel alone takes a second.
         """
-        statuses = self._peers.ask(self._other_members(), PEER_TIMEOUT_S)
-        with_cached = self._recent.added_to(statuses)
+        statuses = self._peers.query(self._other_members(), PEER_TIMEOUT_S)
+        with_cached = self._recent.with_cached(statuses)
         verdict = self._evaluate(statuses, waited_s)
         if isinstance(verdict, StartAs) and verdict.writable and len(with_cached) > len(statuses):
             verdict = self._evaluate(with_cached, waited_s)
@@ -304,19 +304,19 @@ class ReplicationStartPolicy(StartPolicy):
 
     def _evaluate(self, statuses: Mapping[Member, MemberStatus], waited_s: float) -> StartAs | Wait:
         try:
-            me = self._status.now()
-        except (OSError, Unreadable) as error:
+            me = self._status.current()
+        except (OSError, NodeTableError) as error:
             # A replica without a primary accepts no writes, so there is no need to wait for the disk.
             return StartAs(f"cannot read the data directory ({error}); see the server's log", warning=True)
         return self._mode.start_as(me, statuses, waited_s)
 
     def _prepare(self, verdict: StartAs) -> None:
         env = self._environment
-        primary = None if verdict.follow is None else Address(env.host_of(verdict.follow), env.client_port)
-        render.follow(env, primary, writable=verdict.writable)
-        sentinels = acl.wanted(env)
+        primary = None if verdict.replica_of is None else Address(env.host_of(verdict.replica_of), env.client_port)
+        render.set_start_role(env, primary, writable=verdict.writable)
+        sentinels = acl.desired_sentinel_hashes(env)
         render.write(env)
-        acl.note(env, sentinels)
+        acl.record_sentinel_hashes(env, sentinels)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -328,7 +328,7 @@ class ReplicationStartPolicy(StartPolicy):
 MAX_FAILED_STARTS = 4
 """Consecutive failed starts after which the data counts as unloadable.
 
-With the kubelet's restart backoff that takes about a minute, as long as peers wait for newer data (`Rules.stuck_s`).
+With the kubelet's restart backoff that takes about a minute, as long as peers wait for newer data (`Timeouts.stuck_s`).
 """
 
 
@@ -364,11 +364,11 @@ class FailedStarts:
 
     def status_as_primary(self, me: MemberStatus) -> MemberStatus:
         """Return the status to rank this member by. A primary with unloadable data ranks below every replica."""
-        return replace(me, data=Data()) if self.data_unloadable and me.role is Role.PRIMARY else me
+        return replace(me, data=DataState()) if self.data_unloadable and me.role is Role.PRIMARY else me
 
     def status_as_replica(self, me: MemberStatus) -> MemberStatus:
         """Return the status to report to peers. A replica omits unloadable data, so that its primary does not wait."""
-        return replace(me, data=Data()) if self.data_unloadable and me.role is Role.REPLICA else me
+        return replace(me, data=DataState()) if self.data_unloadable and me.role is Role.REPLICA else me
 
     def amend(self, verdict: Start, me: MemberStatus, statuses: Mapping[Member, MemberStatus]) -> Start:
         """Amend the verdict to set unloadable data aside, provided that another node serves that data.
@@ -376,18 +376,23 @@ class FailedStarts:
         The only copy is never moved. Data is set aside at most once per agent process: a further failure has another
         cause, and repeated copies would fill the volume.
         """
-        if not self.data_unloadable or self._has_set_aside or not (verdict.cedes or _has_serving_primary(me, statuses)):
+        if (
+            not self.data_unloadable
+            or self._has_set_aside
+            or not (verdict.release_slots or _has_serving_primary(me, statuses))
+        ):
             return verdict
-        why = f"{verdict.why}; setting its data aside because the server exited {self._failed} times before serving"
-        return replace(verdict, why=why, warning=True, without_data=True)
+        why = f"{verdict.reason}; setting its data aside because the server exited {self._failed} times before serving"
+        return replace(verdict, reason=why, warning=True, without_data=True)
 
 
 def _has_serving_primary(me: MemberStatus, statuses: Mapping[Member, MemberStatus]) -> bool:
     """Return whether this member is a replica with data whose primary is serving."""
-    if me.role is not Role.REPLICA or me.data.kind is Kind.NOTHING:
+    if me.role is not Role.REPLICA or me.data.kind is DataKind.NONE:
         return False
     return any(
-        peer.node_id == me.primary_id and peer.server is Server.UP and peer.entrusted for peer in statuses.values()
+        peer.node_id == me.primary_id and peer.server is ProcessState.UP and peer.may_hold_keys
+        for peer in statuses.values()
     )
 
 
@@ -423,13 +428,13 @@ def classify_membership(me: MemberStatus, statuses: Mapping[Member, MemberStatus
     """
     if not knows_other_shards(me):
         return MembershipState.MEMBER
-    running = [status for status in statuses.values() if status.server is Server.UP]
-    if any(status.knows_asker for status in running):
+    running = [status for status in statuses.values() if status.server is ProcessState.UP]
+    if any(status.knows_requester for status in running):
         return MembershipState.MEMBER
     serving = [status for status in running if status.role is Role.PRIMARY and status.slots]
     if any(status.member.shard == me.member.shard for status in serving):
         return MembershipState.MEMBER
-    forgotten = all(status.knows_asker is False for status in running)
+    forgotten = all(status.knows_requester is False for status in running)
     if forgotten and union(status.slots for status in serving) == SlotSet.all():
         return MembershipState.FORMER
     if not running and any(status.member.shard != me.member.shard for status in statuses.values()):
@@ -456,8 +461,8 @@ class ClusterStartPolicy(StartPolicy):
         environment: Environment,
         status: StatusReporter,
         peers: Peers,
-        rules: Callable[[], Rules],
-        upstream: Upstream,
+        rules: Callable[[], Timeouts],
+        upstream: UpstreamVerifier,
         *,
         log: Log,
     ) -> None:
@@ -468,8 +473,8 @@ class ClusterStartPolicy(StartPolicy):
         self._rules = rules
         self._upstream = upstream
         self._log = log
-        self._failed_starts = FailedStarts(environment.run / render.PROCESS_FILE)
-        self._recent = RecentStatusCache[MemberStatus](loads)
+        self._failed_starts = FailedStarts(environment.run / render.PID_FILE)
+        self._recent = RecentStatusCache[MemberStatus](is_server_loading)
         self._received: dict[Member, tuple[float, MemberStatus]] = {}
         """The peers' statuses since the last start request, each with the monotonic time of the query."""
 
@@ -491,9 +496,9 @@ class ClusterStartPolicy(StartPolicy):
 
     def on_exit(self) -> None:
         """Notify the replicas as soon as the local primary has exited, so that one of them can take over."""
-        me = self._status.or_nothing()
-        if me.role is Role.PRIMARY and me.entrusted:
-            self._peers.ask([node.member for node in me.followers if node.member], PEER_TIMEOUT_S)
+        me = self._status.current_or_placeholder()
+        if me.role is Role.PRIMARY and me.may_hold_keys:
+            self._peers.query([node.member for node in me.shard_replicas if node.member], PEER_TIMEOUT_S)
 
     def status_for(self, me: MemberStatus, peer: MemberStatus, failsafe: Failsafe) -> MemberStatus:
         """Return the local status `me` as it may be sent to `peer`.
@@ -502,7 +507,7 @@ class ClusterStartPolicy(StartPolicy):
         given, the status reports a loading server instead.
         """
         # A peer without a node ID may be a replica whose agent cannot build its status yet.
-        may_act = peer.running and (follows(peer, me.node_id) or not peer.node_id)
+        may_act = peer.running and (is_replica_of(peer, me.node_id) or not peer.node_id)
         if not me.held or not may_act:
             return self._failed_starts.status_as_replica(me)
         try:
@@ -510,27 +515,27 @@ class ClusterStartPolicy(StartPolicy):
                 return self._failed_starts.status_as_primary(me)
         except OSError as error:
             self._log.error("gate", f"not allowing a takeover: cannot record the failsafe guarantee: {error}")
-        return replace(me, held=False, server=Server.LOADING)
+        return replace(me, held=False, server=ProcessState.LOADING)
 
     def _evaluate(self, waited_s: float) -> Start | Hold:
         rules = self._rules()
         try:
-            me = self._failed_starts.status_as_primary(self._status.now())
-        except (OSError, Unreadable) as error:
+            me = self._failed_starts.status_as_primary(self._status.current())
+        except (OSError, NodeTableError) as error:
             # An unreadable disk is not an empty one, and the next read may succeed.
             reason = f"cannot read the data directory ({error})"
             return Hold(reason, rules.disk_s) if waited_s < rules.disk_s else Start(f"{reason}; see the server's log")
         statuses = self._query_peers(me)
-        with_cached = self._recent.added_to(statuses)
+        with_cached = self._recent.with_cached(statuses)
         membership = classify_membership(me, statuses)
         if membership is MembershipState.FORMER:
-            return Start("the data on disk belongs to a former member and is set aside", warning=True, anew=True)
-        verdict = decide(me, statuses, waited_s, rules=rules)
-        if isinstance(verdict, Start) and not verdict.cedes and len(with_cached) > len(statuses):
-            cached_verdict = decide(me, with_cached, waited_s, rules=rules)
+            return Start("the data on disk belongs to a former member and is set aside", warning=True, as_new_node=True)
+        verdict = decide(me, statuses, waited_s, timeouts=rules)
+        if isinstance(verdict, Start) and not verdict.release_slots and len(with_cached) > len(statuses):
+            cached_verdict = decide(me, with_cached, waited_s, timeouts=rules)
             verdict = cached_verdict if isinstance(cached_verdict, Hold) else verdict
-        if membership is MembershipState.UNKNOWN and isinstance(verdict, Start) and waited_s < rules.former_s:
-            return Hold("no peer has confirmed yet that this node is still in the cluster", rules.former_s)
+        if membership is MembershipState.UNKNOWN and isinstance(verdict, Start) and waited_s < rules.membership_s:
+            return Hold("no peer has confirmed yet that this node is still in the cluster", rules.membership_s)
         return self._failed_starts.amend(verdict, me, statuses) if isinstance(verdict, Start) else verdict
 
     def _query_peers(self, me: MemberStatus) -> Mapping[Member, MemberStatus]:
@@ -540,35 +545,35 @@ class ClusterStartPolicy(StartPolicy):
         a member and whether its slots have newer owners. Those owners are queried too, even if the local `nodes.conf`
         does not list them.
         """
-        has_no_claim = me.role is Role.REPLICA or not me.entrusted
+        has_no_claim = me.role is Role.REPLICA or not me.may_hold_keys
         if has_no_claim and not knows_other_shards(me) and not self._failed_starts.data_unloadable:
             return {}
         requested_at, received = time.monotonic(), self._received
-        replicas = {node.member for node in me.followers}
+        replicas = {node.member for node in me.shard_replicas}
         claimants = {node.member for _, status in received.values() for node in status.claims if node.slots & me.slots}
         others = {node.member for node in me.owners} | claimants - {me.member}
         fresh = {member for member, (at, _) in received.items() if requested_at - at <= STATUS_MAX_AGE_S / 2}
         to_query = [member for member in replicas | (others - fresh) if member]
-        for member, status in self._peers.ask(to_query, PEER_TIMEOUT_S).items():
+        for member, status in self._peers.query(to_query, PEER_TIMEOUT_S).items():
             received[member] = (requested_at, status)
         now = time.monotonic()
         return {member: status for member, (at, status) in received.items() if now - at <= STATUS_MAX_AGE_S}
 
     def _prepare(self, verdict: Start) -> None:
         self._request_set_aside(verdict)
-        self._upstream.judge("" if verdict.anew else self._node_table(verdict))
+        self._upstream.check_before_start("" if verdict.as_new_node else self._node_table(verdict))
         render.write(self._environment)
         self._failed_starts.record_permit(verdict)
 
     def _request_set_aside(self, verdict: Start) -> None:
         """Write or remove the request to set data aside. The directory has a timestamp, so nothing is overwritten."""
         file = self._environment.run / SET_ASIDE
-        if not verdict.anew and not verdict.without_data:
+        if not verdict.as_new_node and not verdict.without_data:
             file.unlink(missing_ok=True)
             return
         folder = f"set-aside-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
         replace_file(file, f"{folder}\n".encode())
-        reason = "they belong to a former member" if verdict.anew else "the server cannot load them"
+        reason = "they belong to a former member" if verdict.as_new_node else "the server cannot load them"
         self._log.warning("gate", f"moving nodes.conf and the data files to {folder} on the volume: {reason}")
 
     def _node_table(self, verdict: Start) -> str:
@@ -578,8 +583,12 @@ class ClusterStartPolicy(StartPolicy):
         """
         file = self._environment.run / NODE_TABLE
         data = self._environment.data
-        table = ceded(data, verdict.heir_id) if verdict.cedes else read_text(data / NODE_TABLE)
-        if verdict.cedes or verdict.without_data:
+        table = (
+            node_table_as_replica(data, verdict.new_primary_id)
+            if verdict.release_slots
+            else read_text(data / NODE_TABLE)
+        )
+        if verdict.release_slots or verdict.without_data:
             replace_file(file, table.encode())
         else:
             file.unlink(missing_ok=True)

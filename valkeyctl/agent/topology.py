@@ -15,27 +15,34 @@ from typing import TYPE_CHECKING, Protocol
 from valkeyctl.agent import client, http, peers
 from valkeyctl.agent.config.acl import ReplicationUserSync, SentinelUserSync
 from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.datadir import Unreadable
+from valkeyctl.agent.datadir import NodeTableError
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.base import FailoverMode, ManualMode
-from valkeyctl.agent.failover.cluster_takeover import Promotion, Upstream
+from valkeyctl.agent.failover.cluster_takeover import TakeoverLoop, UpstreamVerifier
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.monitor import CLUSTER_LOOK, DATASET_LOOK, PollQuery, ServerState, Watch, of_dataset
-from valkeyctl.agent.peers import NotOurs, PeerApi, Peers, secure
+from valkeyctl.agent.monitor import (
+    CLUSTER_POLL,
+    REPLICATION_POLL,
+    PollQuery,
+    ServerPoller,
+    ServerState,
+    replication_state,
+)
+from valkeyctl.agent.peers import InvalidMessageError, PeerApi, Peers, tls_handshake
 from valkeyctl.agent.prestop import (
     ClusterSwitchover,
-    LastCopy,
+    LastCopyGuard,
     PreStop,
     ReplicationSwitchover,
     SentinelSwitchover,
-    holds_writes,
+    writes_paused,
 )
 from valkeyctl.agent.runtime import DesiredStateCache, Loop, Part, PeerAddressBook, Runtime, Threads
-from valkeyctl.agent.self_report import ClusterStatusReporter, ReplicationStatusReporter, StoppedServerFiles
+from valkeyctl.agent.self_report import ClusterStatusReporter, ReplicationStatusReporter, ServerFiles
 from valkeyctl.agent.startup_gate import ClusterStartPolicy, ReplicationStartPolicy, StartupGate
 from valkeyctl.dataplane.candidates import AOF_KINDS
-from valkeyctl.dataplane.info import disk_trouble
+from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
@@ -63,26 +70,30 @@ class LocalMember:
     def __init__(self, environment: Environment, log: Log, query: PollQuery) -> None:
         """Create the monitor, which polls the local server with `query`, without starting it."""
         self._environment = environment
-        self.files = StoppedServerFiles(environment)
-        self.monitor = Watch(*environment.own_server, self.files.passwords, log, query)
+        self.files = ServerFiles(environment)
+        self.monitor = ServerPoller(*environment.local_server, self.files.passwords, log, query)
 
     def password(self) -> bytes:
         """Return the password that the local server currently accepts."""
         return self.files.passwords()[0]
 
-    def connect(self) -> client.Link:
+    def connect(self) -> client.ServerConnection:
         """Return an authenticated connection to the local server. Raises OSError."""
-        return client.connected(*self._environment.own_server, self.files.passwords(), SERVER_TIMEOUT_S)
+        return client.connect_authenticated(*self._environment.local_server, self.files.passwords(), SERVER_TIMEOUT_S)
 
-    def connect_to(self, address: str, port: int) -> client.Link:
+    def connect_to(self, address: str, port: int) -> client.ServerConnection:
         """Return an authenticated connection to another server of the instance. Raises OSError."""
         passwords = self.files.passwords()
-        return client.connected(address, port, passwords, SERVER_TIMEOUT_S, secure=secure(self._environment))
+        return client.connect_authenticated(
+            address, port, passwords, SERVER_TIMEOUT_S, tls=tls_handshake(self._environment)
+        )
 
     def disk_error(self, state: ServerState) -> str:
         """Return the disk error for which the local server refuses writes in `state`, or "" if there is none."""
         # The RDB settings are in a file, so read them only if INFO reports an error.
-        return disk_trouble(state.facts) and disk_trouble(state.facts, snapshots=self.files.snapshots())
+        return disk_problem(state.fields) and disk_problem(
+            state.fields, include_rdb=self.files.stops_writes_on_save_error()
+        )
 
     def api(self) -> Api:
         """Return the Kubernetes API client, which is created on first use. Raises KubeError."""
@@ -131,14 +142,14 @@ def _peer_route(peer_api: PeerApi, status_for: Callable[[MemberStatus], MemberSt
         if request.method != "POST":
             return http.Response(405, b"method not allowed: use POST\n", {"Allow": "POST"})
         try:
-            peer_status, nonce = peer_api.read_question(request)
-        except NotOurs as error:
+            peer_status, nonce = peer_api.verify_request(request)
+        except InvalidMessageError as error:
             return http.Response(403, f"{error}\n".encode())
         try:
             local_status = status_for(peer_status)
-        except (OSError, Unreadable) as error:
+        except (OSError, NodeTableError) as error:
             return http.Response(503, f"cannot read the member's status: {error}\n".encode())
-        return peer_api.answer(peer_status.member, nonce, local_status)
+        return peer_api.build_response(peer_status.member, nonce, local_status)
 
     return route
 
@@ -148,32 +159,41 @@ def _peer_route(peer_api: PeerApi, status_for: Callable[[MemberStatus], MemberSt
 
 
 class ClusterTopology:
-    """The `Topology` of a cluster member. The cluster bus handles failover, assisted by `Promotion`."""
+    """The `Topology` of a cluster member. The cluster bus handles failover, assisted by `TakeoverLoop`."""
 
     def __init__(self, environment: Environment, log: Log) -> None:
-        self.local = local = LocalMember(environment, log, CLUSTER_LOOK)
+        self.local = local = LocalMember(environment, log, CLUSTER_POLL)
         monitor, files = local.monitor, local.files
-        self._status = ClusterStatusReporter(environment, monitor, files.tale, lambda: self.gate.held)
+        self._status = ClusterStatusReporter(environment, monitor, files.status_on_disk, lambda: self.gate.held)
         self._peer_api = PeerApi(environment, files.passwords)
-        self.peers = Peers(environment, self._peer_api, self._status.or_nothing, log)
-        self._upstream = Upstream(AppliedConfig(environment.run), monitor, local.connect_to, local.connect, log)
-        self._policy = ClusterStartPolicy(environment, self._status, self.peers, files.rules, self._upstream, log=log)
+        self.peers = Peers(environment, self._peer_api, self._status.current_or_placeholder, log)
+        self._upstream = UpstreamVerifier(AppliedConfig(environment.run), monitor, local.connect_to, local.connect, log)
+        self._policy = ClusterStartPolicy(
+            environment, self._status, self.peers, files.startup_rules, self._upstream, log=log
+        )
         self.gate: StartupGate = StartupGate(environment, monitor, self._policy, log)
-        self._promotion = Promotion(monitor, self._status, self.peers, log, connect=local.connect, rules=files.rules)
-        self._last_copy = LastCopy(environment, monitor.look_again, local.api, log)
+        self._promotion = TakeoverLoop(
+            monitor, self._status, self.peers, log, connect=local.connect, timeouts=files.startup_rules
+        )
+        self._last_copy = LastCopyGuard(environment, monitor.refresh, local.api, log)
         self._pre_stop = PreStop(
             IpcChannel(environment.run / "handover"),
-            ClusterSwitchover(monitor, local.connect_to, log).to_best,
+            ClusterSwitchover(monitor, local.connect_to, log).to_best_replica,
             log,
             wait=self._last_copy.wait,
         )
-        monitor.listeners += [self.gate.on_poll, self._status.note, self._promotion.note, self._update_peer_addresses]
+        monitor.listeners += [
+            self.gate.on_poll,
+            self._status.record_poll,
+            self._promotion.on_poll,
+            self._update_peer_addresses,
+        ]
         # Seed the peer addresses from the previous server's nodes.conf.
-        self.peers.read_table(files.node_table())
+        self.peers.update_from_node_table(files.node_table())
 
     def routes(self) -> Mapping[str, http.Route]:
         """Return the peer API and the HTTP preStop hook."""
-        return {peers.PATH: _peer_route(self._peer_api, self._status_for), "/may-end": self._last_copy.answer}
+        return {peers.PATH: _peer_route(self._peer_api, self._status_for), "/may-end": self._last_copy.handle_request}
 
     def start(self, threads: Threads) -> None:
         """Start the threads that handle takeover and the preStop hook."""
@@ -188,12 +208,12 @@ class ClusterTopology:
         return {"leader": Leader(runtime, self.local.api, cluster_hooks(runtime.environment))}
 
     def _status_for(self, peer: MemberStatus) -> MemberStatus:
-        self._promotion.hint(peer)
-        return self._policy.status_for(self._status.fresh_for(peer), peer, self.gate.failsafe)
+        self._promotion.on_peer_status(peer)
+        return self._policy.status_for(self._status.poll_for(peer), peer, self.gate.failsafe)
 
     def _update_peer_addresses(self, state: ServerState) -> None:
         if state.serving:
-            self.peers.read_table(state.nodes)
+            self.peers.update_from_node_table(state.nodes)
 
 
 def cluster_hooks(environment: Environment) -> ReconcileHooks:
@@ -218,7 +238,7 @@ class ReplicationTopology:
 
     def __init__(self, environment: Environment, log: Log) -> None:
         self._environment, self._log = environment, log
-        self.local = local = LocalMember(environment, log, DATASET_LOOK)
+        self.local = local = LocalMember(environment, log, REPLICATION_POLL)
         monitor = local.monitor
         self._was_replica = False
         self._router: ClientRouter | None = None
@@ -242,7 +262,7 @@ class ReplicationTopology:
         self._mode: FailoverMode = (
             self._sentinel_mode
             or self._lease_mode
-            or ManualMode(lambda: self._desired.declared, lambda: self._was_replica, self._switchover.to_best)
+            or ManualMode(lambda: self._desired.current, lambda: self._was_replica, self._switchover.to_best_replica)
         )
         policy = ReplicationStartPolicy(environment, self._mode, self._status, self.peers, lambda: self._desired.others)
         self.gate: StartupGate = StartupGate(environment, monitor, policy, log)
@@ -250,18 +270,18 @@ class ReplicationTopology:
             IpcChannel(environment.run / "handover"),
             self._switch_over,
             log,
-            wait=LastCopy(environment, monitor.look_again, local.api, log).wait,
+            wait=LastCopyGuard(environment, monitor.refresh, local.api, log).wait,
             before=self._before_switchover,
             after=self._after_switchover,
         )
-        monitor.listeners += [self.gate.on_poll, self._status.note, self._track_role]
+        monitor.listeners += [self.gate.on_poll, self._status.record_poll, self._track_role]
         if self._lease_mode is not None:
-            monitor.listeners.append(self._lease_mode.listen)
+            monitor.listeners.append(self._lease_mode.on_poll)
 
     def routes(self) -> Mapping[str, http.Route]:
         """Return the peer API, including the routes of Lease failover."""
         lease_routes = {} if self._lease_mode is None else self._lease_mode.paths
-        return {peers.PATH: _peer_route(self._peer_api, self._status.fresh_for), **lease_routes}
+        return {peers.PATH: _peer_route(self._peer_api, self._status.poll_for), **lease_routes}
 
     def start(self, threads: Threads) -> None:
         """Start the threads that handle failover, the preStop hook and the ACL users of replicas and Sentinels."""
@@ -273,7 +293,9 @@ class ReplicationTopology:
             "replication-user": replication_user.run,
         }
         if self._sentinel_mode is not None:
-            loops["sentinel-user"] = SentinelUserSync(env, local.connect, self._sentinel_mode.all_answer, self._log).run
+            loops["sentinel-user"] = SentinelUserSync(
+                env, local.connect, self._sentinel_mode.all_accept_password, self._log
+            ).run
         for name, loop in loops.items():
             threads.start_loop(name, 30.0, loop)
 
@@ -293,7 +315,7 @@ class ReplicationTopology:
     # The failover modes.
 
     def _create_sentinel_mode(self) -> SentinelMode:
-        from valkeyctl.agent.failover.sentinel import Parts, SentinelMode
+        from valkeyctl.agent.failover.sentinel import SentinelMode, SentinelModeDeps
 
         env, monitor = self._environment, self.local.monitor
         through_sentinels = SentinelSwitchover(
@@ -301,22 +323,27 @@ class ReplicationTopology:
             self._desired.member_at,
             self._log,
             reconcile=self._switch_over_through_sentinels,
-            reported_primary=lambda: self._desired.member_at(mode.ask().certain_host),
+            reported_primary=lambda: self._desired.member_at(mode.query().certain_host),
         )
 
         def switch_over(deadline: float) -> str:
             """Bypass Sentinels that no longer monitor the group, so that a teardown does not register it again."""
-            return (through_sentinels if mode.decides else self._switchover).to_best(deadline)
+            return (through_sentinels if mode.is_authoritative else self._switchover).to_best_replica(deadline)
 
-        parts = Parts(env, monitor, self._status, self.peers, self._desired, self._log, self.local.connect)
+        parts = SentinelModeDeps(env, monitor, self._status, self.peers, self._desired, self._log, self.local.connect)
         mode = SentinelMode(parts, switch_over)
         return mode
 
     def _switch_over_through_sentinels(self, target: Member, timeout_s: float, check: Callable[[], None]) -> None:
-        state = self._desired.declared
+        state = self._desired.current
         if state is not None:
             self._sentinel_reconciler.reconcile(
-                state, self._endpoints, wanted=target, deadline_s=timeout_s, progress=lambda _: None, may_go_on=check
+                state,
+                self._endpoints,
+                wanted=target,
+                deadline_s=timeout_s,
+                progress=lambda _: None,
+                check_interrupted=check,
             )
 
     def _endpoints(self) -> dict[Member, Endpoint]:
@@ -342,7 +369,7 @@ class ReplicationTopology:
         env, local = self._environment, self.local
 
         def spec() -> ReplicationSpec | None:
-            state = self._desired.declared
+            state = self._desired.current
             if state is None:
                 return None
             return ReplicationSpec(
@@ -355,7 +382,7 @@ class ReplicationTopology:
             )
 
         def is_disabled() -> bool:
-            state = self._desired.declared
+            state = self._desired.current
             return state is not None and (state.automatic_failover_s is None or state.architecture != REPLICA)
 
         return LeaseFailover(
@@ -368,39 +395,39 @@ class ReplicationTopology:
             passwords=local.files.passwords,
             addresses=self.peers.addresses,
             endpoint_of=self._endpoint_of,
-            declared=spec,
-            stands_still=is_disabled,
-            disk_trouble=local.disk_error,
+            spec=spec,
+            failover_disabled=is_disabled,
+            disk_problem=local.disk_error,
             loaded=lambda: self._status.loaded,
             api=local.api,
-            on_change=local.monitor.poke,
+            on_change=local.monitor.request_poll,
         )
 
     # The local status and the preStop hook.
 
     def _local_status(self) -> MemberStatus:
-        return self._status.or_nothing()
+        return self._status.current_or_placeholder()
 
     def _track_role(self, state: ServerState) -> None:
-        live = of_dataset(state)
+        live = replication_state(state)
         if live is not None:
             upstream = live.upstream
             self._was_replica = upstream is not None and self._desired.member_at(upstream.host) is not None
 
-    def _connect_to_member(self, member: Member) -> client.Link:
+    def _connect_to_member(self, member: Member) -> client.ServerConnection:
         address = self.peers.addresses().get(member)
         if address is None:
             raise ConnectionError(f"the address of {member} is unknown")
         return self.local.connect_to(address, self._environment.client_port)
 
     def _before_switchover(self) -> None:
-        self._status.wants_to_stop = True
+        self._status.stopping = True
 
     def _switch_over(self, deadline: float) -> str:
-        if holds_writes(self.local.connect):
-            self._mode.rest()
+        if writes_paused(self.local.connect):
+            self._mode.prepare_shutdown()
             return "switchover skipped: CLIENT PAUSE is in effect because all members are about to stop"
-        return self._mode.hand_over(deadline)
+        return self._mode.switch_over(deadline)
 
     def _after_switchover(self) -> None:
         if self._router is not None:
@@ -411,7 +438,7 @@ class ReplicationTopology:
     def _check_health(self, state: ServerState, members: Collection[Member]) -> HealthResult:
         from valkeyctl.agent.reconcile.health import check_replication
 
-        sentinel_problems = () if self._sentinel_mode is None else self._sentinel_mode.troubles
+        sentinel_problems = () if self._sentinel_mode is None else self._sentinel_mode.problems
         return check_replication(
             self._environment,
             state,
@@ -424,7 +451,7 @@ class ReplicationTopology:
     def _update_cache(self, api: Api, state: DesiredState | None) -> None:
         from valkeyctl.kube.status import read_status
 
-        self._desired.learn(state)
+        self._desired.store(state)
         status = read_status(api, self._environment.namespace, self._environment.instance)
         self._desired.empty = status is not None and status.empty
 
@@ -435,7 +462,7 @@ class ReplicationTopology:
         hooks = FailoverHooks(
             primary=lambda: self._mode.primary,
             refresh_primary=self._refresh_primary,
-            selects_primary=lambda: has_lease if sentinel_mode is None else sentinel_mode.decides,
+            selects_primary=lambda: has_lease if sentinel_mode is None else sentinel_mode.is_authoritative,
             changes_roles=has_lease,
             unfenced=isinstance(self._mode, ManualMode),
             required_offsets=self._required_offsets,
@@ -444,12 +471,12 @@ class ReplicationTopology:
         return heal_replication(context, hooks)
 
     def _refresh_primary(self) -> Member | None:
-        if self._sentinel_mode is not None and self._sentinel_mode.ask().failing_over:
+        if self._sentinel_mode is not None and self._sentinel_mode.query().failing_over:
             return None
         return self._mode.primary
 
     def _required_offsets(self) -> Mapping[str, int]:
-        statuses = (self._local_status(), *self.peers.ask(self._desired.others, PEER_TIMEOUT_S).values())
+        statuses = (self._local_status(), *self.peers.query(self._desired.others, PEER_TIMEOUT_S).values())
         return {
             status.data.replication_id: status.data.offset or 0 for status in statuses if status.data.kind in AOF_KINDS
         }

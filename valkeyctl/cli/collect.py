@@ -22,20 +22,20 @@ from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.rollout import upgraded_first
-from valkeyctl.dataplane.errors import InvalidSlots, ValkeyctlError, WaitReason
-from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, so_many
+from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
+from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError, WaitReason
+from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pluralize
 from valkeyctl.dataplane.plan import PlanLine, lines_of
-from valkeyctl.dataplane.pool import PATIENT_TIMEOUT_S
-from valkeyctl.dataplane.replication.conditions import DatasetReport
+from valkeyctl.dataplane.pool import STATUS_TIMEOUT_S
+from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.slots import Layout, planned_layout
 from valkeyctl.dataplane.view import Condition, Phase, Status
 from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.desired_state import DesiredState, Members, read_desired_state
-from valkeyctl.kube.discovery import Directory, SentinelDirectory, running_pods
-from valkeyctl.kube.errors import ApiForbidden, DesiredStateError, KubeError
+from valkeyctl.kube.desired_state import DesiredState, GroupMembers, read_desired_state
+from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, running_pods
+from valkeyctl.kube.errors import ApiForbiddenError, DesiredStateError, KubeError
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
@@ -49,17 +49,22 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.lock import held_by
 from valkeyctl.kube.pod_diagnosis import (
-    advice,
-    logs_to_read,
+    describe_pod_problems,
+    log_hints,
     paused_condition,
-    pending_roll,
+    pending_rollout,
     pod_conditions,
-    remarks,
-    trouble,
+    pod_remarks,
+    suggest_fixes,
 )
-from valkeyctl.kube.pods import PodFacts, on_lost_nodes, pod_facts, read_nodes, with_orphans, zones_of
+from valkeyctl.kube.pods import PodState, mark_lost_nodes, mark_orphans, read_nodes, read_pod_states, zones_of
 from valkeyctl.kube.portforward import dialer_for
-from valkeyctl.kube.replication import ReplicationObservation, look_at, side_of, watch_in_status
+from valkeyctl.kube.replication import (
+    ReplicationObservation,
+    observe_replication_group,
+    sentinel_access_of,
+    trusted_sentinel_config,
+)
 from valkeyctl.kube.secrets import mounted_password, read_credentials
 from valkeyctl.kube.status import InstanceStatus, parse_status, recorded_primary
 
@@ -95,12 +100,12 @@ def find_instances(api: Api, namespace: str | None, instance: str | None) -> lis
     """
     try:
         return _find(api, namespace, instance)
-    except ApiForbidden as error:
+    except ApiForbiddenError as error:
         if namespace is not None or error.status != HTTPStatus.FORBIDDEN:
             raise
     try:
         return _find(api, api.target.default_namespace, instance)
-    except ApiForbidden as error:
+    except ApiForbiddenError as error:
         error.remedy = "Pass `--namespace` with a namespace that you can read."
         raise
 
@@ -142,8 +147,8 @@ def _is_status(item: Object) -> bool:
 def _desired_state(status: InstanceStatus | None, workloads: Sequence[Object] = ()) -> DesiredState:
     # Prefer the mounted Secret. Agents can write the status, so a compromised one could have any Secret sent to it.
     mounted = mounted_password(workloads)
-    if status is not None and status.declared is not None:
-        return replace(status.declared, credentials=mounted) if mounted else status.declared
+    if status is not None and status.desired is not None:
+        return replace(status.desired, credentials=mounted) if mounted else status.desired
     replicas = max((int((w.get("spec") or {}).get("replicas") or 1) for w in workloads), default=1) - 1
     return DesiredState(
         shards=min(max(len(workloads), 1), MAX_SHARDS), replicas=min(replicas, MAX_REPLICAS), credentials=mounted
@@ -203,7 +208,7 @@ def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
 def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
     """Observe one instance. A failure to reach it is reported in `Overview.problem` instead of being raised."""
     recorded = _recorded(api, found)
-    directory = Directory(api, found.namespace, found.instance, found.desired.port)
+    directory = MemberDiscovery(api, found.namespace, found.instance, found.desired.port)
     if found.architecture not in _OBSERVERS:
         problem = f"this version of valkeyctl does not support the architecture {found.architecture}"
         result = replace(recorded, problem=f"{problem}; use the version that created the instance")
@@ -235,7 +240,7 @@ def _recorded(api: Api, found: FoundInstance) -> Overview:
         status.phase or "Unknown",
         status.conditions,
         failure=status.failure,
-        failure_of=status.failure_of,
+        failure_of=status.failed_process,
         busy=_lease_holder(api, found),
         server_version=status.server_version,
         architecture=found.architecture,
@@ -248,7 +253,7 @@ def _recorded(api: Api, found: FoundInstance) -> Overview:
 def _current(recorded: Overview, status: InstanceStatus | None, observation: _Observation) -> Overview:
     """Build the overview of an instance whose servers were queried."""
     pods, todo, phase = observation.pods, observation.todo, observation.report.phase
-    hints, rollout = advice(pods), pending_roll(pods)
+    hints, rollout = suggest_fixes(pods), pending_rollout(pods)
     # Check the phase too, because wrong EndpointSlices or a full disk do not show in the plans.
     failure = _failure(status, pods) if status and (todo or rollout or phase is not Phase.READY) else ""
     # If the user has to fix a Pod, omit the steps that wait for a missing Pod.
@@ -260,26 +265,30 @@ def _current(recorded: Overview, status: InstanceStatus | None, observation: _Ob
         conditions=(*observation.report.conditions, *memory, *pod_conditions(pods)),
         members=observation.members,
         sentinels=observation.sentinels,
-        advice=(*hints, *logs_to_read(pods, observation.outcomes)),
+        advice=(*hints, *log_hints(pods, observation.outcomes)),
         todo=(*steps, *map(PlanLine, rollout)),
         failure=failure,
-        failure_of=recorded.failure_of if failure else "",
+        failed_process=recorded.failure_of if failure else "",
         server_version=observation.report.server_version,
         observed_at="",
     )
 
 
-def _unreachable(recorded: Overview, directory: Directory, found: FoundInstance, error: ValkeyctlError) -> Overview:
+def _unreachable(
+    recorded: Overview, directory: MemberDiscovery, found: FoundInstance, error: ValkeyctlError
+) -> Overview:
     """Build the overview of an instance whose servers cannot be queried, from its Pods if those can be read."""
-    pods: Sequence[PodFacts] = ()
+    pods: Sequence[PodState] = ()
     with suppress(ValkeyctlError):
-        pods = pod_facts(directory, (*found.desired.members, *directory.beyond(found.desired.shards)))
-        pods = with_orphans(directory.api, found.namespace, found.instance, pods)
-    members = [MemberOverview(pod.pod, "unknown", node=pod.node, problem="; ".join(remarks(pod))) for pod in pods]
-    return replace(recorded, phase=str(Phase.UNREACHABLE), members=members, advice=advice(pods), problem=str(error))
+        pods = read_pod_states(directory, (*found.desired.members, *directory.members_from_shard(found.desired.shards)))
+        pods = mark_orphans(directory.api, found.namespace, found.instance, pods)
+    members = [MemberOverview(pod.pod, "unknown", node=pod.node, problem="; ".join(pod_remarks(pod))) for pod in pods]
+    return replace(
+        recorded, phase=str(Phase.UNREACHABLE), members=members, advice=suggest_fixes(pods), problem=str(error)
+    )
 
 
-def _paused(recorded: Overview, directory: Directory) -> Overview:
+def _paused(recorded: Overview, directory: MemberDiscovery) -> Overview:
     """Build the overview of a paused instance. No server is queried, and no Pod is expected."""
     try:
         running = running_pods(directory)
@@ -287,16 +296,16 @@ def _paused(recorded: Overview, directory: Directory) -> Overview:
         return replace(recorded, phase=str(Phase.UNREACHABLE), problem=str(error))
     current = replace(recorded, conditions=(paused_condition(running),), observed_at="")
     if not running:
-        return replace(current, phase=str(Phase.PAUSED), failure="", failure_of="")
-    stop = PlanLine(f"stop {so_many(len(running), 'Pod')}, because `paused` is set")
+        return replace(current, phase=str(Phase.PAUSED), failure="", failed_process="")
+    stop = PlanLine(f"stop {pluralize(len(running), 'Pod')}, because `paused` is set")
     return replace(current, phase=str(Phase.DEGRADED), todo=(stop,))
 
 
-def _failure(status: InstanceStatus, pods: Sequence[PodFacts]) -> str:
+def _failure(status: InstanceStatus, pods: Sequence[PodState]) -> str:
     """Return the message of the last failure, without its Pod problems if the conditions show the same ones now."""
     details = status.failure_details
     # A failure lists the Pods of servers only.
-    current = tuple(trouble([pod for pod in pods if not isinstance(pod.member, Sentinel)]))
+    current = tuple(describe_pod_problems([pod for pod in pods if not isinstance(pod.member, Sentinel)]))
     return details.summary if current and current == details.pod_problems else status.failure
 
 
@@ -316,15 +325,15 @@ def _lease_holder(api: Api, found: FoundInstance) -> str:
 class _Observation:
     """The result of querying an instance. `outcomes` has each server's reply or error; `todo` is the plan."""
 
-    report: Report | DatasetReport
-    pods: Sequence[PodFacts]
+    report: Report | GroupReport
+    pods: Sequence[PodState]
     outcomes: Mapping[Member, object]
     todo: Sequence[PlanLine]
     members: Sequence[MemberOverview] = ()
     sentinels: Sequence[SentinelOverview] = ()
 
 
-def _observe_cluster(directory: Directory, found: FoundInstance, transport: str) -> _Observation:
+def _observe_cluster(directory: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
     desired, detailed = found.desired, _desired_spec(directory.api, found)
     spec = Spec(
         found.instance,
@@ -334,19 +343,19 @@ def _observe_cluster(directory: Directory, found: FoundInstance, transport: str)
         explicit=detailed is not None and detailed.explicit,
         formed=bool(found.status and found.status.formed),
         persistent=desired.persistent,
-        leaving=directory.beyond(desired.shards),
+        leaving=directory.members_from_shard(desired.shards),
         takeover_after_s=None if detailed is None else detailed.takeover_after_s,
     )
     dialer = dialer_for(transport, directory.api, found.namespace, _credentials(directory.api, found))
-    view = observe(spec, directory(), dialer, timeout_s=PATIENT_TIMEOUT_S)
-    pods, zones = _with_nodes(directory, pod_facts(directory, spec.everybody))
+    view = observe(spec, directory(), dialer, timeout_s=STATUS_TIMEOUT_S)
+    pods, zones = _with_nodes(directory, read_pod_states(directory, spec.all_members))
     # Plan as `pulumi up` does, which may replace outdated Pods before it migrates slots.
     outdated = any(pod.outdated for pod in pods if pod.member in spec.members)
-    todo = lines_of(plan(upgraded_first(spec, view, outdated=outdated), view))
+    todo = lines_of(plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view))
     return _Observation(report(spec, view), pods, view.outcomes, todo, cluster_rows(spec, view, pods, zones))
 
 
-def _observe_replication_group(directory: Directory, found: FoundInstance, transport: str) -> _Observation:
+def _observe_replication_group(directory: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
     api, namespace, instance = directory.api, found.namespace, found.instance
     desired, status, credentials = found.desired, found.status, _credentials(api, found)
     spec = ReplicationSpec(
@@ -356,23 +365,25 @@ def _observe_replication_group(directory: Directory, found: FoundInstance, trans
         persistent=desired.persistent,
         empty=bool(status and status.empty),
     )
-    watch = watch_in_status(desired.watch, namespace, instance)
-    members = Members(namespace, instance, desired.replicas, desired.port)
-    observed = look_at(
+    watch = trusted_sentinel_config(desired.sentinel_config, namespace, instance)
+    members = GroupMembers(namespace, instance, desired.replicas, desired.port)
+    observed = observe_replication_group(
         spec,
         directory,
         dialer_for(transport, api, namespace, credentials),
-        timeout_s=PATIENT_TIMEOUT_S,
-        side=None if watch is None else side_of(watch, members, api, transport, credentials),
-        by_lease=desired.automatic_failover_s is not None,
+        timeout_s=STATUS_TIMEOUT_S,
+        sentinel_access=None if watch is None else sentinel_access_of(watch, members, api, transport, credentials),
+        uses_lease=desired.automatic_failover_s is not None,
         recorded=recorded_primary(status),
     )
-    pods, zones = _with_nodes(directory, [*pod_facts(directory, observed.spec.members), *_sentinel_pods(observed)])
+    pods, zones = _with_nodes(
+        directory, [*read_pod_states(directory, observed.spec.members), *_sentinel_pods(observed)]
+    )
     return _Observation(
         observed.report,
         pods,
-        {**observed.view.outcomes, **(observed.watchers.outcomes if observed.watchers else {})},
-        (*lines_of(observed.plan), *lines_of(observed.plan_of_sentinels)),
+        {**observed.view.outcomes, **(observed.sentinel_view.outcomes if observed.sentinel_view else {})},
+        (*lines_of(observed.plan), *lines_of(observed.sentinel_plan)),
         replication_rows(observed, pods, zones),
         sentinel_rows(observed, pods, zones),
     )
@@ -386,22 +397,22 @@ def _credentials(api: Api, found: FoundInstance) -> Credentials:
     return read_credentials(api, found.namespace, reference, "status ConfigMap", instance=found.instance)
 
 
-def _with_nodes(directory: Directory, pods: Sequence[PodFacts]) -> tuple[Sequence[PodFacts], Mapping[str, str]]:
+def _with_nodes(directory: MemberDiscovery, pods: Sequence[PodState]) -> tuple[Sequence[PodState], Mapping[str, str]]:
     """Mark the Pods that are orphaned or on a lost Kubernetes node, and return them with the zone of each node."""
-    pods = with_orphans(directory.api, directory.namespace, directory.instance, pods)
+    pods = mark_orphans(directory.api, directory.namespace, directory.instance, pods)
     nodes: Sequence[Object] = []
     with suppress(KubeError):  # RBAC may not allow reading nodes.
         nodes = read_nodes(directory.api, (pod.node for pod in pods if pod.node))
-    return on_lost_nodes(pods, nodes), zones_of(nodes)
+    return mark_lost_nodes(pods, nodes), zones_of(nodes)
 
 
-def _sentinel_pods(observed: ReplicationObservation) -> list[PodFacts]:
+def _sentinel_pods(observed: ReplicationObservation) -> list[PodState]:
     """Read the Pod state of the desired Sentinels. Returns [] if they have no known StatefulSet. Raises KubeError."""
-    if observed.side is None or not isinstance(observed.side.directory, SentinelDirectory):
+    if observed.sentinel_access is None or not isinstance(observed.sentinel_access.directory, SentinelDiscovery):
         return []
-    pods = pod_facts(observed.side.directory, observed.side.spec.declared)
+    pods = read_pod_states(observed.sentinel_access.directory, observed.sentinel_access.spec.members)
     # This instance's `pulumi up` does not replace the Pods of a shared Sentinel set, so do not report them as outdated.
-    return pods if observed.side.watch.own else [replace(pod, outdated=False) for pod in pods]
+    return pods if observed.sentinel_access.config.own else [replace(pod, outdated=False) for pod in pods]
 
 
 def _desired_spec(api: Api, found: FoundInstance) -> Spec | None:
@@ -414,7 +425,7 @@ def _desired_spec(api: Api, found: FoundInstance) -> Spec | None:
 
 
 def _layout(desired: DesiredState) -> Layout:
-    with suppress(InvalidSlots, ValueError):
+    with suppress(InvalidSlotsError, ValueError):
         layout = desired.layout
         if len(layout) == desired.shards:
             return layout

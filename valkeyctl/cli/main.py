@@ -88,7 +88,7 @@ def status(
     """
     try:
         # Retry reads, because an overloaded API server rejects some requests, as it may during an incident.
-        api = connect(kubeconfig, context).patient(_API_RETRY_S)
+        api = connect(kubeconfig, context).with_retries(_API_RETRY_S)
         instances = find_instances(api, namespace, instance)
         found = [item for item in instances if stack is None or item.belongs_to(stack)]
         results = overviews(api, found, transport)

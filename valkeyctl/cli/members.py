@@ -7,16 +7,16 @@ from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Spec
-from valkeyctl.dataplane.progress import amount
+from valkeyctl.dataplane.progress import format_bytes
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
 from valkeyctl.dataplane.sentinel.state import SentinelState
-from valkeyctl.dataplane.tls import judge
-from valkeyctl.dataplane.view import Absent, Condition, NodeView, Role, Status, View, few
+from valkeyctl.dataplane.tls import verify_certificates
+from valkeyctl.dataplane.view import Absent, Condition, NodeView, Role, Status, View, join_truncated
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.pod_diagnosis import remarks, why_silent
-from valkeyctl.kube.pods import PodFacts
+from valkeyctl.kube.pod_diagnosis import pod_remarks, unreachable_reason
+from valkeyctl.kube.pods import PodState
 from valkeyctl.kube.replication import ReplicationObservation
 from valkeyctl.kube.secrets import read_certificates
 
@@ -63,7 +63,7 @@ class SentinelOverview:
 NOT_IN_SPEC = "no longer in the spec: the next `pulumi up` deletes it"
 
 
-def cluster_rows(spec: Spec, view: View, pods: Sequence[PodFacts], zones: Mapping[str, str]) -> list[MemberOverview]:
+def cluster_rows(spec: Spec, view: View, pods: Sequence[PodState], zones: Mapping[str, str]) -> list[MemberOverview]:
     """Return the rows of a cluster's desired members, followed by those that a scale-in removes."""
     by_member = {pod.member: pod for pod in pods}
     offsets = {node.node_id: node.offset for node in view.nodes.values()}
@@ -79,7 +79,7 @@ def cluster_rows(spec: Spec, view: View, pods: Sequence[PodFacts], zones: Mappin
 
 
 def replication_rows(
-    observed: ReplicationObservation, pods: Sequence[PodFacts], zones: Mapping[str, str]
+    observed: ReplicationObservation, pods: Sequence[PodState], zones: Mapping[str, str]
 ) -> list[MemberOverview]:
     """Return the rows of a replication group's members, ordered by ordinal."""
     by_member = {pod.member: pod for pod in pods}
@@ -101,13 +101,13 @@ def replication_rows(
     return rows
 
 
-def _member_row(pod: PodFacts, outcome: object, zones: Mapping[str, str], problems: Sequence[str]) -> MemberOverview:
+def _member_row(pod: PodState, outcome: object, zones: Mapping[str, str], problems: Sequence[str]) -> MemberOverview:
     """Build the columns that all topologies have. `outcome` is the result of querying the member's server."""
     row = MemberOverview(pod.pod, "", node=pod.node, zone=zones.get(pod.node, ""))
     if not isinstance(outcome, NodeView | ServerView):
         role = "absent" if pod.phase == "Absent" else "unreachable"
-        return replace(row, role=role, problem="; ".join(filter(None, (*problems, why_silent(pod, outcome)))))
-    problems = [*problems, *remarks(pod)]
+        return replace(row, role=role, problem="; ".join(filter(None, (*problems, unreachable_reason(pod, outcome)))))
+    problems = [*problems, *pod_remarks(pod)]
     if outcome.role is Role.REPLICA and outcome.link is not None and not outcome.link.up:
         problems.append("full sync in progress" if outcome.link.syncing else "replication link down")
     return replace(row, role=str(outcome.role), keys=outcome.keys, version=outcome.version, problem="; ".join(problems))
@@ -118,37 +118,37 @@ def _lag(primary_offset: int | None, offset: int) -> int | None:
 
 
 def sentinel_rows(
-    observed: ReplicationObservation, pods: Sequence[PodFacts], zones: Mapping[str, str]
+    observed: ReplicationObservation, pods: Sequence[PodState], zones: Mapping[str, str]
 ) -> tuple[SentinelOverview, ...]:
     """Return the table rows of the desired Sentinels, ordered by ordinal, or () if the group has none."""
-    if observed.side is None or observed.watchers is None:
+    if observed.sentinel_access is None or observed.sentinel_view is None:
         return ()
-    state = SentinelState(observed.side.spec, observed.watchers)
+    state = SentinelState(observed.sentinel_access.spec, observed.sentinel_view)
     by_member = {pod.member: pod for pod in pods}
     return tuple(
         _sentinel_row(state, sentinel, by_member.get(sentinel) or _unknown_pod(state, sentinel), zones)
-        for sentinel in state.spec.declared
+        for sentinel in state.spec.members
     )
 
 
-def _unknown_pod(state: SentinelState, sentinel: Sentinel) -> PodFacts:
+def _unknown_pod(state: SentinelState, sentinel: Sentinel) -> PodState:
     """Return a placeholder Pod for a Sentinel that is known only by address, which stands in for the Pod name."""
     outcome = state.view.outcomes.get(sentinel)
-    return PodFacts(
+    return PodState(
         sentinel, str(sentinel) if outcome is None or isinstance(outcome, Absent) else outcome.endpoint.pod, "Unknown"
     )
 
 
 def _sentinel_row(
-    state: SentinelState, sentinel: Sentinel, pod: PodFacts, zones: Mapping[str, str]
+    state: SentinelState, sentinel: Sentinel, pod: PodState, zones: Mapping[str, str]
 ) -> SentinelOverview:
     outcome, zone = state.view.outcomes.get(sentinel), zones.get(pod.node, "")
     if not isinstance(outcome, SentinelView):
-        return SentinelOverview(pod.pod, node=pod.node, zone=zone, problem=why_silent(pod, outcome))
+        return SentinelOverview(pod.pod, node=pod.node, zone=zone, problem=unreachable_reason(pod, outcome))
     monitored = outcome.monitored
     primary = state.member_at(monitored.address) if monitored else None
     problems = [
-        *remarks(pod),
+        *pod_remarks(pod),
         *([] if monitored else ["does not monitor this group"]),
         *(["reports the primary as down"] if monitored and monitored.down else []),
         *(["failover in progress"] if monitored and monitored.failing_over else []),
@@ -171,7 +171,7 @@ def _sentinel_row(
 
 
 def memory_conditions(outcomes: Iterable[object]) -> tuple[Condition, ...]:
-    """Return a false MemoryLeft condition if a primary rejects writes for lack of memory, and otherwise ().
+    """Return a false MemoryAvailable condition if a primary rejects writes for lack of memory, and otherwise ().
 
     `outcomes` has the result for each member. The condition is deliberately not part of the data plane's report: the
     instance still matches its spec, and the amount of data must not make `pulumi up` fail or detect drift.
@@ -180,18 +180,18 @@ def memory_conditions(outcomes: Iterable[object]) -> tuple[Condition, ...]:
         (server.member, server.memory)
         for server in outcomes
         if isinstance(server, NodeView | ServerView) and server.role is Role.PRIMARY
-        if server.memory is not None and server.memory.refuses_writes
+        if server.memory is not None and server.memory.rejects_writes
     ]
     if not full:
         return ()
-    usage = few(
-        f"{member} uses {amount(memory.counted, of=memory.limit)} of its `maxmemory`" for member, memory in full
+    usage = join_truncated(
+        f"{member} uses {format_bytes(memory.counted, of=memory.limit)} of its `maxmemory`" for member, memory in full
     )
     message = (
         f"{usage}, and `{full[0][1].policy}` makes it reject writes with OOM. Raise "
         "`resources.limits.memory` or `config.maxmemory`, or delete keys"
     )
-    return (Condition("MemoryLeft", Status.FALSE, "MaxmemoryReached", message),)
+    return (Condition("MemoryAvailable", Status.FALSE, "MaxmemoryReached", message),)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -203,13 +203,13 @@ def certificate_conditions(api: Api, namespace: str, secret: str | None) -> tupl
     if not secret:
         return ()
     try:
-        check = judge(read_certificates(api, namespace, secret))
+        check = verify_certificates(read_certificates(api, namespace, secret))
     except ValkeyctlError:
         return ()  # Reported elsewhere if it prevents querying the servers.
     if check.problem:
         message = f"the certificate in Secret '{secret}' is not usable: {check.problem}. Renew it"
         return (Condition("CertificateValid", Status.FALSE, "Invalid", message),)
-    if check.until:
-        message = f"the certificate in Secret '{secret}' expires on {check.until}. Renew it"
+    if check.expires_at:
+        message = f"the certificate in Secret '{secret}' expires on {check.expires_at}. Renew it"
         return (Condition("CertificateValid", Status.FALSE, "ExpiresSoon", message),)
     return ()

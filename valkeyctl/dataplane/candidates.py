@@ -132,26 +132,26 @@ def initial_primary(nodes: Iterable[_Node], describe: Callable[[_Node], Candidat
 # Members whose servers may be stopped.
 
 
-class Kind(StrEnum):
+class DataKind(StrEnum):
     """The source of a member's dataset, ordered from the least to the most that is known about it."""
 
     UNKNOWN = "unknown"
     """The memory of a server that has not responded or was not polled yet. It may hold the newest data."""
 
-    NOTHING = "no data"
+    NONE = "no data"
     """No data to load, or a replica that never completed a full sync."""
-    SNAPSHOT = "RDB"
+    RDB = "RDB"
     """An RDB file. Writes after the save are lost."""
-    LOG = "AOF"
+    AOF = "AOF"
     """An AOF. It may lack up to two seconds of acknowledged writes, which the server buffers during an fsync."""
-    FULL_LOG = "fsynced AOF"
+    COMPLETE_AOF = "fsynced AOF"
     """An AOF written with `appendfsync always`, which has every acknowledged write."""
-    LIVE = "in memory"
+    IN_MEMORY = "in memory"
     """The memory of a server that is a primary, or has synced with one since it started."""
 
 
 @dataclass(frozen=True)
-class Data:
+class DataState:
     """The dataset that a member has, or would load if its server started now.
 
     Attributes:
@@ -162,13 +162,13 @@ class Data:
         written_at: The file's modification time, in Unix seconds on the member's machine. None for data in memory.
     """
 
-    kind: Kind = Kind.NOTHING
+    kind: DataKind = DataKind.NONE
     replication_id: str = ""
     offset: int | None = None
     written_at: float | None = None
 
 
-AOF_KINDS = frozenset({Kind.LOG, Kind.FULL_LOG})
+AOF_KINDS = frozenset({DataKind.AOF, DataKind.COMPLETE_AOF})
 
 DataRank: TypeAlias = tuple[int, float]
 """A sort key for data: (tier, offset or modification time). Greater is newer.
@@ -195,7 +195,7 @@ class RankedMember(Protocol):
         ...
 
     @property
-    def data(self) -> Data:
+    def data(self) -> DataState:
         """Return the data that the member has, or would load if its server started now."""
         ...
 
@@ -225,19 +225,19 @@ class CandidateRanking:
 
     def __init__(self, members: Iterable[RankedMember]) -> None:
         self._streams = {
-            status.data.replication_id for status in members if status.synced and status.data.kind is Kind.LIVE
+            status.data.replication_id for status in members if status.synced and status.data.kind is DataKind.IN_MEMORY
         }
 
     def is_ahead(self, replica: RankedMember, primary: RankedMember) -> bool:
         """Return whether `replica` has newer data than `primary` would load if it started now."""
         kinds = (replica.data.kind, primary.data.kind)
-        if kinds[0] in AOF_KINDS and kinds[1] is Kind.SNAPSHOT:
+        if kinds[0] in AOF_KINDS and kinds[1] is DataKind.RDB:
             # This occurs only while the instance changes between RDB and AOF persistence.
             return _is_later(replica, primary)
-        if kinds == (Kind.SNAPSHOT, Kind.SNAPSHOT) and primary.data.offset is None and _is_later(primary, replica):
+        if kinds == (DataKind.RDB, DataKind.RDB) and primary.data.offset is None and _is_later(primary, replica):
             # The primary saved this RDB after its promotion, with no replica attached, while this replica was down.
             return False
-        if kinds == (Kind.LIVE, Kind.LOG) and _fell_behind(replica.data, primary.data):
+        if kinds == (DataKind.IN_MEMORY, DataKind.AOF) and _fell_behind(replica.data, primary.data):
             return False
         return self.replica(replica) > self.primary(primary)
 
@@ -250,36 +250,36 @@ class CandidateRanking:
         """Return the sort key of a primary's data."""
         data = status.data
         match data.kind:
-            case Kind.NOTHING:
+            case DataKind.NONE:
                 return NO_DATA_RANK
-            case Kind.SNAPSHOT:
+            case DataKind.RDB:
                 return self._at_offset(data)
-            case Kind.LOG:
+            case DataKind.AOF:
                 return (_RECENT_AOF, (data.written_at or 0.0) + CLOCK_SKEW_S)
-            case Kind.FULL_LOG | Kind.LIVE | Kind.UNKNOWN:
+            case DataKind.COMPLETE_AOF | DataKind.IN_MEMORY | DataKind.UNKNOWN:
                 return (_COMPLETE, 0.0)
 
     def replica(self, status: RankedMember) -> DataRank:
         """Return the sort key of a replica's data."""
         data = status.data
         match data.kind:
-            case Kind.NOTHING:
+            case DataKind.NONE:
                 return NO_DATA_RANK
-            case Kind.UNKNOWN:
+            case DataKind.UNKNOWN:
                 # Unknown data may be the newest, so give it the highest rank that a replica can have.
                 return (_CURRENT_STREAM, float("inf"))
-            case Kind.SNAPSHOT | Kind.LIVE:
+            case DataKind.RDB | DataKind.IN_MEMORY:
                 return self._at_offset(data)
-            case Kind.LOG | Kind.FULL_LOG:
+            case DataKind.AOF | DataKind.COMPLETE_AOF:
                 return (_RECENT_AOF if status.synced else _STALE_AOF, data.written_at or 0.0)
 
-    def _at_offset(self, data: Data) -> DataRank:
+    def _at_offset(self, data: DataState) -> DataRank:
         # An RDB has no offset if no replica attached to its server since that started or was promoted.
         offset = float(-1 if data.offset is None else data.offset)
         return (_CURRENT_STREAM if data.replication_id in self._streams else _OTHER_STREAM, offset)
 
 
-def _fell_behind(replica: Data, aof: Data) -> bool:
+def _fell_behind(replica: DataState, aof: DataState) -> bool:
     """Return whether a live replica is behind the offset that the primary's AOF is known to contain."""
     return replica.replication_id == aof.replication_id and (replica.offset or 0) < (aof.offset or 0)
 

@@ -16,8 +16,8 @@ from valkey import exceptions as valkey_errors
 from valkey.connection import Connection, ConnectionPool
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.errors import ConnectFailed, ValkeyctlError
-from valkeyctl.dataplane.model import Endpoint, one_line, where
+from valkeyctl.dataplane.errors import ConnectFailedError, ValkeyctlError
+from valkeyctl.dataplane.model import Endpoint, describe_endpoint, one_line
 from valkeyctl.dataplane.tls import Certificates, client_context
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -36,41 +36,41 @@ def translating_errors(endpoint: Endpoint) -> Generator[None]:
     except errors.ValkeyctlError:
         raise
     except Exception as e:
-        raise ours(e, endpoint) from e
+        raise translate_error(e, endpoint) from e
 
 
-def ours(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlError:
+def translate_error(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlError:
     """Translate an error from valkey-py, the OS or a reply parser into a `ValkeyctlError`.
 
     The order of the checks matters: valkey-py's AuthenticationError and BusyLoadingError are ConnectionErrors.
     """
-    location = where(endpoint)
+    location = describe_endpoint(endpoint)
     if isinstance(
         error, valkey_errors.ResponseError | valkey_errors.AuthenticationError | valkey_errors.BusyLoadingError
     ):
         return translate_reply(error, endpoint)
     if isinstance(error, valkey_errors.TimeoutError | TimeoutError):
-        return errors.NoAnswer("timed out waiting for a reply", where=location)
+        return errors.ReplyTimeoutError("timed out waiting for a reply", where=location)
     # valkey-py wraps OS errors in its own message. The original error is more precise.
     cause = error.__context__ if isinstance(error.__context__, OSError) else error
     if isinstance(cause, ssl.SSLError | ConnectionRefusedError):
         return _not_connected(cause, location)
     if isinstance(error, valkey_errors.InvalidResponse):
-        return errors.NotUnderstood("the reply is not valid RESP", where=location)
+        return errors.InvalidReplyError("the reply is not valid RESP", where=location)
     if isinstance(error, valkey_errors.ConnectionError | OSError):
         detail = cause.strerror if isinstance(cause, OSError) and cause.strerror else _short(cause)
-        return errors.ConnectFailed(detail, where=location)
-    return errors.NotUnderstood(f"cannot parse the reply ({type(error).__name__})", where=location)
+        return errors.ConnectFailedError(detail, where=location)
+    return errors.InvalidReplyError(f"cannot parse the reply ({type(error).__name__})", where=location)
 
 
-def _not_connected(error: ssl.SSLError | ConnectionRefusedError, location: str) -> errors.ConnectFailed:
+def _not_connected(error: ssl.SSLError | ConnectionRefusedError, location: str) -> errors.ConnectFailedError:
     if isinstance(error, ConnectionRefusedError):
         return errors.NotListeningError(
             "connection refused: the server is not running or not listening yet", where=location
         )
     detail = _short(error)
     renew = "Renew the certificate in the Secret; the servers reload it." if "expired" in detail else ""
-    return errors.ConnectFailed(
+    return errors.ConnectFailedError(
         "TLS failed",
         where=location,
         cause=detail,
@@ -85,7 +85,7 @@ def translate_reply(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlErr
     Checks the exception class as well as the text, because valkey-py strips the error code from replies that it maps to
     a class.
     """
-    location, text = where(endpoint), _short(error)
+    location, text = describe_endpoint(endpoint), _short(error)
     if isinstance(error, valkey_errors.NoPermissionError) or text.startswith("NOPERM"):
         return errors.NoPermissionError(
             "permission denied",
@@ -96,15 +96,15 @@ def translate_reply(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlErr
     if isinstance(
         error, valkey_errors.AuthenticationError | valkey_errors.AuthenticationWrongNumberOfArgsError
     ) or _AUTH_REPLY.match(text):
-        return errors.AuthFailed(
+        return errors.AuthFailedError(
             "authentication failed",
             cause=text,
             where=location,
             remedy="Check that the password in the Secret is the one that the server was started with.",
         )
     if isinstance(error, valkey_errors.BusyLoadingError) or text.startswith("LOADING"):
-        return errors.Loading("the server is still loading its dataset", where=location)
-    return errors.ErrorReply("the server returned an error", where=location, cause=text)
+        return errors.LoadingError("the server is still loading its dataset", where=location)
+    return errors.ReplyError("the server returned an error", where=location, cause=text)
 
 
 def _short(error: BaseException) -> str:
@@ -255,18 +255,18 @@ class Session:
             connection = self._client.connection or self._client.connection_pool.get_connection("")
             self._connection = cast("Connection", connection)
 
-    def ask(self, commands: Sequence[Command]) -> list[Reply]:
+    def execute(self, commands: Sequence[Command]) -> list[Reply]:
         """Send the commands in one pipeline and return their replies in order.
 
         An error reply is returned as a `ValkeyctlError`, not raised, and does not stop the other commands.
 
         Raises:
             errors.Unreachable: The connection failed. Some of the commands may have run.
-            errors.AuthFailed, errors.Loading: The server does not accept commands on this connection now.
+            errors.AuthFailedError, errors.Loading: The server does not accept commands on this connection now.
         """
         replies: list[Reply] = []
         if self._closed:  # otherwise valkey-py would reconnect and continue after `close`
-            raise ConnectFailed("the connection was closed", where=where(self.endpoint))
+            raise ConnectFailedError("the connection was closed", where=describe_endpoint(self.endpoint))
         with translating_errors(self.endpoint):
             packed = self._connection.pack_commands(commands)
             self._connection.send_packed_command(packed, check_health=False)
@@ -277,10 +277,10 @@ class Session:
                     replies.append(translate_reply(e, self.endpoint))
         return replies
 
-    def tell(self, command: Command) -> None:
+    def send(self, command: Command) -> None:
         """Send a command that has no reply. Raises `errors.Unreachable`."""
         if self._closed:
-            raise ConnectFailed("the connection was closed", where=where(self.endpoint))
+            raise ConnectFailedError("the connection was closed", where=describe_endpoint(self.endpoint))
         with translating_errors(self.endpoint):
             self._connection.send_packed_command(self._connection.pack_command(*command), check_health=False)
 

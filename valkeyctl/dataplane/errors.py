@@ -1,7 +1,5 @@
 """Errors of the data plane."""
 
-# ruff: noqa: N818  (the exceptions are named after what happened, without an Error suffix)
-
 from __future__ import annotations
 
 from enum import Enum, auto
@@ -60,47 +58,47 @@ class ValkeyctlError(Exception):
         return f"{self.where}: {self.message}" if self.where else self.message
 
 
-class InvalidSlots(ValkeyctlError, ValueError):
+class InvalidSlotsError(ValkeyctlError, ValueError):
     """A string is not a valid slot set, or a layout does not cover every slot exactly once."""
 
 
-class Unreachable(ValkeyctlError):
+class UnreachableError(ValkeyctlError):
     """Communication with a server failed. The server may still exist and hold data."""
 
 
-class ConnectFailed(Unreachable):
+class ConnectFailedError(UnreachableError):
     """DNS, routing, TLS or the port-forward failed, or the server closed the connection."""
 
 
-class NotListeningError(ConnectFailed):
+class NotListeningError(ConnectFailedError):
     """The connection was refused: the server is not running or not listening yet."""
 
 
-class NoAnswer(Unreachable):
+class ReplyTimeoutError(UnreachableError):
     """The server did not reply before the timeout."""
 
 
-class NotUnderstood(Unreachable):
+class InvalidReplyError(UnreachableError):
     """The reply is not valid RESP, or does not come from the expected kind of server."""
 
 
-class Refused(ValkeyctlError):
+class AccessDeniedError(ValkeyctlError):
     """The server denied access."""
 
 
-class AuthFailed(Refused):
+class AuthFailedError(AccessDeniedError):
     """The user name or password is wrong, missing or unexpected."""
 
 
-class NoPermissionError(Refused):
+class NoPermissionError(AccessDeniedError):
     """The user's ACL rules do not allow a command (NOPERM)."""
 
 
-class ErrorReply(ValkeyctlError):
+class ReplyError(ValkeyctlError):
     """The server returned an error reply."""
 
 
-class Loading(ErrorReply):
+class LoadingError(ReplyError):
     """The server is still loading its dataset: it is live but not ready."""
 
 
@@ -125,11 +123,11 @@ class _ReconcileError(ValkeyctlError):
         self.done = done
 
 
-class Blocked(_ReconcileError):
+class BlockedError(_ReconcileError):
     """The reconcile needs a decision by the user. All steps that were possible without it have been applied."""
 
 
-class DeadlineExceeded(_ReconcileError):
+class DeadlineExceededError(_ReconcileError):
     """The desired state was not reached in time.
 
     `pending` describes what was still outstanding, for callers that write their own message; it defaults to `what`.
@@ -153,5 +151,5 @@ class DeadlineExceeded(_ReconcileError):
         self.wait_reasons = wait_reasons
 
 
-class Interrupted(_ReconcileError):
+class ReconcileInterruptedError(_ReconcileError):
     """The caller stopped the reconcile, e.g. because its parent exited or it lost the Lease. Safe to resume."""

@@ -16,7 +16,7 @@ _REPLICA_FIELD = re.compile(r"slave\d+")
 _DATABASE = re.compile(r"db\d+")
 
 
-class StillLoading(Exception):  # noqa: N818
+class StillLoadingError(Exception):
     """The server is loading its dataset from disk or from its primary. `node_id` is its cluster node ID, or ""."""
 
     def __init__(self, node_id: str = "") -> None:
@@ -133,13 +133,13 @@ class Memory:
     counted: int = field(default=0, compare=False)
 
     @property
-    def refuses_writes(self) -> bool:
+    def rejects_writes(self) -> bool:
         """Return whether memory is full and the policy has no key to evict."""
         can_evict = self.policy.startswith("allkeys-") or (self.policy.startswith("volatile-") and self.expiring > 0)
         return not can_evict and 0 < _FULL_RATIO * self.limit <= self.counted
 
 
-def memory_of(info: Mapping[str, str]) -> Memory | None:
+def parse_memory(info: Mapping[str, str]) -> Memory | None:
     """Return the memory usage from INFO fields, or None without the `memory` section. Raises ValueError."""
     if "maxmemory" not in info or "used_memory" not in info:
         return None
@@ -174,29 +174,29 @@ class DiskProblem(StrEnum):
     RDB_SAVE_FAILED = "the last RDB save failed"
 
 
-def disk_trouble(info: Mapping[str, str], *, snapshots: bool = True) -> str:
+def disk_problem(info: Mapping[str, str], *, include_rdb: bool = True) -> str:
     """Return the `DiskProblem` if the INFO fields report a failed AOF write or RDB save, otherwise "".
 
-    `snapshots` selects whether a failed RDB save counts, with or without AOF. Pass False for a server that is not
+    `include_rdb` selects whether a failed RDB save counts, with or without AOF. Pass False for a server that is not
     configured to save, because it rejects no writes for that reason.
     """
     if info.get("aof_enabled", "0") == "1" and info.get("aof_last_write_status", "ok") != "ok":
         return DiskProblem.AOF_WRITE_FAILED
-    return DiskProblem.RDB_SAVE_FAILED if snapshots and info.get("rdb_last_bgsave_status", "ok") != "ok" else ""
+    return DiskProblem.RDB_SAVE_FAILED if include_rdb and info.get("rdb_last_bgsave_status", "ok") != "ok" else ""
 
 
-def trouble_of_heir(candidate: str, primary: str) -> str:
+def candidate_disk_problem(candidate: str, primary: str) -> str:
     """Return the disk problem of a switchover `candidate`, or "" if the primary has one too.
 
-    Both arguments are results of `disk_trouble`. A non-empty result means that the candidate would reject writes that
+    Both arguments are results of `disk_problem`. A non-empty result means that the candidate would reject writes that
     the primary accepts now.
     """
     return "" if primary else candidate
 
 
 def persistence_problem(info: Mapping[str, str]) -> str:
-    """Return `disk_trouble` for only the file that a restart loads: the AOF if it is enabled, otherwise the RDB."""
-    return disk_trouble(info, snapshots=info.get("aof_enabled", "0") != "1")
+    """Return `disk_problem` for only the file that a restart loads: the AOF if it is enabled, otherwise the RDB."""
+    return disk_problem(info, include_rdb=info.get("aof_enabled", "0") != "1")
 
 
 def aof_problem(info: Mapping[str, str]) -> str:
@@ -207,10 +207,10 @@ def aof_problem(info: Mapping[str, str]) -> str:
     """
     if info.get("aof_enabled", "0") != "1":
         return DiskProblem.AOF_DISABLED
-    return DiskProblem.AOF_REWRITING if writes_log(info) else ""
+    return DiskProblem.AOF_REWRITING if is_rewriting_aof(info) else ""
 
 
-def writes_log(info: Mapping[str, str]) -> bool:
+def is_rewriting_aof(info: Mapping[str, str]) -> bool:
     """Return whether AOF is enabled and a rewrite is running or scheduled.
 
     The rewrite may be creating the first AOF, without which a restart has nothing to load. INFO cannot distinguish that
@@ -226,13 +226,13 @@ def writes_log(info: Mapping[str, str]) -> bool:
 _MINOR_VERSION = re.compile(r"(\d+)\.(\d+)")
 
 
-def line_of(version: str) -> str:
+def minor_version(version: str) -> str:
     """Return the minor version, e.g. "9.1" for "9.1.2", or "" if `version` does not start with one."""
     match = _MINOR_VERSION.match(version)
     return match[0] if match else ""
 
 
-def numbers_of(version: str) -> tuple[int, int] | None:
+def minor_version_tuple(version: str) -> tuple[int, int] | None:
     """Return the minor version as a comparable tuple, e.g. (9, 1), or None if `version` does not start with one."""
     match = _MINOR_VERSION.match(version)
     return (int(match[1]), int(match[2])) if match else None
@@ -242,9 +242,9 @@ def numbers_of(version: str) -> tuple[int, int] | None:
 # Settings: rendering valkey.conf directives and comparing them with `CONFIG GET`.
 
 #: The setting that limits output buffers by client class.
-BUFFERS = "client-output-buffer-limit"
+OUTPUT_BUFFER_LIMIT = "client-output-buffer-limit"
 #: Settings that take several arguments in valkey.conf, so their value must not be quoted as a whole.
-MULTI_ARG_SETTINGS = frozenset({"bind", "save", BUFFERS, "latency-tracking-info-percentiles"})
+MULTI_ARG_SETTINGS = frozenset({"bind", "save", OUTPUT_BUFFER_LIMIT, "latency-tracking-info-percentiles"})
 #: The event classes that `A` stands for in `notify-keyspace-events`.
 _ALL_EVENTS = "g$lshzxetd"
 
@@ -266,7 +266,7 @@ def same_value(name: str, desired: str, actual: str) -> bool:
     return desired == actual if normalize is None else normalize(desired) == normalize(actual)
 
 
-def differing(desired: Mapping[str, str], actual: Mapping[str, str]) -> dict[str, str]:
+def changed_settings(desired: Mapping[str, str], actual: Mapping[str, str]) -> dict[str, str]:
     """Return the entries of `desired` whose value in `actual` is different or missing."""
     return {
         name: value
@@ -275,7 +275,7 @@ def differing(desired: Mapping[str, str], actual: Mapping[str, str]) -> dict[str
     }
 
 
-def pairs_of(reply: list[object]) -> dict[str, str]:
+def parse_config_get(reply: list[object]) -> dict[str, str]:
     """Convert a `CONFIG GET` reply to a map from name to value."""
     texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in reply]
     return dict(zip(texts[::2], texts[1::2], strict=True))
@@ -296,7 +296,7 @@ def _parse_numbers(value: str) -> object:
 
 _NORMALIZERS: dict[str, Callable[[str], object]] = {
     "notify-keyspace-events": _parse_events,
-    BUFFERS: _parse_buffers,
+    OUTPUT_BUFFER_LIMIT: _parse_buffers,
     "latency-tracking-info-percentiles": _parse_numbers,
     "save": str.split,
 }

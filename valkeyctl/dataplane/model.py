@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Literal
 
-from valkeyctl.dataplane.errors import InvalidSlots
-from valkeyctl.dataplane.slots import Layout, uncovered
+from valkeyctl.dataplane.errors import InvalidSlotsError
+from valkeyctl.dataplane.slots import Layout, coverage_problem
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Members, endpoints and the spec.
@@ -41,7 +41,7 @@ class Endpoint:
         address: The current Pod IP.
         port: The client port.
         bus_port: The cluster bus port.
-        leaving: The Pod is about to be replaced; its server keeps serving until a replica has its data.
+        terminating: The Pod is about to be replaced; its server keeps serving until a replica has its data.
     """
 
     member: Member
@@ -50,7 +50,7 @@ class Endpoint:
     address: str
     port: int = CLIENT_PORT
     bus_port: int = BUS_PORT
-    leaving: bool = False
+    terminating: bool = False
 
     @property
     def instance(self) -> str:
@@ -73,7 +73,7 @@ class Address:
         return f"{self.host}:{self.port}"
 
 
-Directory = Callable[[], Mapping[Member, Endpoint]]
+EndpointSource = Callable[[], Mapping[Member, Endpoint]]
 """Discovery: a function that returns the endpoints of the instance's Pods that currently have an IP."""
 
 
@@ -114,13 +114,13 @@ class Spec:
             shards keep their current primary.
         leaving: Members that exist but are being scaled in. The slots of removed shards migrate to the remaining
             shards; then the members are reset and forgotten.
-        may_move: The user has seen the target layout and allows slot migration between live shards. If false, only
-            migrations that have already started are finished.
+        allow_migration: The user has seen the target layout and allows slot migration between live shards. If false,
+            only migrations that have already started are finished.
         migration: How slots are migrated.
-        slots_stay: Keep every owned slot in its current shard for now, and assign only unowned slots. Used until a
+        keep_slots: Keep every owned slot in its current shard for now, and assign only unowned slots. Used until a
             rollout has provided what the migration needs: a single version, or more memory.
-        no_room: New members cannot be scheduled until the leaving ones are gone. Leaving shards may then migrate slots
-            to a primary that has no replica yet.
+        no_spare_capacity: New members cannot be scheduled until the leaving ones are gone. Leaving shards may then
+            migrate slots to a primary that has no replica yet.
     """
 
     instance: str
@@ -135,10 +135,10 @@ class Spec:
     takeover_after_s: float | None = None
     primaries: Mapping[int, int] = field(default_factory=dict[int, int], hash=False)
     leaving: tuple[Member, ...] = ()
-    may_move: bool = True
+    allow_migration: bool = True
     migration: Migration = Migration()
-    slots_stay: bool = False
-    no_room: bool = False
+    keep_slots: bool = False
+    no_spare_capacity: bool = False
 
     def __post_init__(self) -> None:
         if not 1 <= self.shards <= MAX_SHARDS:
@@ -149,10 +149,10 @@ class Spec:
             if not (0 <= shard < self.shards and 0 <= ordinal <= self.replicas):
                 raise ValueError(f"the desired primary {Member(shard, ordinal)} is not a member")
         if len(self.layout) != self.shards:
-            raise InvalidSlots(f"the layout has {len(self.layout)} shards, but the spec has {self.shards}")
-        problem = uncovered(self.layout)
+            raise InvalidSlotsError(f"the layout has {len(self.layout)} shards, but the spec has {self.shards}")
+        problem = coverage_problem(self.layout)
         if problem:
-            raise InvalidSlots(problem)
+            raise InvalidSlotsError(problem)
 
     @cached_property
     def members(self) -> tuple[Member, ...]:
@@ -160,7 +160,7 @@ class Spec:
         return tuple(Member(s, o) for s in range(self.shards) for o in range(self.replicas + 1))
 
     @cached_property
-    def everybody(self) -> tuple[Member, ...]:
+    def all_members(self) -> tuple[Member, ...]:
         """Return the desired members followed by the leaving ones."""
         return self.members + self.leaving
 
@@ -201,12 +201,12 @@ def member_of_host(instance: str, host: str) -> Member | None:
 _MAX_LINE_LENGTH = 240
 
 
-def where(endpoint: Endpoint) -> str:
+def describe_endpoint(endpoint: Endpoint) -> str:
     """Return the Pod name and address that identify a server in messages."""
     return f"{endpoint.pod} ({endpoint.address}:{endpoint.port})"
 
 
-def so_many(count: int, thing: str) -> str:
+def pluralize(count: int, thing: str) -> str:
     """Format a count with its noun: `1 step`, `2 steps`."""
     return f"{count} {thing}{'' if count == 1 else 's'}"
 

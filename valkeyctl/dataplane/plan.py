@@ -11,18 +11,18 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.steps import CompletedStep, Wait
 
-IS_REPLACED = "a replica has its data and its Pod is replaced"
+WAIT_FOR_REPLACEMENT = "a replica has its data and its Pod is replaced"
 """The text of the wait for a member whose endpoint is `leaving`."""
 
 
-class Planned(Protocol):
+class PlanStep(Protocol):
     """A plan step of any topology: an immutable record with a target member and a description.
 
-    See `steps.AtMember` for `settles_in_s` and `sure_in_s`.
+    See `steps.BaseStep` for `retry_after_s` and `confirm_after_s`.
     """
 
-    settles_in_s: ClassVar[float]
-    sure_in_s: ClassVar[float]
+    retry_after_s: ClassVar[float]
+    confirm_after_s: ClassVar[float]
 
     @property
     def member(self) -> Member:
@@ -40,7 +40,7 @@ class Planned(Protocol):
     def __hash__(self) -> int: ...
 
 
-StepT = TypeVar("StepT", bound=Planned)
+StepT = TypeVar("StepT", bound=PlanStep)
 
 
 @dataclass(frozen=True)
@@ -66,7 +66,7 @@ class Blocked:
 
 
 @dataclass(frozen=True)
-class Round(Generic[StepT]):
+class Steps(Generic[StepT]):
     """The plan for one pass: steps to apply now and conditions to wait for. Applying any subset is safe.
 
     Attributes:
@@ -89,7 +89,7 @@ class Round(Generic[StepT]):
         return tuple(step.describe() for step in self.steps)
 
 
-Plan: TypeAlias = Done | Blocked | Round[StepT]
+Plan: TypeAlias = Done | Blocked | Steps[StepT]
 
 
 @dataclass(frozen=True)
@@ -108,7 +108,7 @@ def lines_of(planned: Plan[StepT]) -> tuple[PlanLine, ...]:
     """Describe a plan's steps for display, followed by what blocks it, if anything. Empty if the plan is Done."""
     if isinstance(planned, Blocked):
         return (PlanLine(f"fail: {planned.reason}. {planned.remedy}".rstrip(". ") + ".", blocked=planned),)
-    if isinstance(planned, Round):
+    if isinstance(planned, Steps):
         steps = planned.steps
         lines = (
             PlanLine(step.describe(), wait_reason=step.reason if isinstance(step, Wait) else None) for step in steps
@@ -118,7 +118,7 @@ def lines_of(planned: Plan[StepT]) -> tuple[PlanLine, ...]:
 
 
 @dataclass
-class Gathered(Generic[StepT]):
+class PlanBuilder(Generic[StepT]):
     """A collector for the results of a planner's rules.
 
     Attributes:
@@ -135,7 +135,7 @@ class Gathered(Generic[StepT]):
     problems: list[Blocked] = field(default_factory=list[Blocked])
     slots_to_migrate: SlotSet = EMPTY
 
-    def do(self, step: StepT) -> None:
+    def add(self, step: StepT) -> None:
         """Add a step that can be applied now."""
         self.actions.append(step)
 
@@ -147,21 +147,21 @@ class Gathered(Generic[StepT]):
         """Add a condition that follows once everything else is fixed."""
         self.symptoms.append(Wait(member, what, reason))
 
-    def refuse(self, reason: str, remedy: str, *members: Member) -> None:
+    def block(self, reason: str, remedy: str, *members: Member) -> None:
         """Add a problem that the user must resolve."""
         self.problems.append(Blocked(reason, remedy, members))
 
     def plan(self) -> Plan[StepT]:
         """Return the plan for the collected results. It is `Blocked` only if no action or wait is left."""
-        blocked = together(self.problems) if self.problems else None
+        blocked = merge_blocked(self.problems) if self.problems else None
         if self.actions or self.waits:
-            return Round(tuple(self.actions), tuple(self.waits), blocked, self.slots_to_migrate)
+            return Steps(tuple(self.actions), tuple(self.waits), blocked, self.slots_to_migrate)
         if blocked:
             return blocked
-        return Round((), tuple(self.symptoms), slots_to_migrate=self.slots_to_migrate) if self.symptoms else Done()
+        return Steps((), tuple(self.symptoms), slots_to_migrate=self.slots_to_migrate) if self.symptoms else Done()
 
 
-def together(problems: Iterable[Blocked]) -> Blocked:
+def merge_blocked(problems: Iterable[Blocked]) -> Blocked:
     """Merge several problems into one, without duplicates."""
     distinct = list(dict.fromkeys(problems))
     members = sorted({member for problem in distinct for member in problem.members})

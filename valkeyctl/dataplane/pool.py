@@ -11,9 +11,9 @@ from typing import Generic, Protocol, Self, TypeVar
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials, Dialer, Session
-from valkeyctl.dataplane.info import DiskProblem, pairs_of
-from valkeyctl.dataplane.model import Directory, Endpoint, Member, where
-from valkeyctl.dataplane.view import Absent, Unreachable, Why
+from valkeyctl.dataplane.info import DiskProblem, parse_config_get
+from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
+from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Parallel calls with a concurrency limit and a timeout.
@@ -28,12 +28,12 @@ def fan_out(
     *,
     max_parallel: int,
     timeout_s: float,
-    late: Callable[[Key], Result],
+    on_timeout: Callable[[Key], Result],
 ) -> Mapping[Key, Result]:
     """Call `work(key)` for every key, at most `max_parallel` at a time, and return the results in key order.
 
     `work` must not raise. Each call has `timeout_s` from its own start. After that, its result is `late(key)` and its
-    daemon thread is abandoned, so one unresponsive server delays neither the other calls nor process exit. `late`
+    daemon thread is abandoned, so one unresponsive server delays neither the other calls nor process exit. `on_timeout`
     should unblock that thread, e.g. by closing its connection.
     """
     wanted = list(keys)
@@ -64,7 +64,7 @@ def fan_out(
             now = time.monotonic()
             running = {key: start_time for key, start_time in started.items() if key not in done}
             for key in [key for key, start_time in running.items() if now - start_time >= timeout_s]:
-                done[key] = late(key)
+                done[key] = on_timeout(key)
                 del running[key]
                 if waiting:
                     start()
@@ -95,7 +95,7 @@ class ConnectionPool:
         """Return the dialer's credentials, which `MIGRATE` needs to authenticate to its target."""
         return self._dialer.credentials
 
-    def patient(self, timeout_s: float, lane: int = 0) -> ConnectionPool:
+    def slow_pool(self, timeout_s: float, lane: int = 0) -> ConnectionPool:
         """Return a child pool for slow commands. It is created on first use and closed with this pool.
 
         Each `lane` has its own connections, for commands that a server runs serially per connection. Only the first
@@ -133,9 +133,11 @@ class ConnectionPool:
 
         def late(member: Member) -> errors.ValkeyctlError:
             self._abort(member)
-            return errors.NoAnswer(f"no reply within {self._timeout_s:g} s", where=where(endpoints[member]))
+            return errors.ReplyTimeoutError(
+                f"no reply within {self._timeout_s:g} s", where=describe_endpoint(endpoints[member])
+            )
 
-        return fan_out(endpoints, one, max_parallel=self._max_parallel, timeout_s=self._timeout_s, late=late)
+        return fan_out(endpoints, one, max_parallel=self._max_parallel, timeout_s=self._timeout_s, on_timeout=late)
 
     def close(self) -> None:
         """Close all connections, including those of the child pools."""
@@ -199,25 +201,25 @@ class ConnectionPool:
 
 TIMEOUT_S = 2.0
 #: A longer timeout for results that are shown to the user, so that a briefly busy server is not reported as down.
-PATIENT_TIMEOUT_S = 4.0
+STATUS_TIMEOUT_S = 4.0
 MAX_PARALLEL = 32
 _STOPS_WRITES = "stop-writes-on-bgsave-error"
 
 ObservedT = TypeVar("ObservedT")
 
-_REASONS: tuple[tuple[type[errors.ValkeyctlError], Why], ...] = (
-    (errors.AuthFailed, Why.AUTH_FAILED),
-    (errors.NoPermissionError, Why.RIGHT_MISSING),
-    (errors.Loading, Why.LOADING),
-    (errors.ErrorReply, Why.ERROR_REPLY),
-    (errors.NotUnderstood, Why.INVALID_REPLY),
-    (errors.NoAnswer, Why.NO_ANSWER),
-    (errors.NotListeningError, Why.NOT_LISTENING),
-    (errors.ConnectFailed, Why.CONNECT_FAILED),
+_REASONS: tuple[tuple[type[errors.ValkeyctlError], UnreachableReason], ...] = (
+    (errors.AuthFailedError, UnreachableReason.AUTH_FAILED),
+    (errors.NoPermissionError, UnreachableReason.NO_PERMISSION),
+    (errors.LoadingError, UnreachableReason.LOADING),
+    (errors.ReplyError, UnreachableReason.ERROR_REPLY),
+    (errors.InvalidReplyError, UnreachableReason.INVALID_REPLY),
+    (errors.ReplyTimeoutError, UnreachableReason.TIMEOUT),
+    (errors.NotListeningError, UnreachableReason.NOT_LISTENING),
+    (errors.ConnectFailedError, UnreachableReason.CONNECT_FAILED),
 )
 
 
-_TRANSIENT_REASONS = (Why.NO_ANSWER, Why.CONNECT_FAILED, Why.NOT_LISTENING)
+_TRANSIENT_REASONS = (UnreachableReason.TIMEOUT, UnreachableReason.CONNECT_FAILED, UnreachableReason.NOT_LISTENING)
 """Failures that an immediate retry may resolve."""
 
 
@@ -229,26 +231,26 @@ class _Observer(Protocol):
 ViewT = TypeVar("ViewT", bound=_Observer)
 
 
-def patiently(once: Callable[[], ViewT]) -> ViewT:
+def observe_with_retry(once: Callable[[], ViewT]) -> ViewT:
     """Call `once` to observe, and retry it once if any member timed out or could not be connected to."""
     view = once()
     transient = (
         outcome
         for outcome in view.outcomes.values()
-        if isinstance(outcome, Unreachable) and outcome.why in _TRANSIENT_REASONS
+        if isinstance(outcome, Unreachable) and outcome.reason in _TRANSIENT_REASONS
     )
     return once() if any(transient) else view
 
 
-def disk_trouble_of(session: Session, problem: str) -> str:
+def confirm_disk_problem(session: Session, problem: str) -> str:
     """Return the disk `problem` from INFO, or "" if it is a failed RDB save that does not block writes.
 
     INFO does not include `save` or `stop-writes-on-bgsave-error`, so they are queried after a failed RDB save.
     """
     if problem != DiskProblem.RDB_SAVE_FAILED:
         return problem
-    reply = session.ask([("CONFIG", "GET", "save", _STOPS_WRITES)])[0]
-    settings = pairs_of(reply) if isinstance(reply, list) else {}
+    reply = session.execute([("CONFIG", "GET", "save", _STOPS_WRITES)])[0]
+    settings = parse_config_get(reply) if isinstance(reply, list) else {}
     return "" if settings.get("save") == "" or settings.get(_STOPS_WRITES) == "no" else problem
 
 
@@ -266,13 +268,17 @@ def outcome_of(
 
 def unreachable(endpoint: Endpoint, error: errors.ValkeyctlError) -> Unreachable:
     """Return the outcome for a member whose query failed with `error`."""
-    why = next((why for kind, why in _REASONS if isinstance(error, kind)), Why.ERROR_REPLY)
-    return Unreachable(endpoint, why, str(error), cause=error.message if error.where == where(endpoint) else "")
+    why = next((why for kind, why in _REASONS if isinstance(error, kind)), UnreachableReason.ERROR_REPLY)
+    return Unreachable(
+        endpoint, why, str(error), cause=error.message if error.where == describe_endpoint(endpoint) else ""
+    )
 
 
 def still_loading(endpoint: Endpoint) -> Unreachable:
     """Return the outcome for a server whose INFO reports that it is still loading its AOF or RDB."""
-    return unreachable(endpoint, errors.Loading("the server is still loading its dataset", where=where(endpoint)))
+    return unreachable(
+        endpoint, errors.LoadingError("the server is still loading its dataset", where=describe_endpoint(endpoint))
+    )
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -291,7 +297,7 @@ class MemberTracker(Generic[NodeT]):
 
     def __init__(
         self,
-        directory: Directory,
+        directory: EndpointSource,
         query: Callable[[Mapping[Member, Endpoint]], Mapping[Member, NodeT | Unreachable | Absent]],
         *,
         missing_since: Mapping[Member, float] | None = None,
@@ -312,7 +318,7 @@ class MemberTracker(Generic[NodeT]):
         self._discovered_at = float("-inf")
         self.endpoints: Mapping[Member, Endpoint] = {}
 
-    def look(self) -> Mapping[Member, NodeT | Unreachable | Absent]:
+    def observe(self) -> Mapping[Member, NodeT | Unreachable | Absent]:
         """Observe all members once and set `for_s` on the missing ones. Raises what `directory` raises."""
         now = time.monotonic()
         if now - self._discovered_at >= (DISCOVERY_TTL_WHEN_MISSING_S if self._missing_since else DISCOVERY_TTL_S):
@@ -327,7 +333,7 @@ class MemberTracker(Generic[NodeT]):
         )
         self._timed_out = {member: entry for member, entry in self._timed_out.items() if member in skipped}
         for member, outcome in observed.items():
-            if isinstance(outcome, Unreachable) and outcome.why is Why.NO_ANSWER:
+            if isinstance(outcome, Unreachable) and outcome.reason is UnreachableReason.TIMEOUT:
                 self._timed_out[member] = (outcome, time.monotonic() + TIMEOUT_BACKOFF_S)
         return {member: self._with_duration(member, outcome) for member, outcome in {**observed, **skipped}.items()}
 
@@ -337,7 +343,7 @@ class MemberTracker(Generic[NodeT]):
             return outcome
         now = time.monotonic()
         since = self._missing_since.setdefault(member, now)
-        if isinstance(outcome, Unreachable) and outcome.why is Why.LOADING:
+        if isinstance(outcome, Unreachable) and outcome.reason is UnreachableReason.LOADING:
             self._loading[member] = now
         else:
             # A loading server is about to return. Counting that time as an outage could trigger a failover without its

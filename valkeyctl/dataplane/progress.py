@@ -18,7 +18,7 @@ GB_FROM_MB = 10_000
 
 
 @dataclass(frozen=True)
-class Weight:
+class SlotSizes:
     """The key count (`keys`) and estimated bytes (`sizes`) by slot. `unknown` holds the slots without a measurement."""
 
     keys: Mapping[int, int] = field(default_factory=dict[int, int])
@@ -31,7 +31,7 @@ class Weight:
         return sum(self.sizes.get(slot, mean) for slot in slots)
 
 
-def amount(size: float, *, of: float | None = None) -> str:
+def format_bytes(size: float, *, of: float | None = None) -> str:
     """Format bytes: "less than 1 MB", "about 12 MB", "about 15.0 GB" or, with `of`, "about 3 of 12 MB"."""
     total = (size if of is None else of) / MB
     if total < 1:
@@ -75,16 +75,16 @@ class MigrationProgress:
     """The progress of slot migration across all passes of a reconcile."""
 
     all: SlotSet = EMPTY
-    weight: Weight | None = None
+    sizes: SlotSizes | None = None
     _left: SlotSet = EMPTY
     _began: float | None = None
     _line: str = ""
     _told_at: float = float("-inf")
 
-    def see(self, left: SlotSet, *, moving: bool) -> None:
+    def update(self, left: SlotSet, *, moving: bool) -> None:
         """Record the slots that are `left` to migrate. `moving` is true if a migration is running."""
         if not left.issubset(self.all) and not self._left:
-            self.all, self.weight, self._began = EMPTY, None, None
+            self.all, self.sizes, self._began = EMPTY, None, None
         self.all |= left
         if not left or not self._left:
             self._told_at = float("-inf")
@@ -101,7 +101,7 @@ class MigrationProgress:
     def should_measure(self) -> bool:
         """Return whether to measure the remaining slots now. Short migrations skip the measurement and its delay."""
         elapsed_s = time.monotonic() - self._began if self._began is not None else 0.0
-        return self.weight is None and bool(self._left) and elapsed_s >= MEASURE_AFTER_S
+        return self.sizes is None and bool(self._left) and elapsed_s >= MEASURE_AFTER_S
 
     def line(self) -> str:
         """Return the progress line, or "" if nothing is migrating. It changes once per `REPORT_INTERVAL_S`."""
@@ -109,18 +109,18 @@ class MigrationProgress:
             return ""
         now = time.monotonic()
         if now - self._told_at >= REPORT_INTERVAL_S:
-            self._line, self._told_at = told(self.all, self._left, self.weight, now - self._began), now
+            self._line, self._told_at = format_migration(self.all, self._left, self.sizes, now - self._began), now
         return self._line
 
 
-def told(all_slots: SlotSet, left: SlotSet, weight: Weight | None, elapsed_s: float) -> str:
+def format_migration(all_slots: SlotSet, left: SlotSet, weight: SlotSizes | None, elapsed_s: float) -> str:
     """Format migration progress: migrated and total slots, bytes if known, and the estimated time left."""
     done = len(all_slots) - len(left)
     parts = [f"{done} of {len(all_slots)} slots migrated"]
     total, remaining = (weight.size_of(all_slots), weight.size_of(left)) if weight is not None else (0.0, 0.0)
     is_large = total >= MB
     if is_large:
-        parts.append(amount(total - remaining, of=total))
+        parts.append(format_bytes(total - remaining, of=total))
     share = (total - remaining) / total if is_large else done / len(all_slots)
     if left and share > 0:
         parts.append(f"about {_format_duration(elapsed_s * (1 - share) / share)} left")
@@ -141,7 +141,7 @@ class ProgressEmitter:
     done: tuple[str, ...] = ()
     _last: tuple[str, tuple[str, ...]] = ("", ())
 
-    def say(
+    def emit(
         self, text: str, waiting: tuple[str, ...], *, new: tuple[CompletedStep, ...] = (), ready: bool = False
     ) -> None:
         """Report the current state to the listener, unless nothing has changed."""

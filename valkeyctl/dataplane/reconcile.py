@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.model import so_many
-from valkeyctl.dataplane.plan import Blocked, Done, Plan, Round, StepT
+from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.plan import Blocked, Done, Plan, Steps, StepT
 from valkeyctl.dataplane.progress import Progress, ProgressEmitter
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.steps import CompletedStep
@@ -50,7 +50,7 @@ class Deadline:
     _owned: dict[int, SlotSet] = field(default_factory=dict[int, SlotSet])
     _fewest_keys: dict[int, int] = field(default_factory=dict[int, int])
 
-    def see(self, view: View) -> None:
+    def extend_on_progress(self, view: View) -> None:
         """Extend the deadline if the observation shows migration progress."""
         progressed = [self._has_gained_slots(view), self._has_fewer_keys(view)]
         if any(progressed):
@@ -85,15 +85,15 @@ class Reconciler(Protocol[ViewT, StepT]):
         """Return the instance name, for messages."""
         ...
 
-    def look(self) -> ViewT:
+    def observe(self) -> ViewT:
         """Observe all members within a bounded time. Unreachable members are part of the result, not errors."""
         ...
 
-    def decide(self, view: ViewT) -> Plan[StepT]:
+    def plan(self, view: ViewT) -> Plan[StepT]:
         """Return the next plan, which is `Done` in the desired state. Pure."""
         ...
 
-    def carry_out(self, steps: Sequence[StepT], /) -> Mapping[StepT, errors.ValkeyctlError]:
+    def apply(self, steps: Sequence[StepT], /) -> Mapping[StepT, errors.ValkeyctlError]:
         """Apply the steps and return the failed ones with their errors. Repeating an applied step is not an error.
 
         A step that failed with `errors.Unreachable` may still have taken effect; the next observation shows that.
@@ -130,7 +130,7 @@ def run(
     *,
     deadline_s: float,
     progress: Callable[[Progress], None],
-    may_go_on: Callable[[], None],
+    check_interrupted: Callable[[], None],
     deadline: Deadline | None = None,
     settle_s: float = SETTLE_S,
     hooks: Hooks[ViewT, StepT] | None = None,
@@ -143,15 +143,15 @@ def run(
     Args:
         deadline_s: The maximum duration in seconds.
         progress: Called on each change.
-        may_go_on: Called before each observation and before applying steps. Stops the loop by raising.
+        check_interrupted: Called before each observation and before applying steps. Stops the loop by raising.
         deadline: An additional, shared deadline, which may be extended while the loop runs.
 
     Raises:
         errors.Blocked: The plan stayed blocked for `settle_s` seconds, or all remaining steps exhausted their retries.
-        errors.DeadlineExceeded: Either deadline has passed.
+        errors.DeadlineExceededError: Either deadline has passed.
     """
     emitter = ProgressEmitter(progress)
-    return _Loop(work, hooks or Hooks[ViewT, StepT](), may_go_on, emitter, deadline_s, deadline, settle_s).run()
+    return _Loop(work, hooks or Hooks[ViewT, StepT](), check_interrupted, emitter, deadline_s, deadline, settle_s).run()
 
 
 class _Attempts(Generic[StepT]):
@@ -171,8 +171,8 @@ class _Attempts(Generic[StepT]):
         due: list[StepT] = []
         unconfirmed: list[StepT] = []
         for step in planned:
-            backoff_s = max(step.settles_in_s, RETRY_BACKOFF_S * self._failures.get(step, 0))
-            if now - self._planned_since[step] < step.sure_in_s:
+            backoff_s = max(step.retry_after_s, RETRY_BACKOFF_S * self._failures.get(step, 0))
+            if now - self._planned_since[step] < step.confirm_after_s:
                 unconfirmed.append(step)
             elif step not in self.exhausted and now - self._applied_at.get(step, float("-inf")) >= backoff_s:
                 due.append(step)
@@ -184,7 +184,7 @@ class _Attempts(Generic[StepT]):
 
     def record_failure(self, step: StepT, error: errors.ValkeyctlError) -> None:
         """Count a rejection toward `MAX_ATTEMPTS`. Connection errors do not count; the next observation shows them."""
-        if isinstance(error, errors.Unreachable):
+        if isinstance(error, errors.UnreachableError):
             return
         self._failures[step] = self._failures.get(step, 0) + 1
         if self._failures[step] >= MAX_ATTEMPTS:
@@ -195,7 +195,7 @@ class _Attempts(Generic[StepT]):
 class _Loop(Generic[ViewT, StepT]):
     work: Reconciler[ViewT, StepT]
     hooks: Hooks[ViewT, StepT]
-    may_go_on: Callable[[], None]
+    check_interrupted: Callable[[], None]
     emitter: ProgressEmitter
     timeout_s: float
     shared_deadline: Deadline | None
@@ -218,14 +218,14 @@ class _Loop(Generic[ViewT, StepT]):
         previous_plan: Plan[StepT] | None = None
         poll_s = MIN_POLL_S
         while True:
-            self.may_go_on()
-            view = self.work.look()
+            self.check_interrupted()
+            view = self.work.observe()
             self._report_failures(self.hooks.background_failures(view), ())
-            plan = self.work.decide(view)
+            plan = self.work.plan(view)
             if message := self.hooks.after_plan(plan, view):
-                self.emitter.say(message, ())
+                self.emitter.emit(message, ())
             if isinstance(plan, Done):
-                self.emitter.say(READY, (), ready=True)
+                self.emitter.emit(READY, (), ready=True)
                 return view
             if isinstance(plan, Blocked):
                 self._wait_blocked(plan, view)
@@ -238,31 +238,31 @@ class _Loop(Generic[ViewT, StepT]):
             time.sleep(max(0.0, min(poll_s, self._deadline - time.monotonic())))
             previous_plan = plan
 
-    def _apply(self, plan: Round[StepT], view: ViewT) -> None:
+    def _apply(self, plan: Steps[StepT], view: ViewT) -> None:
         due, unconfirmed = self._attempts.schedule(plan.actions)
         waiting = (*(f"about to: {step.describe()}" for step in unconfirmed), *(wait.describe() for wait in plan.waits))
         failed: Mapping[StepT, errors.ValkeyctlError] = {}
         if due:
-            self.may_go_on()
-            failed = self.work.carry_out(due)
+            self.check_interrupted()
+            failed = self.work.apply(due)
             self._attempts.record_applied(due)
         records = self.hooks.records([step for step in due if step not in failed], view)
-        self.emitter.say(self.hooks.status(view) or self._summary(plan, view), waiting, new=records)
+        self.emitter.emit(self.hooks.status(view) or self._summary(plan, view), waiting, new=records)
         self._report_failures(failed.items(), waiting)
 
     def _report_failures(self, failed: Iterable[tuple[StepT, errors.ValkeyctlError]], waiting: tuple[str, ...]) -> None:
         for step, error in failed:
-            self.emitter.say(f"{step.describe()}: {error}", waiting)
+            self.emitter.emit(f"{step.describe()}: {error}", waiting)
             self._attempts.record_failure(step, error)
 
-    def _check_retries_exhausted(self, plan: Round[StepT], view: ViewT) -> None:
+    def _check_retries_exhausted(self, plan: Steps[StepT], view: ViewT) -> None:
         """Raise `errors.Blocked` if nothing is left but steps that have exhausted their retries."""
         exhausted = self._attempts.exhausted
         if plan.waits or not plan.actions or any(step not in exhausted for step in plan.actions):
             return
         step = plan.actions[0]
         error = exhausted[step]
-        raise errors.Blocked(
+        raise errors.BlockedError(
             f"{step.describe()} failed {MAX_ATTEMPTS} times",
             where=error.where,
             cause=error.problem,
@@ -274,20 +274,20 @@ class _Loop(Generic[ViewT, StepT]):
     def _wait_blocked(self, plan: Blocked, view: ViewT) -> None:
         now = time.monotonic()
         self._blocked_since = self._blocked_since or now
-        self.emitter.say(f"Blocked: {plan.reason}", ())
+        self.emitter.emit(f"Blocked: {plan.reason}", ())
         if now - self._blocked_since >= max(self.settle_s, plan.grace_s):
-            raise errors.Blocked(plan.reason, remedy=plan.remedy, view=view, done=self.emitter.done)
+            raise errors.BlockedError(plan.reason, remedy=plan.remedy, view=view, done=self.emitter.done)
 
-    def _check_deadline(self, plan: Round[StepT] | Blocked, view: ViewT) -> None:
+    def _check_deadline(self, plan: Steps[StepT] | Blocked, view: ViewT) -> None:
         if time.monotonic() < self._deadline:
             return
-        remaining = plan if isinstance(plan, Round) else Round[StepT]((), blocked=plan)
+        remaining = plan if isinstance(plan, Steps) else Steps[StepT]((), blocked=plan)
         details = [wait.describe() for wait in remaining.waits]
         details += [f"{step.describe()} failed: {error.problem}" for step, error in self._attempts.exhausted.items()]
         blocked = remaining.blocked
         parts = ["; ".join((details or remaining.describe())[:_MAX_LISTED]), blocked.reason if blocked else ""]
         pending = ". ".join(part for part in parts if part)
-        raise errors.DeadlineExceeded(
+        raise errors.DeadlineExceededError(
             "timed out before reaching the desired state",
             where=self.work.name,
             cause=pending,
@@ -298,10 +298,10 @@ class _Loop(Generic[ViewT, StepT]):
             done=self.emitter.done,
         )
 
-    def _summary(self, plan: Round[StepT], view: ViewT) -> str:
+    def _summary(self, plan: Steps[StepT], view: ViewT) -> str:
         summary = self.work.summarize(view)
         if plan.actions:
-            return f"{summary}; {so_many(len(plan.actions), 'step')}"
+            return f"{summary}; {pluralize(len(plan.actions), 'step')}"
         first = plan.waits[0].describe() if plan.waits else ""
         more = f" and {len(plan.waits) - 1} more" if len(plan.waits) > 1 else ""
         return f"{summary}; {first}{more}"

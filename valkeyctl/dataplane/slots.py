@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from valkeyctl.dataplane.errors import InvalidSlots
+from valkeyctl.dataplane.errors import InvalidSlotsError
 
 SLOTS = 16384
 _ALL = (1 << SLOTS) - 1
@@ -22,23 +22,23 @@ class SlotSet:
     def parse(cls, text: str) -> SlotSet:
         """Parse comma-separated slots and inclusive ranges, such as "0-5460,7000". "" is the empty set.
 
-        Raises InvalidSlots for bad syntax, a slot above 16383, a reversed range or a duplicate slot.
+        Raises InvalidSlotsError for bad syntax, a slot above 16383, a reversed range or a duplicate slot.
         """
         bits = 0
         for part in text.split(",") if text.strip() else []:
             first, dash, last = (p.strip() for p in part.partition("-"))
             if not _is_number(first) or (dash and not _is_number(last)):
-                raise InvalidSlots(
+                raise InvalidSlotsError(
                     f"{part.strip()!r} is not a slot or a range of slots", remedy='Use the format "0-5460,7000".'
                 )
             low, high = int(first), int(last or first)
             if high >= SLOTS or low >= SLOTS:
-                raise InvalidSlots(f"{part.strip()!r} exceeds the last slot, {SLOTS - 1}")
+                raise InvalidSlotsError(f"{part.strip()!r} exceeds the last slot, {SLOTS - 1}")
             if high < low:
-                raise InvalidSlots(f"{part.strip()!r} ends before it starts")
+                raise InvalidSlotsError(f"{part.strip()!r} ends before it starts")
             new = _range_bits(low, high)
             if bits & new:
-                raise InvalidSlots(f"{part.strip()!r} repeats slots that are already listed")
+                raise InvalidSlotsError(f"{part.strip()!r} repeats slots that are already listed")
             bits |= new
         return cls(bits)
 
@@ -137,7 +137,7 @@ def union(sets: Iterable[SlotSet]) -> SlotSet:
     return SlotSet(bits)
 
 
-def uncovered(layout: Layout) -> str:
+def coverage_problem(layout: Layout) -> str:
     """Return why the layout does not cover every slot exactly once, or "" if it does."""
     covered = EMPTY
     for shard, slots in enumerate(layout):
@@ -151,20 +151,22 @@ def uncovered(layout: Layout) -> str:
 def parse_layout(by_shard: Mapping[int, str]) -> Layout:
     """Parse `{0: "0-5460", 1: ...}` into a layout.
 
-    Raises InvalidSlots if a value is not a slot set, the shards are not numbered 0 to n-1, or a slot is missing or
+    Raises InvalidSlotsError if a value is not a slot set, the shards are not numbered 0 to n-1, or a slot is missing or
     duplicated.
     """
     if sorted(by_shard) != list(range(len(by_shard))):
-        raise InvalidSlots(f"shards must be numbered consecutively from 0, got {', '.join(map(str, sorted(by_shard)))}")
+        raise InvalidSlotsError(
+            f"shards must be numbered consecutively from 0, got {', '.join(map(str, sorted(by_shard)))}"
+        )
     layout: list[SlotSet] = []
     for shard in range(len(by_shard)):
         try:
             layout.append(SlotSet.parse(by_shard[shard]))
-        except InvalidSlots as e:
-            raise InvalidSlots(e.problem, where=f"shard {shard}", remedy=e.remedy) from e
-    problem = uncovered(tuple(layout))
+        except InvalidSlotsError as e:
+            raise InvalidSlotsError(e.problem, where=f"shard {shard}", remedy=e.remedy) from e
+    problem = coverage_problem(tuple(layout))
     if problem:
-        raise InvalidSlots(problem)
+        raise InvalidSlotsError(problem)
     return tuple(layout)
 
 

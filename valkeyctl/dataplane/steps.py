@@ -24,24 +24,24 @@ class CompletedStep:
 
     message: str
     shards: frozenset[int] = frozenset()
-    step_type: type[AtMember] | None = None
+    step_type: type[BaseStep] | None = None
     discards_writes: bool = False
-    steps: tuple[AtMember, ...] = field(default=(), compare=False, repr=False)
+    steps: tuple[BaseStep, ...] = field(default=(), compare=False, repr=False)
 
 
 @dataclass(frozen=True)
-class AtMember:
+class BaseStep:
     """The base class of plan steps.
 
     Attributes:
         member: The member that the step is applied to.
-        settles_in_s: Seconds that the effect may take to become visible. An identical step is not retried earlier.
-        sure_in_s: Seconds for which consecutive plans must contain the step before it is applied.
+        retry_after_s: Seconds that the effect may take to become visible. An identical step is not retried earlier.
+        confirm_after_s: Seconds for which consecutive plans must contain the step before it is applied.
     """
 
     member: Member
-    settles_in_s: ClassVar[float] = 0.0
-    sure_in_s: ClassVar[float] = 0.0
+    retry_after_s: ClassVar[float] = 0.0
+    confirm_after_s: ClassVar[float] = 0.0
 
     @property
     def discards_writes(self) -> bool:
@@ -59,7 +59,7 @@ class AtMember:
 
 
 @dataclass(frozen=True)
-class SetEpoch(AtMember):
+class SetEpoch(BaseStep):
     """`CLUSTER SET-CONFIG-EPOCH` on a node without peers, which avoids epoch collisions between primaries."""
 
     epoch: int
@@ -70,7 +70,7 @@ class SetEpoch(AtMember):
 
 
 @dataclass(frozen=True)
-class AssignSlots(AtMember):
+class AssignSlots(BaseStep):
     """`CLUSTER ADDSLOTSRANGE`, which assigns unowned slots to a primary.
 
     `raise_epoch` adds `CLUSTER BUMPEPOCH`, so that the claim overrides that of a lost owner. `lost` means that the
@@ -88,7 +88,7 @@ class AssignSlots(AtMember):
 
 
 @dataclass(frozen=True)
-class DropSlots(AtMember):
+class DropSlots(BaseStep):
     """`CLUSTER DELSLOTSRANGE`, which drops a claim without keys to slots that another node owns or should own."""
 
     slots: SlotSet
@@ -99,7 +99,7 @@ class DropSlots(AtMember):
 
 
 @dataclass(frozen=True)
-class Introduce(AtMember):
+class Meet(BaseStep):
     """`CLUSTER MEET` with the current address of `to`."""
 
     to: Member
@@ -111,7 +111,7 @@ class Introduce(AtMember):
 
 
 @dataclass(frozen=True)
-class Remind(AtMember):
+class Announce(BaseStep):
     """`CLUSTER MEET` with a peer that already knows the member, which sends it the member's role and slots at once."""
 
     to: Member
@@ -123,7 +123,7 @@ class Remind(AtMember):
 
 
 @dataclass(frozen=True)
-class Replicate(AtMember):
+class ClusterReplicate(BaseStep):
     """`CLUSTER REPLICATE`, which makes a member a replica of its shard's primary."""
 
     primary: Member
@@ -135,7 +135,7 @@ class Replicate(AtMember):
 
 
 @dataclass(frozen=True)
-class Detach(AtMember):
+class Detach(BaseStep):
     """The conversion of a replica of another shard's primary into an empty primary. That primary keeps the data."""
 
     settles_in_s: ClassVar[float] = 1.0
@@ -146,7 +146,7 @@ class Detach(AtMember):
 
 
 @dataclass(frozen=True)
-class Promote(AtMember):
+class ForceFailover(BaseStep):
     """`CLUSTER FAILOVER FORCE` on a replica that has lost its primary and would not start an election by itself."""
 
     settles_in_s: ClassVar[float] = 6.0
@@ -157,7 +157,7 @@ class Promote(AtMember):
 
 
 @dataclass(frozen=True)
-class TakeOver(AtMember):
+class TakeOver(BaseStep):
     """`CLUSTER FAILOVER TAKEOVER` on a replica of a lost primary, when there is no majority for an election.
 
     Writes that the replica has not received are lost. If the old primary is only partitioned, it serves the same slots
@@ -182,7 +182,7 @@ class TakeOver(AtMember):
 
 
 @dataclass(frozen=True)
-class Switchover(AtMember):
+class ClusterSwitchover(BaseStep):
     """`CLUSTER FAILOVER` on an in-sync replica, coordinated with its primary.
 
     The primary pauses writes until the replica has caught up, so no acknowledged write is lost. The server aborts the
@@ -202,23 +202,23 @@ class Switchover(AtMember):
 
 
 @dataclass(frozen=True)
-class Forget(AtMember):
+class Forget(BaseStep):
     """`CLUSTER FORGET` for a node that no longer exists.
 
-    `who` names the node for display. `former_member` is the member that had the node ID, if known.
+    `name` names the node for display. `former_member` is the member that had the node ID, if known.
     """
 
     node_id: str
-    who: str
+    name: str
     former_member: Member | None = field(default=None, compare=False)
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: forget {self.who} (CLUSTER FORGET {self.node_id[:8]})"
+        return f"{self.member}: forget {self.name} (CLUSTER FORGET {self.node_id[:8]})"
 
 
 @dataclass(frozen=True)
-class CloseSlot(AtMember):
+class CloseSlot(BaseStep):
     """`CLUSTER SETSLOT STABLE` for an open slot of which no key has migrated."""
 
     slot: int
@@ -229,7 +229,7 @@ class CloseSlot(AtMember):
 
 
 @dataclass(frozen=True)
-class MigrateSlots(AtMember):
+class MigrateSlots(BaseStep):
     """`CLUSTER MIGRATESLOTS`, which starts an asynchronous atomic slot migration to the primary `to`.
 
     Attributes:
@@ -245,11 +245,11 @@ class MigrateSlots(AtMember):
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: migrate {counted(self.slots)} to {self.to} (CLUSTER MIGRATESLOTS)"
+        return f"{self.member}: migrate {format_slots(self.slots)} to {self.to} (CLUSTER MIGRATESLOTS)"
 
 
 @dataclass(frozen=True)
-class MoveKeys(AtMember):
+class MigrateKeys(BaseStep):
     """A time-limited part of a key-by-key slot migration: `CLUSTER SETSLOT` and `MIGRATE`.
 
     Unfinished slots stay open until a later pass; clients that follow redirections are still served. `begun` is the
@@ -272,7 +272,7 @@ class MoveKeys(AtMember):
 
 
 @dataclass(frozen=True)
-class Leave(AtMember):
+class Leave(BaseStep):
     """`CLUSTER RESET HARD` on a drained member, which leaves it empty, without peers and with a new node ID.
 
     `sure_in_s` gives the node time to redirect clients to the new slot owners. After the reset it returns CLUSTERDOWN,
@@ -288,7 +288,7 @@ class Leave(AtMember):
 
 
 @dataclass(frozen=True)
-class ResetNode(AtMember):
+class ResetNode(BaseStep):
     """`CLUSTER RESET HARD` on an empty member whose node ID may be banned by a `CLUSTER FORGET`."""
 
     settles_in_s: ClassVar[float] = 1.0
@@ -299,7 +299,7 @@ class ResetNode(AtMember):
 
 
 @dataclass(frozen=True)
-class LeaveForeignCluster(AtMember):
+class LeaveForeignCluster(BaseStep):
     """`CLUSTER RESET HARD` on an empty member, which takes it out of a foreign cluster by changing its node ID.
 
     `sure_in_s` lets all foreign nodes learn the old ID first. They then consider that ID failed, whereas a node that
@@ -314,14 +314,14 @@ class LeaveForeignCluster(AtMember):
         return f"{self.member}: leave a foreign cluster, of which it holds no data (CLUSTER RESET HARD)"
 
 
-def counted(slots: SlotSet) -> str:
+def format_slots(slots: SlotSet) -> str:
     """Format slots for display: the ranges if there are at most two, otherwise the count and the first slot."""
     noun = "slot" if len(slots) == 1 else "slots"
     return f"{noun} {slots}" if len(slots.ranges) <= 2 else f"{len(slots)} {noun} starting at {slots.ranges[0][0]}"
 
 
 @dataclass(frozen=True)
-class SetNodeTimeout(AtMember):
+class SetNodeTimeout(BaseStep):
     """`CONFIG SET cluster-node-timeout`, which shortens the timeout of a new primary or restores the desired value."""
 
     timeout_ms: int
@@ -332,32 +332,32 @@ class SetNodeTimeout(AtMember):
 
 
 @dataclass(frozen=True)
-class Wait(AtMember):
-    """A condition that Valkey or Kubernetes will reach without a command. `what` is for display; code uses `reason`."""
+class Wait(BaseStep):
+    """A condition that Valkey or Kubernetes will reach without a command. Code reads only `reason`."""
 
-    what: str
+    condition: str
     reason: WaitReason = WaitReason.OTHER
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        return f"{self.member}: wait until {self.what}"
+        return f"{self.member}: wait until {self.condition}"
 
 
 Action = (
     SetEpoch
     | AssignSlots
     | DropSlots
-    | Introduce
-    | Remind
-    | Replicate
+    | Meet
+    | Announce
+    | ClusterReplicate
     | Detach
-    | Promote
+    | ForceFailover
     | TakeOver
-    | Switchover
+    | ClusterSwitchover
     | Forget
     | CloseSlot
     | MigrateSlots
-    | MoveKeys
+    | MigrateKeys
     | Leave
     | ResetNode
     | LeaveForeignCluster
@@ -369,20 +369,20 @@ _SUMMARIES: dict[type[Action], str] = {
     SetEpoch: "set config epochs (CLUSTER SET-CONFIG-EPOCH)",
     AssignSlots: "assign slots (CLUSTER ADDSLOTSRANGE)",
     DropSlots: "drop empty claims to slots (CLUSTER DELSLOTSRANGE)",
-    Introduce: "meet the other nodes (CLUSTER MEET)",
-    Remind: "announce roles and slots (CLUSTER MEET)",
-    Replicate: "replicate their primaries (CLUSTER REPLICATE)",
+    Meet: "meet the other nodes (CLUSTER MEET)",
+    Announce: "announce roles and slots (CLUSTER MEET)",
+    ClusterReplicate: "replicate their primaries (CLUSTER REPLICATE)",
     Detach: "stop replicating nodes of other shards (CLUSTER REPLICATE NO ONE)",
-    Promote: "start elections (CLUSTER FAILOVER FORCE)",
+    ForceFailover: "start elections (CLUSTER FAILOVER FORCE)",
     TakeOver: (
         "take over without an election, as `takeover` allows (CLUSTER FAILOVER TAKEOVER); "
         "DATA LOSS: a majority of the primaries is gone, and their unreplicated writes are lost"
     ),
-    Switchover: "switch over (CLUSTER FAILOVER)",
+    ClusterSwitchover: "switch over (CLUSTER FAILOVER)",
     Forget: "forget nodes that are gone (CLUSTER FORGET)",
     CloseSlot: "close slots (CLUSTER SETSLOT STABLE)",
     MigrateSlots: "migrate slots (CLUSTER MIGRATESLOTS)",
-    MoveKeys: "migrate slots key by key (MIGRATE)",
+    MigrateKeys: "migrate slots key by key (MIGRATE)",
     Leave: "leave the cluster (CLUSTER RESET HARD)",
     ResetNode: "get new node IDs (CLUSTER RESET HARD)",
     LeaveForeignCluster: "leave a foreign cluster (CLUSTER RESET HARD)",
@@ -426,7 +426,7 @@ timeout.
 _POLL_INTERVAL_S = 0.01
 
 
-def see_through(is_over: Callable[[], bool], retry: Callable[[], object]) -> None:
+def retry_election(is_over: Callable[[], bool], retry: Callable[[], object]) -> None:
     """Poll `is_over` for about 1 s at most, and call `retry` after each delay in `ELECTION_RETRY_DELAYS_S`.
 
     Does not report the result; the caller must observe again. Errors from the callbacks propagate.

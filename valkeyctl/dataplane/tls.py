@@ -21,15 +21,15 @@ from typing import Any
 # clients of each other.
 
 #: File names and Secret keys, as in `kubernetes.io/tls` Secrets and cert-manager.
-AUTHORITY, CERTIFICATE, KEY = "ca.crt", "tls.crt", "tls.key"
+CA_FILE, CERT_FILE, KEY_FILE = "ca.crt", "tls.crt", "tls.key"
 _OPEN_FILES = Path("/proc/self/fd")
 
 
 @dataclass(frozen=True)
 class Certificates:
-    """PEM-encoded CA bundle (`authority`), certificate and private key. `repr` omits the key."""
+    """PEM-encoded CA bundle (`ca_bundle`), certificate and private key. `repr` omits the key."""
 
-    authority: str
+    ca_bundle: str
     certificate: str
     key: str = field(repr=False)
 
@@ -54,7 +54,7 @@ def context_of(certificates: Certificates, protocol: int) -> ssl.SSLContext:
     """
     context = ssl.SSLContext(protocol)
     # A CA bundle may have non-ASCII comments between its certificates, which `cadata` rejects.
-    ca_bundle = certificates.authority.encode("ascii", "ignore").decode()
+    ca_bundle = certificates.ca_bundle.encode("ascii", "ignore").decode()
     if not ca_bundle.strip():
         raise ssl.SSLError("the CA bundle is empty")
     context.load_verify_locations(cadata=ca_bundle)
@@ -95,7 +95,7 @@ def _as_file(text: str) -> Generator[str]:
 
 #: A certificate expires soon if less than `SOON_S` seconds and less than `EXPIRY_WARNING_FRACTION` of its lifetime
 #: remain. Automatic renewal should have happened by then.
-SOON_S, EXPIRY_WARNING_FRACTION = 10 * 86400.0, 0.2
+EXPIRY_WARNING_S, EXPIRY_WARNING_FRACTION = 10 * 86400.0, 0.2
 
 
 @dataclass(frozen=True)
@@ -104,18 +104,18 @@ class CertificateCheck:
 
     Attributes:
         problem: Why the certificates are unusable, or "".
-        lacking: The requested DNS names that the certificate does not cover.
-        until: The expiry time for display if it is soon, otherwise "".
-        refused_by_some: Why clients with strict X.509 verification, such as Python 3.13, reject them, or "".
+        missing_names: The requested DNS names that the certificate does not cover.
+        expires_at: The expiry time for display if it is soon, otherwise "".
+        strict_problem: Why clients with strict X.509 verification, such as Python 3.13, reject them, or "".
     """
 
     problem: str = ""
-    lacking: Sequence[str] = ()
-    until: str = ""
-    refused_by_some: str = ""
+    missing_names: Sequence[str] = ()
+    expires_at: str = ""
+    strict_problem: str = ""
 
 
-def judge(certificates: Certificates, names: Iterable[str] = ()) -> CertificateCheck:
+def verify_certificates(certificates: Certificates, names: Iterable[str] = ()) -> CertificateCheck:
     """Validate the certificates for members with the DNS names `names`.
 
     Runs a mutual TLS handshake in memory, because every member is both a server and a client.
@@ -127,7 +127,7 @@ def judge(certificates: Certificates, names: Iterable[str] = ()) -> CertificateC
     dns_names = [str(name) for kind, name in peer_cert.get("subjectAltName", ()) if kind == "DNS"]
     lacking = tuple(name for name in names if not any(_covers(pattern, name) for pattern in dns_names))
     not_before, not_after = (ssl.cert_time_to_seconds(peer_cert[key]) for key in ("notBefore", "notAfter"))
-    soon = not_after - time.time() < min(SOON_S, EXPIRY_WARNING_FRACTION * (not_after - not_before))
+    soon = not_after - time.time() < min(EXPIRY_WARNING_S, EXPIRY_WARNING_FRACTION * (not_after - not_before))
     until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(not_after)) if soon else ""
     try:
         _handshake(certificates, ssl.VERIFY_X509_STRICT)

@@ -20,15 +20,15 @@ class Role(StrEnum):
     REPLICA = "replica"
 
 
-class Why(StrEnum):
+class UnreachableReason(StrEnum):
     """The reason why a member could not be observed."""
 
     CONNECT_FAILED = "connect failed"
     NOT_LISTENING = "not listening"
-    NO_ANSWER = "no reply"
+    TIMEOUT = "no reply"
     INVALID_REPLY = "invalid reply"
     AUTH_FAILED = "authentication failed"
-    RIGHT_MISSING = "permission denied"
+    NO_PERMISSION = "permission denied"
     LOADING = "loading"
     ERROR_REPLY = "error reply"
 
@@ -128,8 +128,8 @@ class NodeView:
         jobs: The running and finished atomic slot migrations. Empty before Valkey 9.0.
         other_databases: It holds keys outside database 0, which `cluster-databases` allows since Valkey 9.0.
         dataset_bytes: The approximate memory of the keys and values, or 0 if unknown.
-        disk_trouble: The `DiskProblem` of its last write to disk, or "".
-        writes_log: An AOF rewrite is running or scheduled.
+        disk_problem: The `DiskProblem` of its last write to disk, or "".
+        rewriting_aof: An AOF rewrite is running or scheduled.
         fresh: Its ID cannot be banned by a `CLUSTER FORGET`. Set by `NewNodeTracker`, never by a single observation.
         recently_unknown: Another node recently did not know it, so it may be forgotten again. Set by `NewNodeTracker`.
         memory: The memory usage, or None if it was not queried.
@@ -156,8 +156,8 @@ class NodeView:
     jobs: tuple[Job, ...] = ()
     other_databases: bool = False
     dataset_bytes: int = 0
-    disk_trouble: str = ""
-    writes_log: bool = False
+    disk_problem: str = ""
+    rewriting_aof: bool = False
     fresh: bool = False
     recently_unknown: bool = False
     memory: Memory | None = None
@@ -201,7 +201,7 @@ class Unreachable:
     """
 
     endpoint: Endpoint
-    why: Why
+    reason: UnreachableReason
     detail: str
     node_id: str = ""
     for_s: float = 0.0
@@ -228,12 +228,12 @@ Outcome = NodeView | Unreachable | Absent
 class View:
     """One observation of a cluster, with an outcome for every desired and leaving member.
 
-    `blank` holds the missing members that are known to have no data: they have no PVC, and no Pod in which a server has
-    ever run.
+    `without_data` holds the missing members that are known to have no data: they have no PVC, and no Pod in which a
+    server has ever run.
     """
 
     outcomes: Mapping[Member, Outcome]
-    blank: frozenset[Member] = frozenset()
+    without_data: frozenset[Member] = frozenset()
 
     @cached_property
     def nodes(self) -> Mapping[Member, NodeView]:
@@ -264,7 +264,7 @@ class View:
 # ----------------------------------------------------------------------------------------------------------------------
 # The phase and conditions that each topology derives from an observation.
 
-DISKS = "DisksWritten"
+PERSISTENCE_HEALTHY = "PersistenceHealthy"
 
 
 class Phase(StrEnum):
@@ -301,16 +301,18 @@ class _HasDiskProblem(Protocol):
     @property
     def member(self) -> Member: ...
     @property
-    def disk_trouble(self) -> str: ...
+    def disk_problem(self) -> str: ...
 
 
 def disks_written(nodes: Iterable[_HasDiskProblem]) -> Condition:
-    """Return the DisksWritten condition. It applies only to members with PVCs."""
-    failing = [f"{node.member}: {node.disk_trouble}" for node in nodes if node.disk_trouble]
+    """Return the PersistenceHealthy condition. It applies only to members with PVCs."""
+    failing = [f"{node.member}: {node.disk_problem}" for node in nodes if node.disk_problem]
     if not failing:
-        return Condition(DISKS, Status.TRUE, "AllWritten")
-    message = f"{few(failing)}; writes are rejected until the volume has free space: increase `persistence.size`"
-    return Condition(DISKS, Status.FALSE, "WriteFailed", message)
+        return Condition(PERSISTENCE_HEALTHY, Status.TRUE, "NoWriteErrors")
+    message = (
+        f"{join_truncated(failing)}; writes are rejected until the volume has free space: increase `persistence.size`"
+    )
+    return Condition(PERSISTENCE_HEALTHY, Status.FALSE, "WriteFailed", message)
 
 
 def not_ready(unhealthy: Sequence[Condition]) -> Condition:
@@ -321,7 +323,7 @@ def not_ready(unhealthy: Sequence[Condition]) -> Condition:
     return Condition("Ready", Status.FALSE, unhealthy[0].reason, message)
 
 
-def few(texts: Iterable[str]) -> str:
+def join_truncated(texts: Iterable[str]) -> str:
     """Join the first five texts and count the rest, to keep the status short."""
     items = list(texts)
     more = f"; and {len(items) - 5} more" if len(items) > 5 else ""

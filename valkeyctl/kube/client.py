@@ -21,17 +21,17 @@ from urllib3.util.ssl_ import ALPN_PROTOCOLS
 
 from valkeyctl.dataplane.tls import load_pair
 from valkeyctl.kube.errors import (
-    ApiBusy,
-    ApiConflict,
+    ApiBusyError,
+    ApiConflictError,
     ApiError,
-    ApiForbidden,
-    ApiInvalid,
-    ApiNotFound,
-    ApiUnreachable,
+    ApiForbiddenError,
+    ApiInvalidError,
+    ApiNotFoundError,
+    ApiUnreachableError,
     KubeconfigError,
     KubeError,
 )
-from valkeyctl.kube.kubeconfig import Credential, Target, credentials_of, resolve
+from valkeyctl.kube.kubeconfig import ApiTarget, Credential, credentials_of, resolve
 from valkeyctl.kube.labels import MANAGER
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -40,10 +40,10 @@ from valkeyctl.kube.labels import MANAGER
 FAIL_FAST_S = 3.0
 
 
-class Link:
+class ApiConnection:
     """The state shared by all requests to one API server: credentials, connection pool and fail-fast state."""
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: ApiTarget) -> None:
         self.credentials = credentials_of(target)
         self._target = target
         self._lock = threading.Lock()
@@ -51,7 +51,7 @@ class Link:
         self._tls: ssl.SSLContext | None = None
         self._certificate: str | None = None
         self._unreachable_until = float("-inf")
-        self._last_error: ApiUnreachable | None = None
+        self._last_error: ApiUnreachableError | None = None
 
     def connections(self, credential: Credential) -> urllib3.PoolManager:
         """Return the connection pool. Creates a new one if the client certificate has changed."""
@@ -67,18 +67,18 @@ class Link:
         self.connections(self.credentials.current())
         return self._tls
 
-    def mark_unreachable(self, error: ApiUnreachable) -> None:
+    def mark_unreachable(self, error: ApiUnreachableError) -> None:
         """Record that the server is unreachable, so that `fail_fast` repeats `error` for `FAIL_FAST_S` seconds."""
         self._last_error, self._unreachable_until = error, time.monotonic() + FAIL_FAST_S
 
     def fail_fast(self) -> None:
-        """Raise ApiUnreachable if the server was unreachable within the last `FAIL_FAST_S` seconds."""
+        """Raise ApiUnreachableError if the server was unreachable within the last `FAIL_FAST_S` seconds."""
         error = self._last_error
         if error is not None and time.monotonic() < self._unreachable_until:
-            raise ApiUnreachable(error.what, cause=error.cause, remedy=error.remedy)
+            raise ApiUnreachableError(error.what, cause=error.cause, remedy=error.remedy)
 
 
-def proxy_of(target: Target) -> str | None:
+def proxy_of(target: ApiTarget) -> str | None:
     """Return the proxy URL from the kubeconfig or the environment, or None if kubectl would connect directly."""
     if target.proxy_url:
         return target.proxy_url
@@ -105,7 +105,7 @@ def _networks(no_proxy: Iterable[str]) -> Iterator[IPv4Network | IPv6Network]:
             yield ip_network(entry.strip(), strict=False)
 
 
-class SteadyContext(ssl.SSLContext):
+class ThreadSafeSslContext(ssl.SSLContext):
     """An SSLContext that is safe to share between threads under urllib3.
 
     urllib3 sets the ALPN protocols for every connection. OpenSSL then frees the previous list, which another thread may
@@ -123,10 +123,10 @@ class SteadyContext(ssl.SSLContext):
             self._protocols = wanted
 
 
-def _tls_context(target: Target, credential: Credential) -> ssl.SSLContext | None:
+def _tls_context(target: ApiTarget, credential: Credential) -> ssl.SSLContext | None:
     if urlsplit(target.server).scheme != "https":
         return None
-    context = SteadyContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = ThreadSafeSslContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_alpn_protocols(ALPN_PROTOCOLS)
     if target.insecure:
         context.check_hostname = False
@@ -147,7 +147,7 @@ def _tls_context(target: Target, credential: Credential) -> ssl.SSLContext | Non
     return context
 
 
-def _pool(target: Target, tls: ssl.SSLContext | None, proxy: str | None) -> urllib3.PoolManager:
+def _pool(target: ApiTarget, tls: ssl.SSLContext | None, proxy: str | None) -> urllib3.PoolManager:
     settings: dict[str, Any] = {"maxsize": 16, "num_pools": 2}
     if tls is not None:
         settings["ssl_context"] = tls
@@ -206,7 +206,7 @@ def path_of(api_version: str, plural: str, namespace: str | None = None, name: s
     return f"{root}{scope}/{plural}" + (f"/{quote(name, safe='')}" if name else "")
 
 
-class Stream:
+class ResponseStream:
     """A streamed response body. Another thread may call `close` to interrupt a read."""
 
     def __init__(self, response: urllib3.BaseHTTPResponse) -> None:
@@ -224,28 +224,33 @@ class Stream:
 class Api:
     """A thread-safe client for one API server and one user, with pooled connections.
 
-    A read that raises ApiUnreachable or ApiBusy is retried for `patience_s` seconds. Writes are not retried, except
-    once after a 401 if the credentials can be refreshed. With `patience_s` 0, requests fail immediately for a short
+    A read that raises ApiUnreachableError or ApiBusyError is retried for `retry_s` seconds. Writes are not retried,
+    except once after a 401 if the credentials can be refreshed. With `retry_s` 0, requests fail immediately for a short
     time after the server was unreachable, so that the timeouts of consecutive callers do not add up.
 
     All request methods raise the errors in `kube.errors`.
     """
 
     def __init__(
-        self, target: Target, *, patience_s: float = 0.0, link: Link | None = None, answer_s: float | None = None
+        self,
+        target: ApiTarget,
+        *,
+        retry_s: float = 0.0,
+        connection: ApiConnection | None = None,
+        timeout_s: float | None = None,
     ) -> None:
         self.target = target
-        self.patience_s = patience_s
-        self._link = link or Link(target)
-        self._request_timeout_s = answer_s
+        self.retry_s = retry_s
+        self._link = connection or ApiConnection(target)
+        self._request_timeout_s = timeout_s
 
-    def patient(self, patience_s: float) -> Api:
-        """Return a client that shares these connections and retries reads for `patience_s` seconds."""
-        return Api(self.target, patience_s=patience_s, link=self._link, answer_s=self._request_timeout_s)
+    def with_retries(self, retry_s: float) -> Api:
+        """Return a client that shares these connections and retries reads for `retry_s` seconds."""
+        return Api(self.target, retry_s=retry_s, connection=self._link, timeout_s=self._request_timeout_s)
 
-    def hasty(self, answer_s: float) -> Api:
-        """Return a client that shares these connections, never fails fast, and times out after `answer_s` seconds."""
-        return Api(self.target, patience_s=_NO_RETRY_S, link=self._link, answer_s=answer_s)
+    def with_timeout(self, timeout_s: float) -> Api:
+        """Return a client that shares these connections, never fails fast, and times out after `timeout_s` seconds."""
+        return Api(self.target, retry_s=_NO_RETRY_S, connection=self._link, timeout_s=timeout_s)
 
     def __repr__(self) -> str:
         return f"Api({self.target.server}, {self.target.origin})"
@@ -253,14 +258,14 @@ class Api:
     # --- Requests ----------------------------------------------------------------------------------------------------
 
     def get(self, path: str, query: Mapping[str, Any] | None = None) -> Object:
-        """Read one object. Raises ApiNotFound if it does not exist."""
+        """Read one object. Raises ApiNotFoundError if it does not exist."""
         return self._read("GET", path, query, "application/json")
 
     def find(self, path: str) -> Object | None:
         """Read one object. Returns None if the API server responds with 404."""
         try:
             return self.get(path)
-        except ApiNotFound:
+        except ApiNotFoundError:
             return None
 
     def items(self, path: str, query: Mapping[str, Any] | None = None, *, metadata_only: bool = False) -> list[Object]:
@@ -268,11 +273,11 @@ class Api:
         return list(self._pages(path, query, METADATA_ONLY if metadata_only else "application/json"))
 
     def create(self, path: str, body: Object) -> Object:
-        """Create an object in a collection. Raises ApiConflict if it already exists."""
+        """Create an object in a collection. Raises ApiConflictError if it already exists."""
         return self._send("POST", path, body)
 
     def replace(self, path: str, body: Object) -> Object:
-        """Replace an object. Raises ApiConflict if `body` has an outdated `metadata.resourceVersion`."""
+        """Replace an object. Raises ApiConflictError if `body` has an outdated `metadata.resourceVersion`."""
         return self._send("PUT", path, body)
 
     def merge(self, path: str, patch: Object) -> Object:
@@ -283,8 +288,8 @@ class Api:
         """Create or update an object with server-side apply. Idempotent.
 
         Unlike `create`, this works with an RBAC `create` rule that is restricted by `resourceNames`. Fields that only
-        `manager` owned and that `body` omits are removed. Raises ApiConflict, and changes nothing, if another field
-        manager has changed one of the fields.
+        `manager` owned and that `body` omits are removed. Raises ApiConflictError, and changes nothing, if another
+        field manager has changed one of the fields.
         """
         return self._send(
             "PATCH", f"{path}?fieldManager={quote(manager, safe='')}", body, "application/apply-patch+yaml"
@@ -295,25 +300,26 @@ class Api:
         body: Object = {"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background"}
         try:
             self._send("DELETE", path, {**body, "preconditions": {"uid": uid}} if uid else body)
-        except ApiNotFound:
+        except ApiNotFoundError:
             return False
         return True
 
     @contextlib.contextmanager
-    def stream(self, path: str, query: Mapping[str, Any], *, silent_s: float) -> Generator[Stream]:
+    def stream(self, path: str, query: Mapping[str, Any], *, read_timeout_s: float) -> Generator[ResponseStream]:
         """Yield the body of a GET response as a stream on a dedicated connection, which is closed after the block.
 
-        Raises ApiUnreachable if no data arrives for `silent_s` seconds. Errors can also be raised while reading.
+        Raises ApiUnreachableError if no data arrives for `read_timeout_s` seconds. Errors can also be raised while
+        reading.
         """
         url = f"{path}?{urlencode(query)}"
-        timeout = urllib3.Timeout(connect=CONNECT_TIMEOUT_S, read=silent_s)
+        timeout = urllib3.Timeout(connect=CONNECT_TIMEOUT_S, read=read_timeout_s)
         response = self._exchange("GET", url, None, {"Accept": "application/json"}, streamed=timeout)
         try:
             if response.status == 401:
                 self._link.credentials.renew()
             if response.status >= 400:
                 raise self._response_error("GET", path, response)
-            yield Stream(response)
+            yield ResponseStream(response)
         except urllib3.exceptions.HTTPError as error:
             raise _unreachable(self.target, error, timeout) from error
         finally:
@@ -346,12 +352,12 @@ class Api:
             parameters["continue"] = token
 
     def _read(self, method: str, path: str, query: Mapping[str, Any] | None, accept: str) -> Object:
-        deadline = time.monotonic() + self.patience_s
+        deadline = time.monotonic() + self.retry_s
         url = f"{path}?{urlencode(query)}" if query else path
         while True:
             try:
                 return self._request(method, url, None, {"Accept": accept})
-            except (ApiUnreachable, ApiBusy):
+            except (ApiUnreachableError, ApiBusyError):
                 if time.monotonic() >= deadline:
                     raise
             time.sleep(_RETRY_INTERVAL_S)
@@ -368,7 +374,7 @@ class Api:
         try:
             return dict(json.loads(response.data or b"{}"))
         except ValueError as error:
-            raise ApiUnreachable(
+            raise ApiUnreachableError(
                 f"the response of {self.target.server} ({self.target.origin}) to {method} {path} is not JSON",
                 remedy="Check that `server` in the kubeconfig is a Kubernetes API server.",
             ) from error
@@ -382,7 +388,7 @@ class Api:
         *,
         streamed: urllib3.Timeout | None = None,
     ) -> urllib3.BaseHTTPResponse:
-        if self.patience_s <= 0:
+        if self.retry_s <= 0:
             self._link.fail_fast()
         credential = self._link.credentials.current()
         request_headers = {"User-Agent": "valkeyctl", **headers}
@@ -424,15 +430,15 @@ class Api:
         request = f"{method} {path.partition('?')[0]} ({self.target.origin})"
         code = response.status
         kinds: dict[int, type[ApiError]] = {
-            400: ApiInvalid,
-            401: ApiForbidden,
-            403: ApiForbidden,
-            404: ApiNotFound,
-            409: ApiConflict,
-            422: ApiInvalid,
-            429: ApiBusy,
+            400: ApiInvalidError,
+            401: ApiForbiddenError,
+            403: ApiForbiddenError,
+            404: ApiNotFoundError,
+            409: ApiConflictError,
+            422: ApiInvalidError,
+            429: ApiBusyError,
         }
-        kind = kinds.get(code, ApiBusy if code >= 500 else ApiError)
+        kind = kinds.get(code, ApiBusyError if code >= 500 else ApiError)
         remedies = {
             401: "Log in again, or fix the user entry in the kubeconfig.",
             403: "Grant this permission to the user with RBAC.",
@@ -447,23 +453,25 @@ class Api:
         )
 
 
-def _unreachable(target: Target, error: urllib3.exceptions.HTTPError, timeout: urllib3.Timeout) -> ApiUnreachable:
+def _unreachable(
+    target: ApiTarget, error: urllib3.exceptions.HTTPError, timeout: urllib3.Timeout
+) -> ApiUnreachableError:
     """Translate the transport error of a request that was sent with `timeout`."""
     server = f"the API server at {target.server} ({target.origin})"
     if isinstance(error, urllib3.exceptions.SSLError):
         remedy = next((remedy for pattern, remedy in _TLS_REMEDIES if pattern in str(error)), "")
-        return ApiUnreachable(f"{server} is not trusted", cause=str(error), remedy=remedy)
+        return ApiUnreachableError(f"{server} is not trusted", cause=str(error), remedy=remedy)
     # In urllib3, NewConnectionError (such as a refused connection) is a subclass of TimeoutError.
     refused = isinstance(error, urllib3.exceptions.NewConnectionError)
     if isinstance(error, urllib3.exceptions.TimeoutError) and not refused:
         # urllib3 reports a timeout of the TLS handshake as a read timeout. Only its message has the value that applied.
         stated = re.search(r"timeout=(\d+(\.\d+)?)", str(error))
         timeout_s = timeout.total or (float(stated[1]) if stated else timeout.read_timeout)
-        return ApiUnreachable(
+        return ApiUnreachableError(
             f"{server} did not respond within {timeout_s:g} s",
             remedy="Check that the cluster is running and is reachable from this machine (VPN, firewall, proxy).",
         )
-    return ApiUnreachable(
+    return ApiUnreachableError(
         f"{server} cannot be reached",
         cause=re.sub(r"^\[Errno -?\d+\] ", "", str(error).rpartition(": ")[2] or str(error)),
         remedy="Check that the cluster is running and that the kubeconfig context is correct.",
@@ -478,17 +486,17 @@ def _unreachable(target: Target, error: urllib3.exceptions.HTTPError, timeout: u
 # restarts with the object's current state.
 
 #: The range of a watch request's duration in seconds. Randomized so that agents do not all reconnect at once.
-LASTS_S = (300, 600)
+WATCH_DURATION_S = (300, 600)
 #: The read timeout of a watch. The API server sends a bookmark about once a minute.
-SILENT_S = 150.0
+WATCH_READ_TIMEOUT_S = 150.0
 #: The initial and maximum delay of the exponential backoff after a failure, in seconds.
-PAUSE_S = (1.0, 30.0)
+WATCH_BACKOFF_S = (1.0, 30.0)
 #: The delay after a 401 or 403, which usually needs an administrator to fix.
 FORBIDDEN_BACKOFF_S = 60.0
 _GONE = 410
 
 
-class Follow:
+class ObjectWatch:
     """A reconnecting watch on the object `name` under the API path `collection`. Call `run` in a dedicated thread.
 
     The callbacks run in that thread:
@@ -496,7 +504,7 @@ class Follow:
     - `seen` receives the object initially and after every change, and None after a deletion. It may receive the same
       state twice.
     - `failed` receives each error that ends a request early.
-    - `well` is called when a request is accepted after a failure.
+    - `on_recovery` is called when a request is accepted after a failure.
     """
 
     def __init__(
@@ -505,18 +513,18 @@ class Follow:
         collection: str,
         name: str,
         *,
-        seen: Callable[[Object | None], None],
-        failed: Callable[[KubeError], None],
-        well: Callable[[], None] = lambda: None,
-        lasts_s: tuple[int, int] = LASTS_S,
-        pause_s: tuple[float, float] = PAUSE_S,
+        on_change: Callable[[Object | None], None],
+        on_error: Callable[[KubeError], None],
+        on_recovery: Callable[[], None] = lambda: None,
+        duration_s: tuple[int, int] = WATCH_DURATION_S,
+        backoff_s: tuple[float, float] = WATCH_BACKOFF_S,
     ) -> None:
         self._api, self._collection, self._name = api, collection, name
-        self._on_change, self._on_error, self._on_recovery = seen, failed, well
-        self._request_duration_s, self._backoff_range_s = lasts_s, pause_s
+        self._on_change, self._on_error, self._on_recovery = on_change, on_error, on_recovery
+        self._request_duration_s, self._backoff_range_s = duration_s, backoff_s
         self._version = ""
         self._stopped = threading.Event()
-        self._stream: Stream | None = None
+        self._stream: ResponseStream | None = None
         self._failures = 0
 
     def run(self) -> None:
@@ -551,7 +559,7 @@ class Follow:
         }
         if self._version:
             query["resourceVersion"] = self._version
-        with self._api.stream(self._collection, query, silent_s=SILENT_S) as stream:
+        with self._api.stream(self._collection, query, read_timeout_s=WATCH_READ_TIMEOUT_S) as stream:
             self._stream = stream
             if self._failures:
                 self._on_recovery()
@@ -586,15 +594,15 @@ class Follow:
     def _backoff_s(self, error: KubeError) -> float:
         if isinstance(error, ApiError) and error.status == _GONE:
             self._version = ""
-        if isinstance(error, ApiForbidden):
+        if isinstance(error, ApiForbiddenError):
             return FORBIDDEN_BACKOFF_S
         first, longest = self._backoff_range_s
         delay: float = min(longest, first * 2 ** min(self._failures - 1, 10))
         return delay * random.uniform(0.75, 1.25)  # noqa: S311 - jitter, not cryptography
 
 
-def _events(stream: Stream) -> Iterator[Object]:
-    """Yield the events of a watch, one JSON object per line. Raises ApiUnreachable for invalid JSON."""
+def _events(stream: ResponseStream) -> Iterator[Object]:
+    """Yield the events of a watch, one JSON object per line. Raises ApiUnreachableError for invalid JSON."""
     rest = b""
     for chunk in stream:
         *lines, rest = (rest + chunk).split(b"\n")
@@ -604,4 +612,4 @@ def _events(stream: Stream) -> Iterator[Object]:
             try:
                 yield dict(json.loads(line))
             except ValueError as error:
-                raise ApiUnreachable("the API server sent a watch event that is not JSON") from error
+                raise ApiUnreachableError("the API server sent a watch event that is not JSON") from error

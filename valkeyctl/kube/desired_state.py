@@ -15,17 +15,17 @@ from dataclasses import dataclass, field, fields
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
 
-from valkeyctl.dataplane.errors import InvalidSlots
+from valkeyctl.dataplane.errors import InvalidSlotsError
 from valkeyctl.dataplane.model import CLIENT_PORT, MAX_REPLICAS, MAX_SHARDS, Address, Member, Spec, pod_name
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
 from valkeyctl.dataplane.slots import Layout, parse_layout
-from valkeyctl.kube.errors import ApiConflict, ApiNotFound, DesiredStateError
+from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.labels import (
     CLUSTER,
     FAILOVER,
     OWNER_ANNOTATION,
     REPLICA,
-    declared_name,
+    desired_state_name,
     instance_labels,
     pod_host,
 )
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 #: A reference to credentials in a Secret: `{"user", "secretName", "key"}`, and "tls" with the name of the certificate
 #: Secret if TLS is enabled.
-Reference = Mapping[str, str | None]
+SecretReference = Mapping[str, str | None]
 #: Field metadata: the provider computes the value, so it is not an input of the dynamic resource.
 COMPUTED: Mapping[str, bool] = {"computed": True}
 
@@ -71,8 +71,8 @@ class SentinelConfig:
     parallel_syncs: int = Parameters.parallel_syncs
     port: int = SENTINEL_PORT
     ids: Mapping[int, str] = field(default_factory=dict[int, str])
-    credentials: Reference | None = None
-    monitor_as: Reference | None = None
+    credentials: SecretReference | None = None
+    monitor_as: SecretReference | None = None
     any_quorum: bool = False
     own: bool = True
 
@@ -162,7 +162,7 @@ class DesiredState:
     shards: int = 1
     replicas: int
     port: int = CLIENT_PORT
-    credentials: Reference | None = None
+    credentials: SecretReference | None = None
     persistent: bool = False
     heal: bool = True
     paused: bool = False
@@ -196,12 +196,15 @@ class DesiredState:
 
     @property
     def layout(self) -> Layout:
-        """The planned slots of each shard, or () without a cluster section. Raises InvalidSlots."""
+        """The planned slots of each shard, or () without a cluster section. Raises InvalidSlotsError."""
         return () if self.cluster is None else layout_of(self.cluster.layout)
 
     @cached_property
     def spec(self) -> Spec:
-        """The input of the cluster planner, without consent to data loss. Raises DesiredStateError or InvalidSlots."""
+        """The input of the cluster planner, without consent to data loss.
+
+        Raises DesiredStateError or InvalidSlotsError.
+        """
         if self.cluster is None:
             raise _invalid(self.instance, f"expected a cluster, got the architecture {self.architecture}")
         return Spec(
@@ -227,13 +230,13 @@ class DesiredState:
         return None if self.replication is None else self.replication.automatic_failover_s
 
     @property
-    def watch(self) -> SentinelConfig | None:
+    def sentinel_config(self) -> SentinelConfig | None:
         """The Sentinels, or None if the instance does not use Sentinel failover."""
         return None if self.replication is None else self.replication.sentinel
 
 
 @dataclass(frozen=True)
-class Members:
+class GroupMembers:
     """The members of a replication group, identified by their stable DNS names."""
 
     namespace: str
@@ -250,11 +253,13 @@ class Members:
 
 
 def layout_of(named: Mapping[str, str]) -> Layout:
-    """Parse a layout of the form `{"0": "0-5460"}` or `{"s0": "0-5460"}`. Raises InvalidSlots."""
+    """Parse a layout of the form `{"0": "0-5460"}` or `{"s0": "0-5460"}`. Raises InvalidSlotsError."""
     try:
         numbered = {int(str(shard).removeprefix("s")): str(slots) for shard, slots in named.items()}
     except ValueError as error:
-        raise InvalidSlots(f"the keys of a layout must be shard numbers, got {', '.join(map(str, named))}") from error
+        raise InvalidSlotsError(
+            f"the keys of a layout must be shard numbers, got {', '.join(map(str, named))}"
+        ) from error
     return parse_layout(numbered)
 
 
@@ -294,7 +299,7 @@ def parse_desired_state(config_map: Object, instance: str) -> DesiredState | Non
     try:
         state = decode(DesiredState, {**document, "instance": instance, "owner": owner or document.get("owner")})
         _check_sections(state)
-    except InvalidSlots as error:
+    except InvalidSlotsError as error:
         raise _invalid(instance, error.problem) from error
     except ValueError as error:
         raise _invalid(instance, str(error)) from error
@@ -302,7 +307,7 @@ def parse_desired_state(config_map: Object, instance: str) -> DesiredState | Non
 
 
 def _check_sections(state: DesiredState) -> None:
-    """Raise ValueError or InvalidSlots unless the state has a valid section for its architecture, and no other."""
+    """Raise ValueError or InvalidSlotsError unless the state has a valid section for its architecture, and no other."""
     if state.architecture == CLUSTER:
         valid = state.replication is None and len(state.layout) == state.shards
     else:
@@ -312,13 +317,13 @@ def _check_sections(state: DesiredState) -> None:
         raise ValueError(f"the sections do not match architecture={state.architecture}, shards={state.shards}")
 
 
-def declared_architecture(config_map: Object | None) -> str:
+def published_architecture(config_map: Object | None) -> str:
     """Return the architecture in a desired-state ConfigMap of any format, or "" if it is missing or not JSON."""
     document = _document(config_map)
     return "" if document is None else str(document.get("architecture", CLUSTER))
 
 
-def declared_formed(config_map: Object | None) -> bool:
+def published_formed(config_map: Object | None) -> bool:
     """Return whether a desired-state ConfigMap of any format records that the instance has been Ready."""
     return bool((_document(config_map) or {}).get("formed"))
 
@@ -333,7 +338,7 @@ def _document(config_map: Object | None) -> Mapping[str, Any] | None:
 
 def _invalid(instance: str, cause: str) -> DesiredStateError:
     return DesiredStateError(
-        f"ConfigMap {declared_name(instance)} is invalid", cause=cause, remedy="Run `pulumi up` to rewrite it."
+        f"ConfigMap {desired_state_name(instance)} is invalid", cause=cause, remedy="Run `pulumi up` to rewrite it."
     )
 
 
@@ -343,25 +348,25 @@ def _invalid(instance: str, cause: str) -> DesiredStateError:
 
 def read_desired_state(api: Api, namespace: str, instance: str) -> DesiredState | None:
     """Read the desired state. Returns None if the ConfigMap is missing or empty. Raises DesiredStateError."""
-    config_map = api.find(_path(namespace, declared_name(instance)))
+    config_map = api.find(_path(namespace, desired_state_name(instance)))
     return None if config_map is None else parse_desired_state(config_map, instance)
 
 
 def write_desired_state(api: Api, namespace: str, state: DesiredState) -> None:
     """Write the desired state. The caller must hold the reconcile Lease."""
     labels, data = instance_labels(state.instance, state.architecture), {KEY: render_desired_state(state)}
-    upsert_config_map(api, namespace, declared_name(state.instance), state.owner, labels=labels, data=data)
+    upsert_config_map(api, namespace, desired_state_name(state.instance), state.owner, labels=labels, data=data)
 
 
 def ensure_desired_state(api: Api, namespace: str, instance: str, owner: str, *, architecture: str = CLUSTER) -> None:
     """Create the ConfigMap if it does not exist. It starts empty, which means no desired state yet."""
     labels = instance_labels(instance, architecture)
-    upsert_config_map(api, namespace, declared_name(instance), owner, labels=labels, data={})
+    upsert_config_map(api, namespace, desired_state_name(instance), owner, labels=labels, data={})
 
 
 def delete_desired_state(api: Api, namespace: str, instance: str, owner: str) -> None:
     """Delete the ConfigMap, so that agents do not heal an instance during teardown. No-op if it has another owner."""
-    path = _path(namespace, declared_name(instance))
+    path = _path(namespace, desired_state_name(instance))
     config_map = api.find(path)
     if config_map is None:
         return
@@ -385,7 +390,7 @@ def upsert_config_map(
     patch: Object = {"metadata": metadata, **({"data": dict(data)} if data else {})}
     try:
         api.merge(_path(namespace, name), patch)
-    except ApiNotFound:
+    except ApiNotFoundError:
         config_map: Object = {
             "apiVersion": "v1",
             "kind": "ConfigMap",
@@ -394,7 +399,7 @@ def upsert_config_map(
         }
         try:
             api.create(_path(namespace), config_map)
-        except ApiConflict:
+        except ApiConflictError:
             api.merge(_path(namespace, name), patch)
 
 

@@ -15,13 +15,20 @@ from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, Spec, membe
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import Api, Object, age_s, path_of, terminating
-from valkeyctl.kube.errors import ApiForbidden
-from valkeyctl.kube.labels import SERVER_CONTAINER, SERVES_ON_ANNOTATION, bus_port, pod_host, selector, workload_name
+from valkeyctl.kube.errors import ApiForbiddenError
+from valkeyctl.kube.labels import (
+    SERVER_CONTAINER,
+    STILL_SERVING_ANNOTATION,
+    bus_port,
+    pod_host,
+    selector,
+    workload_name,
+)
 
 M = TypeVar("M", bound=Member)
 
 
-class PodDirectory(ABC, Generic[M]):
+class PodDiscovery(ABC, Generic[M]):
     """Discovery of the Pods of some StatefulSets. Implements the data plane's `Directory`.
 
     A subclass determines how the objects are read and how the Pods are named. The methods raise KubeError if a request
@@ -36,7 +43,7 @@ class PodDirectory(ABC, Generic[M]):
         found = (self._endpoint(pod) for pod in self.pods())
         return {endpoint.member: endpoint for endpoint in found if endpoint is not None}
 
-    def there(self) -> tuple[M, ...]:
+    def existing_members(self) -> tuple[M, ...]:
         """Return the sorted members that a StatefulSet requests or that still have a Pod."""
         requested = map(self._member_named, _requested_pods(self.workloads()))
         existing = map(self.member_of, self.pods())
@@ -91,7 +98,7 @@ def _is_controlled_by(pod: Object, workload: str) -> bool:
 # Discovery of an instance's members.
 
 
-class Directory(PodDirectory[Member]):
+class MemberDiscovery(PodDiscovery[Member]):
     """Discovery of an instance's Pods by label, without caching. A Pod has an endpoint while its server is running."""
 
     def __init__(self, api: Api, namespace: str, instance: str, port: int = CLIENT_PORT) -> None:
@@ -111,19 +118,19 @@ class Directory(PodDirectory[Member]):
         """Return the name of the StatefulSet of the member's shard."""
         return workload_name(self.instance, member.shard)
 
-    def beyond(self, shards: int) -> tuple[Member, ...]:
+    def members_from_shard(self, shards: int) -> tuple[Member, ...]:
         """Return the existing members of shard number `shards` and higher, which a scale-in to `shards` removes."""
-        return tuple(member for member in self.there() if member.shard >= shards)
+        return tuple(member for member in self.existing_members() if member.shard >= shards)
 
     def _member_named(self, pod: str) -> Member | None:
         return _member_named(pod, self.instance)
 
     def _endpoint(self, pod: Object) -> Endpoint | None:
         found = endpoint_of(pod, self.namespace, self.instance, self.port)
-        return found if server_runs(pod.get("status") or {}) else None
+        return found if is_server_running(pod.get("status") or {}) else None
 
 
-def running_pods(directory: Directory) -> tuple[str, ...]:
+def running_pods(directory: MemberDiscovery) -> tuple[str, ...]:
     """Return the sorted names of the Pods that exist in any state or that a StatefulSet requests."""
     requested = _requested_pods(directory.workloads())
     return tuple(sorted({str(pod["metadata"]["name"]) for pod in directory.pods()} | requested))
@@ -153,8 +160,8 @@ def _member_named(pod: str, instance: str) -> Member | None:
 def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoint | None:
     """Return the Pod's endpoint, or None if it is not a member, has no IP address, or is terminating.
 
-    A terminating Pod with `SERVES_ON_ANNOTATION` keeps its endpoint while its server runs, so that a replica can still
-    be attached to it.
+    A terminating Pod with `STILL_SERVING_ANNOTATION` keeps its endpoint while its server runs, so that a replica can
+    still be attached to it.
     """
     member, address = member_of(pod, instance), (pod.get("status") or {}).get("podIP")
     leaving = terminating(pod)
@@ -168,7 +175,7 @@ def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoi
         address=str(address),
         port=port,
         bus_port=bus_port(instance, namespace),
-        leaving=leaving,
+        terminating=leaving,
     )
 
 
@@ -177,11 +184,13 @@ def _still_serving(pod: Object) -> bool:
     # `deletionTimestamp` is the end of the grace period. A Pod that outlives it is presumably on a lost node.
     grace_left_s = -age_s(metadata["deletionTimestamp"])
     return (
-        SERVES_ON_ANNOTATION in (metadata.get("annotations") or {}) and server_runs(pod["status"]) and grace_left_s > 0
+        STILL_SERVING_ANNOTATION in (metadata.get("annotations") or {})
+        and is_server_running(pod["status"])
+        and grace_left_s > 0
     )
 
 
-def server_runs(status: Object) -> bool:
+def is_server_running(status: Object) -> bool:
     """Return whether a Pod status shows the server container as running. The server may still be unresponsive."""
     containers = status.get("containerStatuses") or []
     return any(c.get("name") == SERVER_CONTAINER and "running" in (c.get("state") or {}) for c in containers)
@@ -205,14 +214,15 @@ MAX_READS_PER_S = 50
 _MAX_PARALLEL = 8
 
 
-class NamedDirectory(Directory):
+class NamedMemberDiscovery(MemberDiscovery):
     """A `Directory` that gets the desired members' objects by name instead of listing them, and caches the Pods.
 
     A Pod has an endpoint as soon as it has an address, even if Kubernetes does not yet report its server as running.
     Connecting to the server settles that.
 
-    With `partly`, Pods that RBAC forbids reading are skipped, unless all of them are forbidden. During a scale-in,
-    `pulumi up` narrows the agents' Role before it updates the desired state, and may fail or be killed in between.
+    With `skip_forbidden`, Pods that RBAC forbids reading are skipped, unless all of them are forbidden. During a
+    scale-in, `pulumi up` narrows the agents' Role before it updates the desired state, and may fail or be killed in
+    between.
     """
 
     def __init__(
@@ -223,13 +233,13 @@ class NamedDirectory(Directory):
         members: Sequence[Member],
         port: int = CLIENT_PORT,
         *,
-        partly: bool = False,
+        skip_forbidden: bool = False,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         super().__init__(api, namespace, instance, port)
         self.members = members
-        self._allow_partial, self._now = partly, now
-        self._forbidden: dict[str, ApiForbidden] = {}
+        self._allow_partial, self._now = skip_forbidden, now
+        self._forbidden: dict[str, ApiForbiddenError] = {}
         self._pods: dict[Member, Object | None] = {}
         self._addressed: set[Member] = set()
         self._read_at: dict[Member, float] = {}
@@ -251,16 +261,18 @@ class NamedDirectory(Directory):
         return [pod for pod in self._pods.values() if pod is not None and self.member_of(pod) is not None]
 
     @property
-    def withheld(self) -> tuple[Member, ...]:
+    def forbidden_members(self) -> tuple[Member, ...]:
         """The members whose Pods RBAC forbids reading. It is unknown whether these Pods exist."""
         return tuple(member for member in self.members if self._path(member) in self._forbidden)
 
-    def dying(self) -> frozenset[Member]:
+    def terminating_members(self) -> frozenset[Member]:
         """Return the members whose Pod is terminating and whose server container is still reported as running.
 
         On a lost node, such a server may keep running.
         """
-        terminating_pods = (pod for pod in self.pods() if terminating(pod) and server_runs(pod.get("status") or {}))
+        terminating_pods = (
+            pod for pod in self.pods() if terminating(pod) and is_server_running(pod.get("status") or {})
+        )
         return frozenset(member for pod in terminating_pods if (member := self.member_of(pod)) is not None)
 
     def workloads(self) -> list[Object]:
@@ -275,7 +287,7 @@ class NamedDirectory(Directory):
 
     def _read(self, members: Collection[Member]) -> None:
         found = self._find_all([self._path(member) for member in members])
-        if self._forbidden and len(self.withheld) == len(self.members):
+        if self._forbidden and len(self.forbidden_members) == len(self.members):
             raise next(iter(self._forbidden.values()))
         for member, pod in zip(members, found, strict=True):
             self._pods[member], self._read_at[member] = pod, self._now()
@@ -297,7 +309,7 @@ class NamedDirectory(Directory):
     def _find(self, path: str) -> Object | None:
         try:
             found = self.api.find(path)
-        except ApiForbidden as error:
+        except ApiForbiddenError as error:
             # A 401 rejects the token itself, and so is not specific to this Pod.
             if not self._allow_partial or error.status != HTTPStatus.FORBIDDEN:
                 raise
@@ -311,7 +323,7 @@ class NamedDirectory(Directory):
 # Discovery of Sentinels.
 
 
-class SentinelDirectory(PodDirectory[Sentinel]):
+class SentinelDiscovery(PodDiscovery[Sentinel]):
     """Discovery of the Pods of the Sentinel StatefulSet `set_name`, without caching.
 
     A Pod has an endpoint if it is running, has an address and is not terminating.
@@ -375,8 +387,8 @@ def _sentinel_endpoint(ordinal: int, address: str) -> Endpoint:
 # Unresponsive members that cannot hold data. Without volumes, data is lost with the Pod.
 
 
-def with_blank(spec: Spec, view: View, directory: Directory) -> View:
-    """Return the view with `blank` set to the unresponsive members that cannot hold data.
+def mark_members_without_data(spec: Spec, view: View, directory: MemberDiscovery) -> View:
+    """Return the view with `without_data` set to the unresponsive members that cannot hold data.
 
     These are the members whose Pod is gone or has never started its server. A terminating Pod does not qualify: its
     node may be partitioned and its server alive. Kubernetes removes a Pod only after the kubelet confirms that it
@@ -391,4 +403,4 @@ def with_blank(spec: Spec, view: View, directory: Directory) -> View:
     may_have_data = {
         directory.member_of(pod) for pod in pods if terminating(pod) or server_has_run(pod.get("status") or {})
     }
-    return replace(view, blank=frozenset(view.missing.keys() - may_have_data))
+    return replace(view, without_data=frozenset(view.missing.keys() - may_have_data))

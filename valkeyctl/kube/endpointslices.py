@@ -9,7 +9,7 @@ from typing import Any
 
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.errors import ApiConflict
+from valkeyctl.kube.errors import ApiConflictError
 from valkeyctl.kube.labels import (
     MANAGER,
     OWNER_ANNOTATION,
@@ -31,7 +31,7 @@ PORT_NAME = "valkey"
 
 
 @dataclass(frozen=True)
-class Wanted:
+class DesiredEndpoints:
     """The desired endpoints of the `-rw` (primary) and `-ro` (replicas) Services.
 
     None means unknown, and leaves that slice unchanged.
@@ -42,7 +42,7 @@ class Wanted:
 
 
 @dataclass(frozen=True)
-class Slices:
+class EndpointSlices:
     """Both EndpointSlices as they were read. An update based on them fails if another writer came in between."""
 
     rw: Object
@@ -53,25 +53,25 @@ class Slices:
         """The resourceVersion of the `-rw` slice."""
         return str(self.rw["metadata"]["resourceVersion"])
 
-    def lead_to(self, pod: str) -> bool:
+    def points_to(self, pod: str) -> bool:
         """Return whether this Pod is the only endpoint of the `-rw` slice."""
-        return members_in(self.rw) == (pod,)
+        return pods_in(self.rw) == (pod,)
 
 
-def wanted(primary: Endpoint | None, replicas: Sequence[Endpoint]) -> Wanted:
+def desired_endpoints(primary: Endpoint | None, replicas: Sequence[Endpoint]) -> DesiredEndpoints:
     """Return the desired endpoints: the primary for `-rw`, and the replicas (or else the primary) for `-ro`.
 
     `replicas` are the replicas in sync. If the primary is unknown, both slices are left unchanged, because the current
     endpoint may still be serving clients although this process cannot reach it.
     """
     if primary is None:
-        return Wanted()
+        return DesiredEndpoints()
     others = tuple(
         sorted(
             (replica for replica in replicas if replica.member != primary.member), key=lambda replica: replica.member
         )
     )
-    return Wanted(rw=(primary,), ro=others or (primary,))
+    return DesiredEndpoints(rw=(primary,), ro=others or (primary,))
 
 
 def slice_path(namespace: str, name: str | None = None) -> str:
@@ -93,30 +93,30 @@ def ensure_endpoints(
         if api.find(path) is not None:
             continue
         address_type = family or _family_of(api.find(path_of("v1", "services", namespace, name)) or {})
-        with suppress(ApiConflict):
+        with suppress(ApiConflictError):
             api.apply(path, new_slice(namespace, instance, name, owner, architecture=architecture, family=address_type))
             created.append(name)
     return tuple(created)
 
 
-def read_endpoints(api: Api, namespace: str, instance: str) -> Slices:
-    """Read both slices. Raises ApiNotFound if one is missing (see `ensure_endpoints`), or another KubeError."""
+def read_endpoints(api: Api, namespace: str, instance: str) -> EndpointSlices:
+    """Read both slices. Raises ApiNotFoundError if one is missing (see `ensure_endpoints`), or another KubeError."""
     # Read in the reverse order of writing. If `-rw` still has the old primary, its successor cannot have written `-ro`
     # before this read.
     ro = api.get(slice_path(namespace, replicas_service_name(instance)))
-    return Slices(api.get(slice_path(namespace, primary_service_name(instance))), ro)
+    return EndpointSlices(api.get(slice_path(namespace, primary_service_name(instance))), ro)
 
 
-def write_over(api: Api, current: Slices, desired: Wanted) -> tuple[str, ...]:
+def update_slices(api: Api, current: EndpointSlices, desired: DesiredEndpoints) -> tuple[str, ...]:
     """Update the slices that differ from `desired`, `-rw` first. Returns a description of each update.
 
     Raises:
-        ApiConflict: A slice has changed since `current` was read. The caller must read and decide again.
+        ApiConflictError: A slice has changed since `current` was read. The caller must read and decide again.
         KubeError: A request failed otherwise.
     """
     lines: list[str] = []
     for existing, endpoints in ((current.rw, desired.rw), (current.ro, desired.ro)):
-        body = None if endpoints is None else filled(existing, endpoints)
+        body = None if endpoints is None else with_endpoints(existing, endpoints)
         if body is None:
             continue
         name = str(existing["metadata"]["name"])
@@ -125,12 +125,14 @@ def write_over(api: Api, current: Slices, desired: Wanted) -> tuple[str, ...]:
     return tuple(lines)
 
 
-def write_endpoints(api: Api, namespace: str, instance: str, desired: Wanted) -> tuple[str, ...]:
+def write_endpoints(api: Api, namespace: str, instance: str, desired: DesiredEndpoints) -> tuple[str, ...]:
     """Read the slices and update those that differ from `desired`, which must be a fresh decision. Idempotent.
 
-    Raises the errors of `read_endpoints` and `write_over`.
+    Raises the errors of `read_endpoints` and `update_slices`.
     """
-    return () if desired == Wanted() else write_over(api, read_endpoints(api, namespace, instance), desired)
+    return (
+        () if desired == DesiredEndpoints() else update_slices(api, read_endpoints(api, namespace, instance), desired)
+    )
 
 
 def new_slice(
@@ -153,7 +155,7 @@ def new_slice(
     }
 
 
-def filled(endpoint_slice: Object, endpoints: Sequence[Endpoint]) -> Object | None:
+def with_endpoints(endpoint_slice: Object, endpoints: Sequence[Endpoint]) -> Object | None:
     """Return a copy of the slice with these endpoints, or None if it already has exactly these."""
     namespace = str(endpoint_slice["metadata"]["namespace"])
     members = [_entry(endpoint, namespace) for endpoint in endpoints]
@@ -163,7 +165,7 @@ def filled(endpoint_slice: Object, endpoints: Sequence[Endpoint]) -> Object | No
     return {**endpoint_slice, "endpoints": members, "ports": ports}
 
 
-def members_in(endpoint_slice: Object) -> tuple[str, ...]:
+def pods_in(endpoint_slice: Object) -> tuple[str, ...]:
     """Return the names of the Pods in a slice, in order."""
     return tuple(
         str((entry.get("targetRef") or {}).get("name") or "") for entry in endpoint_slice.get("endpoints") or []

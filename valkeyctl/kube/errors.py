@@ -1,30 +1,10 @@
 """Errors of the Kubernetes client."""
 
-# ruff: noqa: N818
-
 from __future__ import annotations
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 
-# The exception hierarchy:
-#
-#     ValkeyctlError                     (dataplane.errors) a user-facing error with a location and a remedy
-#     └─ KubeError
-#        ├─ KubeconfigError              the kubeconfig is missing or invalid, or a credential plugin failed
-#        ├─ ApiError                     the API server returned an error
-#        │  ├─ ApiForbidden              401, 403
-#        │  ├─ ApiNotFound               404
-#        │  ├─ ApiConflict               409: a concurrent write, or the object already exists
-#        │  ├─ ApiInvalid                400, 422
-#        │  └─ ApiBusy                   429, 5xx: a retry may succeed
-#        ├─ ApiUnreachable               no response, an untrusted certificate, or a response that is not JSON
-#        ├─ OwnedByOthers                objects have another owner, or none
-#        ├─ DesiredStateError            the desired-state ConfigMap is invalid
-#        ├─ SecretMissing                a Secret or one of its keys is missing
-#        ├─ StatusNotBelieved            an instance's status refers to objects that are not the instance's
-#        └─ LeaseHeld                    another process is reconciling the instance
-#
-# Only ApiNotFound means that an object does not exist. ApiUnreachable must never be interpreted that way.
+# Only ApiNotFoundError means that an object does not exist. ApiUnreachableError must never be interpreted that way.
 
 
 class KubeError(ValkeyctlError):
@@ -61,39 +41,39 @@ class ApiError(KubeError):
         self.server_message = server_message
 
 
-class ApiForbidden(ApiError):
+class ApiForbiddenError(ApiError):
     """The credentials were rejected, or lack an RBAC permission."""
 
 
-class ApiNotFound(ApiError):
+class ApiNotFoundError(ApiError):
     """The object does not exist."""
 
 
-class ApiConflict(ApiError):
+class ApiConflictError(ApiError):
     """The object exists already, or changed since it was read."""
 
 
-class ApiInvalid(ApiError):
+class ApiInvalidError(ApiError):
     """The API server rejected the request as invalid."""
 
 
-class ApiBusy(ApiError):
+class ApiBusyError(ApiError):
     """The API server cannot serve the request at the moment."""
 
 
-class ApiUnreachable(KubeError):
+class ApiUnreachableError(KubeError):
     """The API server did not respond, or its response cannot be trusted or parsed."""
 
 
-class OwnedByOthers(KubeError):
+class OwnershipError(KubeError):
     """Objects that the instance would write already exist, with another owner or none."""
 
 
-class SecretMissing(KubeError):
+class SecretMissingError(KubeError):
     """A Secret or one of its keys is missing or unusable."""
 
 
-class StatusNotBelieved(KubeError):
+class UntrustedStatusError(KubeError):
     """An instance's status was tampered with: it names Sentinels or a Secret that do not belong to the instance."""
 
 
@@ -101,5 +81,5 @@ class DesiredStateError(KubeError):
     """The desired-state ConfigMap is invalid or has an unknown format. Callers must not act on a guess."""
 
 
-class LeaseHeld(KubeError):
+class LeaseHeldError(KubeError):
     """Another process holds the instance's reconcile Lease."""

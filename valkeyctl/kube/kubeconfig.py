@@ -31,7 +31,7 @@ _BASE = "\0base"
 
 
 @dataclass(frozen=True)
-class Target:
+class ApiTarget:
     """One API server and the user for it. The repr contains no keys or tokens.
 
     Attributes:
@@ -56,7 +56,7 @@ class Target:
     context: str | None = None
 
 
-def resolve(kubeconfig: str | None, context: str | None) -> Target:
+def resolve(kubeconfig: str | None, context: str | None) -> ApiTarget:
     """Resolve a kubeconfig (contents, path, or None for the default) and a context to a target.
 
     If both are None and no kubeconfig file exists, use the Pod's ServiceAccount. Raises KubeconfigError if a file or
@@ -78,14 +78,14 @@ def resolve(kubeconfig: str | None, context: str | None) -> Target:
     return _from_document(_merge(documents), context, ", ".join(_display_path(path) for path in found))
 
 
-def in_cluster() -> Target:
+def in_cluster() -> ApiTarget:
     """Return the target for this Pod's ServiceAccount. Raises KubeconfigError outside a Pod."""
     folder = SERVICE_ACCOUNT
     host, port = os.environ.get("KUBERNETES_SERVICE_HOST"), os.environ.get("KUBERNETES_SERVICE_PORT", "443")
     if not host:
         raise KubeconfigError("cannot load the in-cluster configuration", cause="KUBERNETES_SERVICE_HOST is not set")
     namespace = folder / "namespace"
-    return Target(
+    return ApiTarget(
         server=f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}",
         origin="the Pod's service account",
         ca_pem=_read(folder / "ca.crt"),
@@ -184,7 +184,7 @@ def _find_entry(document: Mapping[str, Any], kind: str, name: object, inner: str
     raise KubeconfigError(f"{where} has no {inner} '{name}'; available: {', '.join(names) or 'none'}")
 
 
-def _from_document(document: Mapping[str, Any], context: str | None, where: str) -> Target:
+def _from_document(document: Mapping[str, Any], context: str | None, where: str) -> ApiTarget:
     name = context or document.get("current-context")
     if not name:
         names = sorted(str(entry.get("name")) for entry in _entries(document, "contexts"))
@@ -198,7 +198,7 @@ def _from_document(document: Mapping[str, Any], context: str | None, where: str)
     server = str(cluster.get("server") or "").rstrip("/")
     if not server:
         raise KubeconfigError(f"{origin}: cluster '{context_entry.get('cluster')}' has no server")
-    return Target(
+    return ApiTarget(
         server=server,
         origin=origin,
         ca_pem=data_of(cluster, "certificate-authority", origin),
@@ -236,7 +236,7 @@ class Credential:
     expires_in_s: float | None = None
 
 
-class Credentials:
+class CredentialCache:
     """A thread-safe cache of a credential, which is refreshed before it expires."""
 
     def __init__(self, fetch: Callable[[], Credential]) -> None:
@@ -264,22 +264,22 @@ class Credentials:
             return renewable
 
 
-def credentials_of(target: Target) -> Credentials:
+def credentials_of(target: ApiTarget) -> CredentialCache:
     """Return the credentials of the target's user entry. An empty entry means anonymous access."""
     user, where = target.user, target.origin
     if user.get("auth-provider"):
-        return Credentials(lambda: _from_auth_provider(target))
+        return CredentialCache(lambda: _from_auth_provider(target))
     if user.get("token"):
-        return Credentials(lambda: _with_certificate(user, where, f"Bearer {user['token']}"))
+        return CredentialCache(lambda: _with_certificate(user, where, f"Bearer {user['token']}"))
     if user.get("tokenFile"):
-        return Credentials(lambda: _from_token_file(user, where))
+        return CredentialCache(lambda: _from_token_file(user, where))
     if user.get("exec"):
-        return Credentials(lambda: _from_plugin(target, user["exec"]))
+        return CredentialCache(lambda: _from_plugin(target, user["exec"]))
     if user.get("username"):
         pair = f"{user['username']}:{user.get('password', '')}"
         basic = f"Basic {base64.b64encode(pair.encode()).decode()}"
-        return Credentials(lambda: _with_certificate(user, where, basic))
-    return Credentials(lambda: _with_certificate(user, where, None))
+        return CredentialCache(lambda: _with_certificate(user, where, basic))
+    return CredentialCache(lambda: _with_certificate(user, where, None))
 
 
 def _with_certificate(user: Mapping[str, Any], where: str, authorization: str | None) -> Credential:
@@ -297,7 +297,7 @@ def _from_token_file(user: Mapping[str, Any], where: str) -> Credential:
     return Credential(f"Bearer {token}", expires_in_s=TOKEN_FILE_TTL_S + EXPIRY_MARGIN_S)
 
 
-def _from_plugin(target: Target, spec: Mapping[str, Any]) -> Credential:
+def _from_plugin(target: ApiTarget, spec: Mapping[str, Any]) -> Credential:
     command = str(spec.get("command") or "")
     base = file_of({**target.user, "here": "."}, "here")
     arguments = [str(argument) for argument in spec.get("args") or []]
@@ -337,7 +337,7 @@ def _from_plugin(target: Target, spec: Mapping[str, Any]) -> Credential:
     )
 
 
-def _plugin_environment(target: Target, spec: Mapping[str, Any]) -> dict[str, str]:
+def _plugin_environment(target: ApiTarget, spec: Mapping[str, Any]) -> dict[str, str]:
     info: dict[str, Any] = {"interactive": False}
     if spec.get("provideClusterInfo"):
         exposed_keys = (
@@ -373,7 +373,7 @@ def _seconds_until(timestamp: object, plugin: str) -> float | None:
         ) from error
 
 
-def _from_auth_provider(target: Target) -> Credential:
+def _from_auth_provider(target: ApiTarget) -> Credential:
     from kubernetes import client, config  # noqa: PLC0415 - takes 0.5 s, and only `auth-provider` needs it
 
     settings = client.Configuration()

@@ -13,7 +13,7 @@ SHARD_LABEL = "valkeyctl/shard"
 #: On a Pod: `primary` or `replica`, set by the Pod's agent. Informational only.
 ROLE_LABEL = "valkeyctl/role"
 #: On a terminating Pod: its server is a primary, and keeps serving until a replica has its data.
-SERVES_ON_ANNOTATION = "valkeyctl/serves-on"
+STILL_SERVING_ANNOTATION = "valkeyctl/serves-on"
 #: The zone of a node. Since Kubernetes 1.35, it is also on the node's Pods.
 ZONE_LABEL = "topology.kubernetes.io/zone"
 #: `<organization>/<project>/<stack>/<instance>`, on every object of an instance.
@@ -43,7 +43,7 @@ FIRST_BUS_PORT, BUS_PORTS = 20_000, 10_000
 #: The name of this program as a field manager, EndpointSlice manager and Event source.
 MANAGER = "valkeyctl"
 #: The reason of the Event with which an agent reports that its server rejected the desired settings.
-REFUSED_REASON = "SettingsRefused"
+REFUSED_REASON = "ConfigRejected"
 
 
 #: The architectures, which are the values of `COMPONENT_LABEL` on an instance's objects.
@@ -99,7 +99,7 @@ def status_name(instance: str) -> str:
     return f"{instance}-status"
 
 
-def declared_name(instance: str) -> str:
+def desired_state_name(instance: str) -> str:
     """Return the name of the desired-state ConfigMap, which the agents read."""
     return f"{instance}-declared"
 

@@ -19,9 +19,9 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from valkeyctl.dataplane.errors import Interrupted
+from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.errors import ApiConflict, ApiError, ApiNotFound, KubeError, LeaseHeld
+from valkeyctl.kube.errors import ApiConflictError, ApiError, ApiNotFoundError, KubeError, LeaseHeldError
 from valkeyctl.kube.labels import CLUSTER, OWNER_ANNOTATION, instance_labels
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -60,7 +60,7 @@ class Holder:
         """Serialize the holder for the Lease's annotation."""
         return json.dumps(asdict(self), sort_keys=True)
 
-    def is_gone(self) -> bool:
+    def is_dead(self) -> bool:
         """Return True only if the holder is certainly dead: its lock file exists here and is not locked."""
         # The token comes from an annotation, so it must not be able to name an arbitrary path.
         if not str(self.token).isalnum():
@@ -142,15 +142,15 @@ def _remove(path: Path) -> None:
 #
 # `pulumi up` preempts an agent by writing a release request to an annotation. The agent finds the request at its next
 # renewal, stops before its next step and releases the Lease. Agents then leave the Lease to the requester for up to
-# `WISH_KEPT_S`.
+# `RELEASE_REQUEST_TTL_S`.
 
 HOLDER_ANNOTATION = "valkeyctl/holder"
 #: The identity of a process that requests the release of the Lease. Removed whenever the Lease is acquired.
-WISH_ANNOTATION = "valkeyctl/wish"
+RELEASE_REQUEST_ANNOTATION = "valkeyctl/wish"
 #: The holder identity, if the holder is an agent. An agent releases the Lease when another process requests it.
 AGENT_ANNOTATION = "valkeyctl/agent-holder"
 #: How long an agent honors a release request, on its own clock. Limited because the requester may have died.
-WISH_KEPT_S = 10.0
+RELEASE_REQUEST_TTL_S = 10.0
 #: Stored instead of `leaseTransitions` if another process held or requested the Lease at the last attempt.
 _HELD = -1
 _MAX_TRUSTED_DURATION_S = 60.0
@@ -163,37 +163,37 @@ _MAX_CLOCK_SKEW_S = 60.0
 
 
 @dataclass(frozen=True)
-class Timing:
+class LockTiming:
     """The timing of the reconcile Lease, in seconds.
 
     Attributes:
         duration_s: A holder that does not renew for this long is considered dead.
         heartbeat_s: The interval between renewals.
-        patience_s: How long to wait for a live holder.
-        agent_patience_s: How long to wait for an agent, which finishes its current step before it releases the Lease.
+        wait_s: How long to wait for a live holder.
+        agent_wait_s: How long to wait for an agent, which finishes its current step before it releases the Lease.
         poll_s: The interval between polls while waiting, and between retries of a failed renewal.
     """
 
     duration_s: int = 10
     heartbeat_s: float = 2.5
-    patience_s: float = 6.0
-    agent_patience_s: float = 20.0
+    wait_s: float = 6.0
+    agent_wait_s: float = 20.0
     poll_s: float = 0.2
 
 
 #: An agent renews often, to notice a release request quickly. Its Lease is short because its node may be lost.
-AGENT_TIMING = Timing(duration_s=6, heartbeat_s=0.8)
+AGENT_TIMING = LockTiming(duration_s=6, heartbeat_s=0.8)
 
 
 @dataclass(frozen=True)
-class Claim:
+class LeaseRequest:
     """A request for an instance's Lease. `by_agent` is true for an agent, which `pulumi up` can preempt."""
 
     namespace: str
     instance: str
     owner: str
     holder: Holder
-    timing: Timing
+    timing: LockTiming
     by_agent: bool = False
 
     @property
@@ -214,10 +214,10 @@ def _ignore_progress(_line: str) -> None:
 class Lease:
     """An acquired Lease, which a background thread renews. Call `check` to verify that it is still held."""
 
-    def __init__(self, api: Api, claim: Claim, body: Object, valid_from: float) -> None:
+    def __init__(self, api: Api, claim: LeaseRequest, body: Object, valid_from: float) -> None:
         self.holder = claim.holder
         self._path, self._body, self._timing = claim.path, body, claim.timing
-        self._api = api.hasty(_RENEWAL_TIMEOUT_FRACTION * claim.timing.duration_s)
+        self._api = api.with_timeout(_RENEWAL_TIMEOUT_FRACTION * claim.timing.duration_s)
         self._valid_until = valid_from + claim.timing.duration_s
         self._lost_reason = ""
         self._preemptible = claim.by_agent
@@ -227,17 +227,17 @@ class Lease:
         self._thread.start()
 
     def check(self) -> None:
-        """Raise Interrupted if the holder must stop working. Sends no request.
+        """Raise ReconcileInterruptedError if the holder must stop working. Sends no request.
 
         The holder must stop if the Lease was lost or was not renewed within its duration. An agent must also stop if
         another process has requested the Lease.
         """
         if self._lost_reason:
-            raise Interrupted(self._lost_reason, remedy=_RESUME_REMEDY)
+            raise ReconcileInterruptedError(self._lost_reason, remedy=_RESUME_REMEDY)
         if self._preemptible and self._requested_by:
-            raise Interrupted(f"preempted by {self._requested_by}, which requested the Lease")
+            raise ReconcileInterruptedError(f"preempted by {self._requested_by}, which requested the Lease")
         if time.monotonic() >= self._valid_until:
-            raise Interrupted(
+            raise ReconcileInterruptedError(
                 f"the Lease could not be renewed for {self._timing.duration_s} s",
                 cause="the API server did not respond",
                 remedy=_RESUME_REMEDY,
@@ -255,7 +255,7 @@ class Lease:
             spec = {**self._body["spec"], "holderIdentity": "", "renewTime": _now()}
             try:
                 self._api.replace(self._path, {**self._body, "spec": spec})
-            except ApiConflict:
+            except ApiConflictError:
                 if self._is_still_held():
                     continue
             except KubeError:
@@ -268,7 +268,7 @@ class Lease:
             sent_at, pause_s = time.monotonic(), self._timing.heartbeat_s
             try:
                 self._body = self._api.replace(self._path, _renewed(self._body))
-            except (ApiConflict, ApiNotFound):
+            except (ApiConflictError, ApiNotFoundError):
                 # Another process annotated, acquired or deleted the Lease. If it is still ours, renew it immediately.
                 if not self._is_still_held():
                     return
@@ -306,22 +306,22 @@ def hold(
     *,
     owner: str,
     purpose: str,
-    timing: Timing | None = None,
+    timing: LockTiming | None = None,
     progress: Callable[[str], None] = _ignore_progress,
-    may_go_on: Callable[[], None] = lambda: None,
+    check_interrupted: Callable[[], None] = lambda: None,
 ) -> Generator[Lease, None, None]:
     """Hold and renew the instance's Lease for the duration of the block, then release it.
 
     The Lease is acquired immediately if it is absent or released, or if its holder died on this machine. An agent that
     holds it is asked to release it. Any other live holder is awaited for `timing.patience_s`, and a holder that has
-    stopped renewing until the Lease expires. `may_go_on` is called before each attempt and may raise to cancel.
+    stopped renewing until the Lease expires. `check_interrupted` is called before each attempt and may raise to cancel.
 
     Raises:
-        LeaseHeld: A live holder did not release the Lease in time. The message names the holder.
+        LeaseHeldError: A live holder did not release the Lease in time. The message names the holder.
     """
     with locked_holder(purpose) as holder:
-        claim = Claim(namespace, instance, owner, holder, timing or Timing())
-        lease = acquire(api, claim, progress=progress, may_go_on=may_go_on)
+        claim = LeaseRequest(namespace, instance, owner, holder, timing or LockTiming())
+        lease = acquire(api, claim, progress=progress, check_interrupted=check_interrupted)
         try:
             yield lease
         finally:
@@ -330,15 +330,15 @@ def hold(
 
 def acquire(
     api: Api,
-    claim: Claim,
+    claim: LeaseRequest,
     *,
     progress: Callable[[str], None] = _ignore_progress,
-    may_go_on: Callable[[], None] = lambda: None,
+    check_interrupted: Callable[[], None] = lambda: None,
 ) -> Lease:
     """Acquire the Lease as `hold` does. The caller must release it."""
     observer = _LeaseObserver(claim.timing)
     while True:
-        may_go_on()
+        check_interrupted()
         sent_at = time.monotonic()
         current = api.find(claim.path)
         try:
@@ -348,12 +348,12 @@ def acquire(
             if observer.is_free(current):
                 body = api.replace(claim.path, _acquired(current, claim))
                 return Lease(api, claim, body, sent_at)
-            if holds_as_agent(current) and _requester_of(current) != claim.holder.identity:
-                request_patch = {"metadata": {"annotations": {WISH_ANNOTATION: claim.holder.identity}}}
+            if is_held_by_agent(current) and _requester_of(current) != claim.holder.identity:
+                request_patch = {"metadata": {"annotations": {RELEASE_REQUEST_ANNOTATION: claim.holder.identity}}}
                 observer.record_own_write(current, api.merge(claim.path, request_patch))
-        except ApiConflict:
+        except ApiConflictError:
             continue  # Another process wrote first. Read the Lease again.
-        except ApiNotFound as error:
+        except ApiNotFoundError as error:
             if current is None:
                 raise ApiError(
                     f"cannot create Lease {claim.instance}", cause=f"namespace {claim.namespace} does not exist"
@@ -362,24 +362,24 @@ def acquire(
         observer.wait(current, claim.instance, progress)
 
 
-class AgentTurn:
+class AgentLock:
     """An agent's non-blocking attempts to acquire the Lease. Tracks the Lease's state between attempts."""
 
-    def __init__(self, api: Api, namespace: str, instance: str, *, pod: str, timing: Timing = AGENT_TIMING) -> None:
+    def __init__(self, api: Api, namespace: str, instance: str, *, pod: str, timing: LockTiming = AGENT_TIMING) -> None:
         self._api = api
-        self._claim = Claim(namespace, instance, "", this_process(f"agent {pod}"), timing, by_agent=True)
+        self._claim = LeaseRequest(namespace, instance, "", this_process(f"agent {pod}"), timing, by_agent=True)
         self._observer = _LeaseObserver(timing)
         self._requester, self._requested_at = "", 0.0
         self._last_transitions: int | None = None
 
-    def take(self, *, after_others: bool) -> Lease | None:
+    def try_acquire(self, *, after_others: bool) -> Lease | None:
         """Acquire the Lease if it is free and no other process has requested it. Returns None otherwise.
 
         If `after_others` is false, also return None if another process has held the Lease since this agent's previous
         attempt. That process has already observed and reported the problem.
 
         Raises:
-            ApiNotFound: The Lease does not exist (see `ensure_lease`).
+            ApiNotFoundError: The Lease does not exist (see `ensure_lease`).
             KubeError: Another API request failed.
         """
         sent_at = time.monotonic()
@@ -390,7 +390,7 @@ class AgentTurn:
             return None
         try:
             body = self._api.replace(self._claim.path, _acquired(current, self._claim))
-        except ApiConflict:
+        except ApiConflictError:
             return None
         self._last_transitions = _transitions(body)
         return Lease(self._api, self._claim, body, sent_at)
@@ -404,22 +404,22 @@ class AgentTurn:
         requester = _requester_of(current)
         if requester != self._requester:
             self._requester, self._requested_at = requester, now
-        return bool(requester) and now - self._requested_at < WISH_KEPT_S
+        return bool(requester) and now - self._requested_at < RELEASE_REQUEST_TTL_S
 
 
 def ensure_lease(api: Api, namespace: str, instance: str, owner: str, *, architecture: str = CLUSTER) -> None:
     """Create the Lease without a holder if it does not exist. Idempotent. Agents also call this."""
-    claim = Claim(namespace, instance, owner, this_process("none"), Timing())
+    claim = LeaseRequest(namespace, instance, owner, this_process("none"), LockTiming())
     if api.find(claim.path) is None:
         body = _new_lease(claim)
         body["metadata"]["annotations"].pop(HOLDER_ANNOTATION)
         body["metadata"]["labels"] = instance_labels(instance, architecture)
         body["spec"] = {"holderIdentity": "", "leaseDurationSeconds": claim.timing.duration_s, "leaseTransitions": 0}
-        with suppress(ApiConflict):
+        with suppress(ApiConflictError):
             api.apply(claim.path, body)
 
 
-def holds_as_agent(lease: Object) -> bool:
+def is_held_by_agent(lease: Object) -> bool:
     """Return whether the current holder is an agent, which releases the Lease on request."""
     agent = (lease["metadata"].get("annotations") or {}).get(AGENT_ANNOTATION)
     return bool(agent) and agent == (lease.get("spec") or {}).get("holderIdentity")
@@ -446,11 +446,11 @@ def held_by(lease: Object) -> str:
 def _holder_is_dead(lease: Object) -> bool:
     """Return whether the current holder is a process on this machine that has died."""
     holder = parse_holder((lease["metadata"].get("annotations") or {}).get(HOLDER_ANNOTATION))
-    return holder is not None and holder.identity == lease["spec"].get("holderIdentity") and holder.is_gone()
+    return holder is not None and holder.identity == lease["spec"].get("holderIdentity") and holder.is_dead()
 
 
 def _requester_of(lease: Object) -> str:
-    return str((lease["metadata"].get("annotations") or {}).get(WISH_ANNOTATION) or "")
+    return str((lease["metadata"].get("annotations") or {}).get(RELEASE_REQUEST_ANNOTATION) or "")
 
 
 def _transitions(lease: Object) -> int:
@@ -460,7 +460,7 @@ def _transitions(lease: Object) -> int:
 class _LeaseObserver:
     """A waiter's record of the changes to a Lease that another process holds."""
 
-    def __init__(self, timing: Timing) -> None:
+    def __init__(self, timing: LockTiming) -> None:
         self._timing = timing
         self._started_at = time.monotonic()
         self._version: object = None
@@ -488,14 +488,14 @@ class _LeaseObserver:
             self._version = after["metadata"].get("resourceVersion")
 
     def wait(self, lease: Object, instance: str, progress: Callable[[str], None]) -> None:
-        """Sleep for one poll interval. Raises LeaseHeld after the timeout if the holder was seen to renew."""
+        """Sleep for one poll interval. Raises LeaseHeldError after the timeout if the holder was seen to renew."""
         spec: dict[str, Any] = lease.get("spec") or {}
         holder, since = spec.get("holderIdentity"), spec.get("acquireTime")
         now = time.monotonic()
-        patience_s = self._timing.agent_patience_s if holds_as_agent(lease) else self._timing.patience_s
+        patience_s = self._timing.agent_wait_s if is_held_by_agent(lease) else self._timing.wait_s
         if self._renewals > 0 and now - self._started_at >= patience_s:
             duration_s = spec.get("leaseDurationSeconds")
-            raise LeaseHeld(
+            raise LeaseHeldError(
                 f"instance {instance} is locked by {holder}",
                 cause=f"the Lease was acquired at {since}, was last renewed at {spec.get('renewTime')}, and expires "
                 f"{duration_s} s after each renewal",
@@ -503,7 +503,7 @@ class _LeaseObserver:
             )
         if now - self._reported_at >= 1:
             self._reported_at = now
-            suffix = "; requested its release" if holds_as_agent(lease) else ""
+            suffix = "; requested its release" if is_held_by_agent(lease) else ""
             progress(f"waiting for Lease {instance}, held by {holder} since {since}{suffix}")
         time.sleep(self._timing.poll_s)
 
@@ -512,7 +512,7 @@ def _now() -> str:
     return datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
-def _new_lease(claim: Claim) -> Object:
+def _new_lease(claim: LeaseRequest) -> Object:
     return {
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",
@@ -526,23 +526,23 @@ def _new_lease(claim: Claim) -> Object:
     }
 
 
-def _annotations(claim: Claim) -> dict[str, str]:
+def _annotations(claim: LeaseRequest) -> dict[str, str]:
     """Return the annotations to set on acquisition. An agent leaves the owner annotation unchanged."""
     owner = {OWNER_ANNOTATION: claim.owner} if claim.owner else {}
     agent = {AGENT_ANNOTATION: claim.holder.identity} if claim.by_agent else {}
     return {**owner, **agent, HOLDER_ANNOTATION: claim.holder.as_json()}
 
 
-def _acquired(current: Object, claim: Claim) -> Object:
+def _acquired(current: Object, claim: LeaseRequest) -> Object:
     metadata = dict(current["metadata"])
-    stale = (WISH_ANNOTATION, AGENT_ANNOTATION)
+    stale = (RELEASE_REQUEST_ANNOTATION, AGENT_ANNOTATION)
     kept: dict[str, str] = {k: v for k, v in (metadata.get("annotations") or {}).items() if k not in stale}
     metadata["annotations"] = {**kept, **_annotations(claim)}
     transitions = int((current.get("spec") or {}).get("leaseTransitions") or 0) + 1
     return {**current, "metadata": metadata, "spec": _spec(claim, transitions)}
 
 
-def _spec(claim: Claim, transitions: int) -> Object:
+def _spec(claim: LeaseRequest, transitions: int) -> Object:
     now = _now()
     return {
         "holderIdentity": claim.holder.identity,

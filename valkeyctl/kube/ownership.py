@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.errors import ApiConflict, ApiError, ApiNotFound, OwnedByOthers
+from valkeyctl.kube.errors import ApiConflictError, ApiError, ApiNotFoundError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REVISION_ANNOTATION
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -35,7 +35,7 @@ _MAX_PARALLEL = 4
 
 
 @dataclass(frozen=True, order=True)
-class Wanted:
+class ObjectRef:
     """A reference to an object that an instance will write."""
 
     api_version: str
@@ -44,33 +44,35 @@ class Wanted:
 
 
 @dataclass(frozen=True)
-class Foreign:
+class ForeignObject:
     """An existing object that the instance does not own. `owner` is "" if it has no owner annotation."""
 
-    wanted: Wanted
+    ref: ObjectRef
     owner: str
 
     def __str__(self) -> str:
-        return f"{self.wanted.kind} {self.wanted.name} " + (f"(owned by {self.owner})" if self.owner else "(no owner)")
+        return f"{self.ref.kind} {self.ref.name} " + (f"(owned by {self.owner})" if self.owner else "(no owner)")
 
 
-def foreign(wanted: Iterable[Wanted], found: Mapping[Wanted, Object], owners: Collection[str]) -> list[Foreign]:
+def foreign_objects(
+    wanted: Iterable[ObjectRef], found: Mapping[ObjectRef, Object], owners: Collection[str]
+) -> list[ForeignObject]:
     """Return the objects of `wanted` that exist in `found` and belong to none of `owners`.
 
-    A PVC without an owner annotation counts as owned if its StatefulSet is (see `made_for`).
+    A PVC without an owner annotation counts as owned if its StatefulSet is (see `is_claim_of`).
     """
     workloads = {ref.name for ref, item in found.items() if ref.kind == "StatefulSet" and owner_of(item) in owners}
-    result: list[Foreign] = []
+    result: list[ForeignObject] = []
     for ref in wanted:
         existing = found.get(ref)
         if existing is not None:
             owner = owner_of(existing)
-            if owner not in owners and not (owner == "" and made_for(ref, workloads)):
-                result.append(Foreign(ref, owner))
+            if owner not in owners and not (owner == "" and is_claim_of(ref, workloads)):
+                result.append(ForeignObject(ref, owner))
     return result
 
 
-def made_for(ref: Wanted, workloads: Collection[str]) -> bool:
+def is_claim_of(ref: ObjectRef, workloads: Collection[str]) -> bool:
     """Return whether `ref` is a PVC of one of these StatefulSets, named `<template>-<StatefulSet>-<ordinal>`.
 
     If a PVC is deleted manually, the StatefulSet controller recreates it for the next Pod without an owner annotation.
@@ -84,17 +86,17 @@ def owner_of(item: Object) -> str:
     return str((item["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
 
 
-def find(api: Api, namespace: str, wanted: Collection[Wanted]) -> dict[Wanted, Object]:
+def find_objects(api: Api, namespace: str, wanted: Collection[ObjectRef]) -> dict[ObjectRef, Object]:
     """Return the metadata of the wanted objects that exist. Lists each kind once, in parallel."""
     kinds = sorted({(ref.api_version, ref.kind) for ref in wanted})
 
-    def list_kind(kind: tuple[str, str]) -> dict[Wanted, Object]:
+    def list_kind(kind: tuple[str, str]) -> dict[ObjectRef, Object]:
         path = path_of(kind[0], plural_of(api, *kind), namespace)
         try:
             items = api.items(path, metadata_only=True)
-        except ApiNotFound:
+        except ApiNotFoundError:
             return {}
-        return {Wanted(*kind, str(item["metadata"]["name"])): item for item in items}
+        return {ObjectRef(*kind, str(item["metadata"]["name"])): item for item in items}
 
     with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
         by_kind = list(pool.map(list_kind, kinds))
@@ -102,36 +104,36 @@ def find(api: Api, namespace: str, wanted: Collection[Wanted]) -> dict[Wanted, O
     return {ref: item for found in by_kind for ref, item in found.items() if ref in names}
 
 
-def refuse_foreign(
-    api: Api, namespace: str, wanted: Collection[Wanted], owners: Collection[str]
-) -> Mapping[Wanted, Object]:
+def check_ownership(
+    api: Api, namespace: str, wanted: Collection[ObjectRef], owners: Collection[str]
+) -> Mapping[ObjectRef, Object]:
     """Check that no wanted object belongs to another owner, and return those that exist. Read-only.
 
-    Raises OwnedByOthers, listing the objects that belong to none of `owners`.
+    Raises OwnershipError, listing the objects that belong to none of `owners`.
     """
-    found = find(api, namespace, wanted)
-    conflicts = foreign(sorted(set(wanted)), found, owners)
+    found = find_objects(api, namespace, wanted)
+    conflicts = foreign_objects(sorted(set(wanted)), found, owners)
     if not conflicts:
         return found
     listing = ", ".join(str(conflict) for conflict in conflicts[:10]) + (
         f" and {len(conflicts) - 10} more" if len(conflicts) > 10 else ""
     )
-    arguments = " ".join(f"{conflict.wanted.kind.lower()}/{conflict.wanted.name}" for conflict in conflicts)
+    arguments = " ".join(f"{conflict.ref.kind.lower()}/{conflict.ref.name}" for conflict in conflicts)
     owner = next(iter(owners), "")
-    raise OwnedByOthers(
+    raise OwnershipError(
         f"objects that this instance would create already exist in namespace {namespace}: {listing}",
         remedy="Choose another name or namespace, or delete the objects. To adopt them, run: kubectl -n "
         f"{namespace} annotate {arguments} --overwrite {OWNER_ANNOTATION}={owner}",
     )
 
 
-def remove_owned(api: Api, namespace: str, wanted: Collection[Wanted], owners: Collection[str]) -> list[Wanted]:
+def delete_owned(api: Api, namespace: str, wanted: Collection[ObjectRef], owners: Collection[str]) -> list[ObjectRef]:
     """Delete the wanted objects that belong to one of `owners`, and return them. Idempotent.
 
     Terminating objects are skipped. They disappear once their dependents, such as a StatefulSet's Pods, are gone.
     """
-    removed: list[Wanted] = []
-    for ref, existing in sorted(find(api, namespace, wanted).items(), key=lambda item: item[0]):
+    removed: list[ObjectRef] = []
+    for ref, existing in sorted(find_objects(api, namespace, wanted).items(), key=lambda item: item[0]):
         if owner_of(existing) in owners and not terminating(existing):
             path = path_of(ref.api_version, plural_of(api, ref.api_version, ref.kind), namespace, ref.name)
             if api.delete(path, uid=str(existing["metadata"]["uid"])):
@@ -140,7 +142,7 @@ def remove_owned(api: Api, namespace: str, wanted: Collection[Wanted], owners: C
 
 
 def plural_of(api: Api, api_version: str, kind: str) -> str:
-    """Return the plural resource name of a kind. Raises ApiNotFound if the API server does not serve it."""
+    """Return the plural resource name of a kind. Raises ApiNotFoundError if the API server does not serve it."""
     plural = PLURALS.get(kind)
     if plural:
         return plural
@@ -148,7 +150,7 @@ def plural_of(api: Api, api_version: str, kind: str) -> str:
     for resource in api.get(root).get("resources") or []:
         if resource.get("kind") == kind and "/" not in str(resource.get("name")):
             return str(resource["name"])
-    raise ApiNotFound(f"the API server does not serve {kind} in {api_version}")
+    raise ApiNotFoundError(f"the API server does not serve {kind} in {api_version}")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -167,7 +169,7 @@ _SELECTOR = ("f:spec", "f:selector")
 _REVISION = ("f:spec", "f:template", "f:metadata", "f:annotations", f"f:{REVISION_ANNOTATION}")
 
 
-def release_fields(api: Api, namespace: str, found: Mapping[Wanted, Object]) -> None:
+def release_fields(api: Api, namespace: str, found: Mapping[ObjectRef, Object]) -> None:
     """Release the fields that Pulumi's former field managers own, without changing their values. Idempotent.
 
     Use this only for objects that are not in Pulumi's state. Raises KubeError if a request fails.
@@ -180,7 +182,7 @@ def release_fields(api: Api, namespace: str, found: Mapping[Wanted, Object]) -> 
             api.merge(path, {"metadata": {"managedFields": released}})
 
 
-def drop_former_fields(api: Api, namespace: str, workloads: Iterable[Object]) -> None:
+def prune_stale_managed_fields(api: Api, namespace: str, workloads: Iterable[Object]) -> None:
     """Remove the StatefulSet fields that only a former Pulumi field manager owns. Idempotent.
 
     A former manager is recognizable once the Pod template has changed, because it no longer owns the revision
@@ -223,11 +225,11 @@ def _is_pulumi_manager(manager: Object) -> bool:
 # Pods to stop would appear to be created, and disappear a moment later.
 
 #: Longer than the termination grace period of a server with a volume.
-GONE_WAIT_S = 180.0
+DELETION_TIMEOUT_S = 180.0
 _POLL_S = 0.5
 
 
-def leaving(found: Mapping[Wanted, Object]) -> list[Wanted]:
+def terminating_objects(found: Mapping[ObjectRef, Object]) -> list[ObjectRef]:
     """Return the terminating objects, sorted.
 
     PVCs of the StatefulSets in `found` are excluded. Such a PVC is deleted only with its Pod, so the rolling update has
@@ -235,34 +237,34 @@ def leaving(found: Mapping[Wanted, Object]) -> list[Wanted]:
     """
     workloads = {ref.name for ref in found if ref.kind == "StatefulSet"}
     deleting = [ref for ref, item in found.items() if terminating(item)]
-    return sorted(ref for ref in deleting if not made_for(ref, workloads))
+    return sorted(ref for ref in deleting if not is_claim_of(ref, workloads))
 
 
-def wait_until_gone(
+def wait_for_deletion(
     api: Api,
     namespace: str,
-    found: Mapping[Wanted, Object],
+    found: Mapping[ObjectRef, Object],
     progress: Callable[[str], None],
-    wait_s: float = GONE_WAIT_S,
+    timeout_s: float = DELETION_TIMEOUT_S,
 ) -> None:
     """Wait until none of the objects is terminating, and report progress. Read-only.
 
     `found` is a recent result of `find`. The API server is polled only if it contains a terminating object. Raises
-    ApiError after `wait_s` seconds.
+    ApiError after `timeout_s` seconds.
     """
-    deadline = time.monotonic() + wait_s
-    while remaining := leaving(found):
+    deadline = time.monotonic() + timeout_s
+    while remaining := terminating_objects(found):
         listing = ", ".join(f"{ref.kind} {ref.name}" for ref in remaining[:4]) + (" …" if len(remaining) > 4 else "")
         if time.monotonic() >= deadline:
             raise ApiError(
-                f"cannot recreate objects that are still terminating after {wait_s:.0f} s: {listing}",
+                f"cannot recreate objects that are still terminating after {timeout_s:.0f} s: {listing}",
                 where=f"namespace {namespace}",
                 remedy=f"Find the Pods that do not stop with `kubectl -n {namespace} get pods -o wide`. If their node "
                 "is permanently lost, run `kubectl delete node`. Then run `pulumi up` again.",
             )
         progress(f"waiting for terminating objects to be deleted: {listing}")
         time.sleep(_POLL_S)
-        found = find(api, namespace, list(found))
+        found = find_objects(api, namespace, list(found))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -271,7 +273,7 @@ def wait_until_gone(
 _ATTEMPTS = 3
 
 
-def read_code(api: Api, namespace: str, name: str) -> Object | None:
+def read_bundle(api: Api, namespace: str, name: str) -> Object | None:
     """Return the ConfigMap, or None if it does not exist. Raises KubeError if the request fails."""
     return api.find(path_of("v1", "configmaps", namespace, name))
 
@@ -285,7 +287,7 @@ def binary_file(config_map: Object | None, key: str) -> bytes:
         return b""
 
 
-def write_code(
+def write_bundle(
     api: Api,
     namespace: str,
     name: str,
@@ -296,14 +298,14 @@ def write_code(
 ) -> None:
     """Create or update the ConfigMap so that its `binaryData` has `files` (file name to base64). Idempotent.
 
-    `owners` is the current owner followed by its former names. Raises OwnedByOthers if the ConfigMap exists with
+    `owners` is the current owner followed by its former names. Raises OwnershipError if the ConfigMap exists with
     another owner, and KubeError if a request fails.
     """
     collection = path_of("v1", "configmaps", namespace)
     metadata: Object = {"labels": dict(labels), "annotations": {OWNER_ANNOTATION: owners[0]}}
     body: Object = {"apiVersion": "v1", "kind": "ConfigMap", "binaryData": dict(files)}
     for attempt in range(_ATTEMPTS):
-        existing = read_code(api, namespace, name)
+        existing = read_bundle(api, namespace, name)
         try:
             if existing is None:
                 api.create(collection, {**body, "metadata": {**metadata, "name": name, "namespace": namespace}})
@@ -313,12 +315,12 @@ def write_code(
                 api.merge(f"{collection}/{name}", {**body, "metadata": {**metadata, **version}})
             else:
                 cause = f"belongs to {owner}" if owner else f"has no {OWNER_ANNOTATION} annotation"
-                raise OwnedByOthers(
+                raise OwnershipError(
                     "cannot write the agent bundle",
                     cause=f"ConfigMap '{name}' exists and {cause}",
                     remedy="Delete the ConfigMap, or choose another name for the instance.",
                 )
-        except (ApiConflict, ApiNotFound):
+        except (ApiConflictError, ApiNotFoundError):
             if attempt == _ATTEMPTS - 1:
                 raise
         else:

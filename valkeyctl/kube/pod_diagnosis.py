@@ -7,10 +7,18 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.dataplane.view import Condition, Status, Unreachable, Why
+from valkeyctl.dataplane.view import Condition, Status, Unreachable, UnreachableReason
 from valkeyctl.kube.client import age_s
 from valkeyctl.kube.labels import SENTINEL_CONTAINER, SERVER_CONTAINER
-from valkeyctl.kube.pods import NO_WORKLOAD, NODE_LOST, NOT_SELECTED, OUT_OF_MEMORY, SCALED_DOWN, TERMINATING, PodFacts
+from valkeyctl.kube.pods import (
+    NO_STATEFULSET,
+    NODE_LOST,
+    NOT_SELECTED,
+    OUT_OF_MEMORY,
+    SCALED_DOWN,
+    TERMINATING,
+    PodState,
+)
 
 _PENDING_GRACE_S = 60.0
 """Seconds that a Pod may stay unscheduled without a reason before the advice includes it."""
@@ -29,17 +37,17 @@ _VOLUME_ELSEWHERE = re.compile("volume node affinity|PersistentVolume's node aff
 _CRASH_REASONS = frozenset({"CrashLoopBackOff", "RunContainerError", "CreateContainerError", "Error", OUT_OF_MEMORY})
 
 
-def trouble(states: Sequence[PodFacts]) -> list[str]:
+def describe_pod_problems(states: Sequence[PodState]) -> list[str]:
     """Return one line per cause with the affected Pods: `sessions-s0-0, sessions-s1-0: ErrImagePull (…)`."""
     return [_describe_group(group) for group in _by_cause(states)]
 
 
-def with_pods(what: str, lines: Sequence[str]) -> str:
-    """Append the lines of `trouble` to a message: `Pods cannot start. Pods: sessions-s0-0: ErrImagePull (…)`."""
+def with_pod_problems(what: str, lines: Sequence[str]) -> str:
+    """Append Pod problems to a message: `Pods cannot start. Pods: sessions-s0-0: ErrImagePull (…)`."""
     return f"{what}. Pods: {'; '.join(lines)}" if lines else what
 
 
-def pod_conditions(states: Sequence[PodFacts]) -> tuple[Condition, ...]:
+def pod_conditions(states: Sequence[PodState]) -> tuple[Condition, ...]:
     """Return the conditions PodsScheduled, PodsStarted and PodsOutdated, with the affected Pods and the causes."""
     unscheduled = [f for f in states if not f.scheduled]
     unstarted = [f for f in states if f.scheduled and (f.reason == NODE_LOST or f.terminating or not f.started)]
@@ -57,13 +65,13 @@ def pod_conditions(states: Sequence[PodFacts]) -> tuple[Condition, ...]:
     )
 
 
-def pending_roll(states: Sequence[PodFacts]) -> tuple[str, ...]:
+def pending_rollout(states: Sequence[PodState]) -> tuple[str, ...]:
     """Describe the rolling update that `pulumi up` would perform, or return () if no Pod is outdated."""
     outdated = [state for state in states if state.outdated]
     return (f"replace outdated Pods: {_names(outdated)}",) if outdated else ()
 
 
-def advice(states: Sequence[PodFacts]) -> list[str]:
+def suggest_fixes(states: Sequence[PodState]) -> list[str]:
     """Return the suggested fixes for the Pods' problems, without duplicates. Empty if the only option is to wait."""
     causes = [line for group in _by_cause(states) for line in _advice(group)]
     causes += [
@@ -72,21 +80,21 @@ def advice(states: Sequence[PodFacts]) -> list[str]:
         for state in [candidate for candidate in states if _pending_without_reason(candidate)][:1]
     ]
     # A container that restarted after an OOM kill has no current reason, but is likely to be killed again.
-    return list(dict.fromkeys([*causes, *(_memory_advice(state) for state in states if state.killed)]))
+    return list(dict.fromkeys([*causes, *(_memory_advice(state) for state in states if state.recent_oom_kill)]))
 
 
-def _pending_without_reason(state: PodFacts) -> bool:
+def _pending_without_reason(state: PodState) -> bool:
     """Return whether a Pod has long been unscheduled without a reason, as when its volume is not yet provisioned."""
-    pending = state.phase == "Pending" and not state.scheduled and not state.reason and bool(state.made_at)
-    return pending and age_s(state.made_at) > _PENDING_GRACE_S
+    pending = state.phase == "Pending" and not state.scheduled and not state.reason and bool(state.created_at)
+    return pending and age_s(state.created_at) > _PENDING_GRACE_S
 
 
-def remarks(state: PodFacts) -> list[str]:
+def pod_remarks(state: PodState) -> list[str]:
     """Return the remarks for the status table about a Pod whose server responds."""
-    return [*filter(None, (state.reason, state.killed)), *(["old Pod template"] if state.outdated else [])]
+    return [*filter(None, (state.reason, state.recent_oom_kill)), *(["old Pod template"] if state.outdated else [])]
 
 
-def logs_to_read(states: Sequence[PodFacts], outcomes: Mapping[Member, object]) -> list[str]:
+def log_hints(states: Sequence[PodState], outcomes: Mapping[Member, object]) -> list[str]:
     """Return `kubectl logs` hints for Pods that Kubernetes reports no problem with, but that are not listening.
 
     `outcomes` is the result of querying each member.
@@ -95,7 +103,7 @@ def logs_to_read(states: Sequence[PodFacts], outcomes: Mapping[Member, object]) 
     not_listening = [
         state
         for state, outcome in with_outcome
-        if isinstance(outcome, Unreachable) and outcome.why is Why.NOT_LISTENING
+        if isinstance(outcome, Unreachable) and outcome.reason is UnreachableReason.NOT_LISTENING
     ]
     return [
         f"check the log: `kubectl -n {pod.namespace} logs {pod.pod} -c "
@@ -104,18 +112,18 @@ def logs_to_read(states: Sequence[PodFacts], outcomes: Mapping[Member, object]) 
     ]
 
 
-def why_silent(state: PodFacts, outcome: object) -> str:
+def unreachable_reason(state: PodState, outcome: object) -> str:
     """Return why a Pod's server did not respond, for the status table. `outcome` is the result of querying it."""
     if state.reason:
         # The conditions give the details, once for all Pods with the same cause.
         return state.reason
     if isinstance(outcome, Unreachable):
         cause = outcome.cause or outcome.detail
-        return f"{cause}; {state.killed}" if state.killed else cause
+        return f"{cause}; {state.recent_oom_kill}" if state.recent_oom_kill else cause
     return f"Pod is {state.phase}"
 
 
-def _advice(group: Sequence[PodFacts]) -> Iterator[str]:
+def _advice(group: Sequence[PodState]) -> Iterator[str]:
     state = group[0]
     if state.reason in _IMAGE_REASONS:
         setting = f"{_image_setting(state)}: {state.image}" if state.image else _image_setting(state)
@@ -123,10 +131,10 @@ def _advice(group: Sequence[PodFacts]) -> Iterator[str]:
     elif state.reason == NODE_LOST:
         for node in sorted({pod.node for pod in group}):
             yield f"restore node {node}; if it is permanently lost, `kubectl delete node {node}` releases its Pods"
-    elif state.reason in (SCALED_DOWN, NO_WORKLOAD):
+    elif state.reason in (SCALED_DOWN, NO_STATEFULSET):
         yield from _statefulset_advice(state)
     elif state.reason == NOT_SELECTED:
-        labels, pods = " ".join(state.lacks), " ".join(pod.pod for pod in group)
+        labels, pods = " ".join(state.missing_labels), " ".join(pod.pod for pod in group)
         command = f"kubectl -n {state.namespace} label --overwrite pod {pods} {labels}"
         yield f"restore the labels: `{command}`; `pulumi up` also does this if it may `patch` Pods"
     elif state.reason == "PodUnschedulable":
@@ -141,16 +149,16 @@ def _advice(group: Sequence[PodFacts]) -> Iterator[str]:
         yield _crash_advice(state)
 
 
-def _statefulset_advice(state: PodFacts) -> Iterator[str]:
+def _statefulset_advice(state: PodState) -> Iterator[str]:
     """Yield advice for a StatefulSet that was scaled down or deleted outside Pulumi."""
     yield "run `pulumi up --refresh` to restore the StatefulSet"
     if state.orphaned:
         yield "do not delete the orphaned Pods: the StatefulSet adopts them with their data"
-    elif state.reason == NO_WORKLOAD and not _is_sentinel(state):
+    elif state.reason == NO_STATEFULSET and not _is_sentinel(state):
         yield "Pods without volumes restart empty, which requires `allowDataLoss: true` if no copy of the data is left"
 
 
-def _termination_advice(group: Sequence[PodFacts]) -> Iterator[str]:
+def _termination_advice(group: Sequence[PodState]) -> Iterator[str]:
     """Yield advice for the first Pod that is stuck terminating. Pods that are not overdue need none."""
     for state in [pod for pod in group if pod.overdue][:1]:
         kubectl = f"`kubectl -n {state.namespace}"
@@ -160,7 +168,7 @@ def _termination_advice(group: Sequence[PodFacts]) -> Iterator[str]:
         )
 
 
-def _crash_advice(state: PodFacts) -> str:
+def _crash_advice(state: PodState) -> str:
     if state.out_of_memory:
         # The log of an OOM-killed container ends abruptly and does not show the cause.
         return _memory_advice(state)
@@ -168,7 +176,7 @@ def _crash_advice(state: PodFacts) -> str:
     return f"check the log: `kubectl -n {state.namespace} logs {state.pod}{container} --previous`"
 
 
-def _memory_advice(state: PodFacts) -> str:
+def _memory_advice(state: PodState) -> str:
     """Return the advice for an OOM-killed container."""
     if _is_sentinel(state):
         return "raise the memory limit in the Sentinels' `resources.limits`"
@@ -177,7 +185,7 @@ def _memory_advice(state: PodFacts) -> str:
     return "raise the memory limit in `resources.limits`, or lower `config.maxmemory`"
 
 
-def _scheduling_advice(state: PodFacts) -> Iterator[str]:
+def _scheduling_advice(state: PodState) -> Iterator[str]:
     """Yield advice for an unschedulable Pod, which lacks a volume, a node that can mount it, or resources."""
     lacks_volume = _NO_VOLUME.search(state.message) is not None
     if lacks_volume:
@@ -197,48 +205,48 @@ def _scheduling_advice(state: PodFacts) -> Iterator[str]:
         yield "add node capacity, or lower `resources`"
 
 
-def _image_setting(state: PodFacts) -> str:
+def _image_setting(state: PodState) -> str:
     if _is_sentinel(state):
         # The setting's path differs between an instance's own Sentinels and a shared set.
         return "the Sentinels' `image`"
     return "`image`" if state.container in ("", SERVER_CONTAINER) else "`agent.image`"
 
 
-def _is_sentinel(state: PodFacts) -> bool:
+def _is_sentinel(state: PodState) -> bool:
     return isinstance(state.member, Sentinel)
 
 
-def _by_cause(states: Sequence[PodFacts]) -> list[list[PodFacts]]:
-    causes: dict[tuple[str, ...], list[PodFacts]] = {}
+def _by_cause(states: Sequence[PodState]) -> list[list[PodState]]:
+    causes: dict[tuple[str, ...], list[PodState]] = {}
     for state in states:
         if state.reason:
             causes.setdefault(_cause(state), []).append(state)
     return list(causes.values())
 
 
-def _cause(state: PodFacts) -> tuple[str, ...]:
+def _cause(state: PodState) -> tuple[str, ...]:
     if state.reason in _IMAGE_REASONS and state.image:
         return ("image", state.container, state.image)
     return (state.reason, state.container, _VARIABLE_PARTS.sub("", state.message))
 
 
-def _describe_group(group: Sequence[PodFacts]) -> str:
+def _describe_group(group: Sequence[PodState]) -> str:
     # Prefer the registry's error message to the uninformative one of ImagePullBackOff.
     representative = next((state for state in group if state.reason != "ImagePullBackOff"), group[0])
     return f"{_names(group)}: {representative.reason}{f' ({representative.message})' if representative.message else ''}"
 
 
-def _names(states: Sequence[PodFacts]) -> str:
+def _names(states: Sequence[PodState]) -> str:
     names = [state.pod for state in states]
     more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
     return ", ".join(names[:_NAMES_SHOWN]) + more
 
 
-def _condition(kind: str, failing: Sequence[PodFacts], fallback: str) -> Condition:
+def _condition(kind: str, failing: Sequence[PodState], fallback: str) -> Condition:
     if not failing:
         return Condition(kind, Status.TRUE, "AllPods")
     unexplained = [state for state in failing if not state.reason]
-    lines = [*trouble(failing), *([_names(unexplained)] if unexplained else [])]
+    lines = [*describe_pod_problems(failing), *([_names(unexplained)] if unexplained else [])]
     first = next((state.reason for state in failing if state.reason), fallback)
     more = f"; and {len(lines) - _CAUSES_SHOWN} more causes" if len(lines) > _CAUSES_SHOWN else ""
     return Condition(kind, Status.FALSE, first, "; ".join(lines[:_CAUSES_SHOWN]) + more)
@@ -252,6 +260,6 @@ def paused_condition(running: Sequence[str]) -> Condition:
     return Condition(
         "Paused",
         Status.FALSE,
-        "PodsRun",
+        "PodsRunning",
         f"the instance is set to paused, but these Pods have not stopped: {', '.join(running[:_NAMES_SHOWN])}{more}",
     )

@@ -9,10 +9,10 @@ from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
-from valkeyctl.dataplane.model import Member, one_line, so_many
+from valkeyctl.dataplane.model import Member, one_line, pluralize
 from valkeyctl.kube.client import Api, Object, age_s, path_of, terminating
-from valkeyctl.kube.discovery import Directory, M, PodDirectory, server_runs
-from valkeyctl.kube.errors import ApiBusy, ApiConflict, ApiForbidden, ApiNotFound
+from valkeyctl.kube.discovery import M, MemberDiscovery, PodDiscovery, is_server_running
+from valkeyctl.kube.errors import ApiBusyError, ApiConflictError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     NAME_LABEL,
@@ -21,17 +21,17 @@ from valkeyctl.kube.labels import (
     ZONE_LABEL,
 )
 
-NO_WORKLOAD = "NoStatefulSet"
+NO_STATEFULSET = "NoStatefulSet"
 #: The StatefulSet was scaled below the desired number of Pods.
 SCALED_DOWN = "ScaledDown"
 #: The Pod exists, but its StatefulSet has released it because it lacks a selector label.
 NOT_SELECTED = "NotSelected"
 #: The reasons that can indicate insufficient node capacity or quota.
-NO_ROOM = ("PodUnschedulable", "FailedCreate")
+NO_CAPACITY_REASONS = ("PodUnschedulable", "FailedCreate")
 #: The reasons that waiting does not resolve. A user must correct the image, the Secret or the configuration.
 STUCK_REASONS = frozenset(
     {
-        NO_WORKLOAD,
+        NO_STATEFULSET,
         SCALED_DOWN,
         NOT_SELECTED,
         "ErrImagePull",
@@ -61,7 +61,7 @@ _RECENT_OOM_S = 3600.0
 
 
 @dataclass(frozen=True)
-class PodFacts:
+class PodState:
     """The state of one member's Pod according to Kubernetes.
 
     Attributes:
@@ -72,15 +72,16 @@ class PodFacts:
         reason: A CamelCase reason for the Pod's problem, or "" if there is none.
         message: A one-line description of the problem.
         uid: The UID, which distinguishes Pods of the same name.
-        server_runs: The server container is running.
-        container: The container that `reason` or `killed` refers to. `image` is its image.
+        server_running: The server container is running.
+        container: The container that `reason` or `recent_oom_kill` refers to. `image` is its image.
         revision: The Pod's revision annotation, or "".
-        newest: The revision annotation of the StatefulSet's template, or "".
-        lacks: The selector labels that the Pod lacks, each as `name=value`, if its StatefulSet has released it.
+        template_revision: The revision annotation of the StatefulSet's template, or "".
+        missing_labels: The selector labels that the Pod lacks, each as `name=value`, if its StatefulSet has released
+            it.
         overdue: The Pod is still terminating well after its grace period.
-        killed: The time and restart count of a recent OOM kill, if the container is running again.
-        made_at: The Pod's `creationTimestamp`.
-        orphaned: The Pod exists without its StatefulSet. See `with_orphans`.
+        recent_oom_kill: The time and restart count of a recent OOM kill, if the container is running again.
+        created_at: The Pod's `creationTimestamp`.
+        orphaned: The Pod exists without its StatefulSet. See `mark_orphans`.
         out_of_memory: The container that `reason` refers to last terminated with the reason OOMKilled.
     """
 
@@ -97,16 +98,16 @@ class PodFacts:
     reason: str = ""
     message: str = ""
     uid: str = ""
-    server_runs: bool = False
+    server_running: bool = False
     container: str = ""
     image: str = ""
     revision: str = ""
-    newest: str = ""
+    template_revision: str = ""
     namespace: str = ""
-    lacks: tuple[str, ...] = ()
+    missing_labels: tuple[str, ...] = ()
     overdue: bool = False
-    killed: str = ""
-    made_at: str = ""
+    recent_oom_kill: str = ""
+    created_at: str = ""
     orphaned: bool = False
     out_of_memory: bool = False
 
@@ -116,21 +117,21 @@ class PodFacts:
         return self.reason in STUCK_REASONS
 
 
-def pod_facts(directory: PodDirectory[M], members: Iterable[M]) -> list[PodFacts]:
+def read_pod_states(directory: PodDiscovery[M], members: Iterable[M]) -> list[PodState]:
     """Read the Pod state of each member or Sentinel, in the given order. Raises KubeError if a request fails."""
     pods = {directory.member_of(pod): pod for pod in directory.pods()}
     workloads = {str(workload["metadata"]["name"]): workload for workload in directory.workloads()}
     members = list(members)
     missing = _MissingPods(directory.api, directory.namespace, members)
-    states: list[PodFacts] = []
+    states: list[PodState] = []
     for member in members:
         name = directory.workload_of(member)
         workload, pod = workloads.get(name), pods.get(member)
-        states.append(missing.state_of(member, name, workload) if pod is None else facts_of(member, pod, workload))
+        states.append(missing.state_of(member, name, workload) if pod is None else pod_state_of(member, pod, workload))
     return states
 
 
-def facts_of(member: Member, pod: Object, workload: Object | None) -> PodFacts:
+def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodState:
     """Derive the state of an existing Pod from the Pod and its StatefulSet. Sends no request."""
     metadata, status = pod["metadata"], pod.get("status") or {}
     conditions = {c.get("type"): c for c in status.get("conditions") or []}
@@ -142,7 +143,7 @@ def facts_of(member: Member, pod: Object, workload: Object | None) -> PodFacts:
         reason = TERMINATING
     if _is_on_lost_node(pod, conditions):
         reason, message = NODE_LOST, f"node {node} is unreachable"
-    return PodFacts(
+    return PodState(
         member=member,
         pod=str(metadata["name"]),
         phase=str(status.get("phase") or "Unknown"),
@@ -156,54 +157,54 @@ def facts_of(member: Member, pod: Object, workload: Object | None) -> PodFacts:
         reason=reason,
         message=message,
         uid=str(metadata.get("uid") or ""),
-        server_runs=server_runs(status),
+        server_running=is_server_running(status),
         container=problem.container,
         image=_image_of(pod, problem.container),
         revision=_revision_of(metadata),
-        newest=_revision_of(((workload or {}).get("spec") or {}).get("template", {}).get("metadata") or {}),
+        template_revision=_revision_of(((workload or {}).get("spec") or {}).get("template", {}).get("metadata") or {}),
         namespace=str(metadata.get("namespace") or ""),
         # `deletionTimestamp` is the end of the grace period.
         overdue=terminating(pod) and age_s(metadata["deletionTimestamp"]) > _OVERDUE_S,
-        killed="" if reason else problem.killed,
-        made_at=str(metadata.get("creationTimestamp") or ""),
+        recent_oom_kill="" if reason else problem.killed,
+        created_at=str(metadata.get("creationTimestamp") or ""),
         out_of_memory=problem.out_of_memory,
     )
 
 
-class Way(NamedTuple):
+class PodFailoverMode(NamedTuple):
     """The failover mode that a Pod's agent is configured for. `architecture` is "" if the Pod does not specify it."""
 
     architecture: str
-    by_lease: bool
+    uses_lease: bool
 
     @property
     def ignores_leases(self) -> bool:
         """Whether the agent is known to neither renew nor acquire the primary Lease."""
-        return bool(self.architecture) and not self.by_lease
+        return bool(self.architecture) and not self.uses_lease
 
 
-def decided_by(directory: Directory) -> Mapping[Member, Way]:
+def read_failover_modes(directory: MemberDiscovery) -> Mapping[Member, PodFailoverMode]:
     """Read the failover mode of each Pod in a replication group from its environment variables.
 
     The mode is part of the Pod template, so Pods differ during a change of architecture. Raises KubeError if the
     request fails.
     """
-    modes: dict[Member, Way] = {}
+    modes: dict[Member, PodFailoverMode] = {}
     for pod in directory.pods():
         member = directory.member_of(pod)
         if member is not None:
             containers = (pod.get("spec") or {}).get("containers") or []
             env = {variable.get("name"): variable.get("value") for c in containers for variable in c.get("env") or []}
             by_lease = bool(env.get("VALKEY_AUTOMATIC_FAILOVER"))
-            modes[member] = Way(str(env.get("VALKEY_ARCHITECTURE") or ""), by_lease)
+            modes[member] = PodFailoverMode(str(env.get("VALKEY_ARCHITECTURE") or ""), by_lease)
     return modes
 
 
-def on_lost_nodes(states: Iterable[PodFacts], nodes: Iterable[Object]) -> list[PodFacts]:
+def mark_lost_nodes(states: Iterable[PodState], nodes: Iterable[Object]) -> list[PodState]:
     """Return the states with `NODE_LOST` and the node's own message for each Pod on a NotReady node."""
     lost = dict(_lost_nodes(nodes))
     return [
-        replace(state, reason=NODE_LOST, message=lost[state.node], container="", image="", killed="")
+        replace(state, reason=NODE_LOST, message=lost[state.node], container="", image="", recent_oom_kill="")
         if state.node in lost
         else state
         for state in states
@@ -241,7 +242,7 @@ def _scaled_down(workload: Object, member: Member, desired_members: Sequence[Mem
     if replicas is None or member.ordinal < int(replicas):
         return ""
     desired = sum(other.shard == member.shard for other in desired_members)
-    pods = so_many(int(replicas), "Pod")
+    pods = pluralize(int(replicas), "Pod")
     return f"StatefulSet {workload['metadata']['name']} is scaled to {pods} instead of {desired}"
 
 
@@ -260,24 +261,24 @@ class _MissingPods:
     desired_members: Sequence[Member]
     _creation_errors: dict[str, str] = field(default_factory=dict[str, str])
 
-    def state_of(self, member: Member, name: str, workload: Object | None) -> PodFacts:
+    def state_of(self, member: Member, name: str, workload: Object | None) -> PodState:
         """Return the states of a missing Pod. `workload` is the StatefulSet `name`, or None if that does not exist."""
         pod = f"{name}-{member.ordinal}"
-        absent = PodFacts(member, pod, "Absent", namespace=self.namespace)
+        absent = PodState(member, pod, "Absent", namespace=self.namespace)
         if workload is None:
-            return replace(absent, reason=NO_WORKLOAD, message=f"StatefulSet {name} does not exist")
+            return replace(absent, reason=NO_STATEFULSET, message=f"StatefulSet {name} does not exist")
         if scaled_down := _scaled_down(workload, member, self.desired_members):
             return replace(absent, reason=SCALED_DOWN, message=scaled_down)
         if lacks := _missing_labels(self.api, self.namespace, pod, workload):
             message = f"the Pod lacks its StatefulSet's selector labels {' '.join(lacks)}"
-            return replace(absent, reason=NOT_SELECTED, message=message, lacks=lacks)
+            return replace(absent, reason=NOT_SELECTED, message=message, missing_labels=lacks)
         if name not in self._creation_errors:
             self._creation_errors[name] = _creation_error(self.api, self.namespace, name)
         error = self._creation_errors[name]
         return replace(absent, reason="FailedCreate" if error else "", message=error)
 
 
-def made_by(pod: Object, workload: str) -> bool:
+def created_by(pod: Object, workload: str) -> bool:
     """Return whether the named StatefulSet created the Pod, even if the Pod no longer has an owner reference."""
     return bool(pod["metadata"].get("generateName") == f"{workload}-")
 
@@ -290,9 +291,9 @@ def _missing_labels(api: Api, namespace: str, name: str, workload: Object) -> tu
     """
     try:
         pod = api.find(path_of("v1", "pods", namespace, name))
-    except ApiForbidden:
+    except ApiForbiddenError:
         return ()
-    if pod is None or terminating(pod) or not made_by(pod, str(workload["metadata"]["name"])):
+    if pod is None or terminating(pod) or not created_by(pod, str(workload["metadata"]["name"])):
         return ()
     match_labels: Mapping[str, str] = (workload.get("spec") or {}).get("selector", {}).get("matchLabels") or {}
     labels = pod["metadata"].get("labels") or {}
@@ -309,7 +310,7 @@ def _creation_error(api: Api, namespace: str, workload: str) -> str:
     query = {"fieldSelector": f"involvedObject.kind=StatefulSet,involvedObject.name={workload},reason=FailedCreate"}
     try:
         events = sorted(api.items(path, query), key=lambda e: str(e.get("lastTimestamp") or ""))
-    except ApiForbidden:
+    except ApiForbiddenError:
         return ""
     return _one_line(events[-1].get("message")) if events else ""
 
@@ -375,7 +376,7 @@ def _recent_oom_kills(containers: Iterable[Object]) -> Iterator[tuple[str, str]]
             yield str(container.get("name") or ""), f"{OUT_OF_MEMORY} at {finished_at}{restart_note}"
 
 
-def last_words(log: str) -> str:
+def exit_message_of(log: str) -> str:
     """Extract why a container exited from the tail of its log, as found in the Pod's termination message.
 
     The cause is the last line; the earlier ones are normal startup output. For a configuration error, Valkey quotes the
@@ -389,7 +390,7 @@ def last_words(log: str) -> str:
 
 
 def _describe_exit(terminated: Object) -> str:
-    message = last_words(str(terminated.get("message") or ""))
+    message = exit_message_of(str(terminated.get("message") or ""))
     exit_status = f"exited with {terminated.get('exitCode')} {terminated.get('reason', '')}".rstrip()
     return f"{exit_status}: {message}" if message else exit_status
 
@@ -406,7 +407,7 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str) -> str:
     """Evict the Pod if it still has this UID. Idempotent.
 
     Returns "" if the eviction was accepted or the Pod is already gone. Otherwise returns the API server's reason for
-    refusing it for now. Raises ApiForbidden without `create` on `pods/eviction`, or another KubeError.
+    refusing it for now. Raises ApiForbiddenError without `create` on `pods/eviction`, or another KubeError.
     """
     body: Object = {
         "apiVersion": "policy/v1",
@@ -416,23 +417,23 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str) -> str:
     }
     try:
         api.create(f"{path_of('v1', 'pods', namespace, pod)}/eviction", body)
-    except (ApiNotFound, ApiConflict):
+    except (ApiNotFoundError, ApiConflictError):
         return ""  # The Pod is gone or has been replaced.
-    except ApiBusy as error:
+    except ApiBusyError as error:
         if error.status != HTTPStatus.TOO_MANY_REQUESTS:
             raise
         return error.server_message or error.problem
     return ""
 
 
-def delete_now(api: Api, namespace: str, pod: str, *, uid: str) -> None:
+def delete_pod(api: Api, namespace: str, pod: str, *, uid: str) -> None:
     """Delete the Pod if it still has this UID, bypassing PodDisruptionBudgets. Idempotent.
 
     Use this only if its server is not running, or a plan has established that the deletion is safe.
     """
     try:
         api.delete(path_of("v1", "pods", namespace, pod), uid=uid)
-    except ApiConflict:
+    except ApiConflictError:
         return  # The Pod has been replaced.
 
 
@@ -474,9 +475,9 @@ def find_orphans(api: Api, namespace: str, name: str, is_ours: Callable[[str], b
     return sorted(orphan for orphan in unowned if orphan.workload in deleted)
 
 
-def with_orphans(api: Api, namespace: str, instance: str, states: Sequence[PodFacts]) -> list[PodFacts]:
+def mark_orphans(api: Api, namespace: str, instance: str, states: Sequence[PodState]) -> list[PodState]:
     """Return the states with `orphaned` set for Pods that outlived their StatefulSet. Raises KubeError on failure."""
-    deleted = {state.pod.rpartition("-")[0] for state in states if state.reason == NO_WORKLOAD}
+    deleted = {state.pod.rpartition("-")[0] for state in states if state.reason == NO_STATEFULSET}
     orphaned = (
         {orphan.pod for orphan in find_orphans(api, namespace, instance, deleted.__contains__)}
         if deleted
@@ -494,7 +495,7 @@ def _as_orphan(pod: Object) -> Orphan | None:
     """Return an Orphan for a non-terminating server or Sentinel Pod that a StatefulSet created and nothing owns."""
     metadata = pod["metadata"]
     workload, _, ordinal = str(metadata["name"]).rpartition("-")
-    if metadata.get("ownerReferences") or terminating(pod) or not made_by(pod, workload):
+    if metadata.get("ownerReferences") or terminating(pod) or not created_by(pod, workload):
         return None
     recognized = (metadata.get("labels") or {}).get(NAME_LABEL) in ("valkey", SENTINEL_NAME) and ordinal.isdecimal()
     return Orphan(workload, int(ordinal), str(metadata.get("uid") or "")) if recognized else None
@@ -513,15 +514,15 @@ class Placement:
     Attributes:
         nodes: The node of each scheduled member.
         zones: The zone of each node whose zone is known.
-        may_read: False if a zone had to be read from a Node object and RBAC forbade that.
+        can_read_nodes: False if a zone had to be read from a Node object and RBAC forbade that.
     """
 
     nodes: Mapping[Member, str] = field(default_factory=dict[Member, str])
     zones: Mapping[str, str] = field(default_factory=dict[str, str])
-    may_read: bool = True
+    can_read_nodes: bool = True
 
 
-def placement_of(api: Api, states: Sequence[PodFacts]) -> Placement:
+def placement_of(api: Api, states: Sequence[PodState]) -> Placement:
     """Return the nodes and zones of these Pods.
 
     Since Kubernetes 1.35, Pods carry their node's zone label. On older versions the zone is read from the Node, and
@@ -531,13 +532,16 @@ def placement_of(api: Api, states: Sequence[PodFacts]) -> Placement:
     zones = {state.node: state.zone for state in states if state.node and state.zone}
     try:
         zones |= zones_of(read_nodes(api, (name for name in nodes.values() if name not in zones)))
-    except ApiForbidden:
-        return Placement(nodes, zones, may_read=False)
+    except ApiForbiddenError:
+        return Placement(nodes, zones, can_read_nodes=False)
     return Placement(nodes, zones)
 
 
 def read_nodes(api: Api, names: Iterable[str]) -> list[Object]:
-    """Read the named Nodes that exist, in parallel. Raises ApiForbidden without permission, or another KubeError."""
+    """Read the named Nodes that exist, in parallel.
+
+    Raises ApiForbiddenError without permission, or another KubeError.
+    """
     with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
         found = pool.map(api.find, [path_of("v1", "nodes", None, name) for name in sorted(set(names))])
         return [node for node in found if node is not None]

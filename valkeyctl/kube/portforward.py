@@ -43,15 +43,15 @@ class TunnelError(OSError):
     """The port-forward could not be opened, or it broke. An OSError, like a socket error."""
 
 
-class TunnelClosed(TunnelError):  # noqa: N818 - the name describes the event
+class TunnelClosedError(TunnelError):
     """The remote side closed the stream."""
 
 
-class TunnelRefused(TunnelError, ConnectionRefusedError):  # noqa: N818 - the name describes the event
+class TunnelRefusedError(TunnelError, ConnectionRefusedError):
     """Nothing listens on the Pod's port. Also a ConnectionRefusedError, as a socket would raise."""
 
 
-class Stream(Protocol):
+class SocketLike(Protocol):
     """The subset of the socket interface that valkey-py uses."""
 
     def recv(self, size: int, /) -> bytes: ...
@@ -84,7 +84,7 @@ class Tunnel:
     def sendall(self, data: bytes) -> None:
         """Send all of `data`. Raises TimeoutError or TunnelError."""
         if self._ended:
-            raise TunnelClosed(f"{_ERROR_PREFIX}: connection closed by peer")
+            raise TunnelClosedError(f"{_ERROR_PREFIX}: connection closed by peer")
         view = memoryview(data)
         for start in range(0, len(view), _CHUNK):
             self._translate_errors(self._websocket.send_binary, b"\x00" + bytes(view[start : start + _CHUNK]))
@@ -115,7 +115,7 @@ class Tunnel:
 
         try:
             opcode, frame = self._translate_errors(self._websocket.recv_data_frame, True)  # noqa: FBT003 - third-party signature
-        except TunnelClosed:
+        except TunnelClosedError:
             return False
         if opcode == ABNF.OPCODE_CLOSE:
             return False
@@ -141,7 +141,7 @@ class Tunnel:
         except websocket.WebSocketTimeoutException as error:
             raise TimeoutError(f"{_ERROR_PREFIX}: timed out") from error
         except websocket.WebSocketConnectionClosedException:
-            raise TunnelClosed(f"{_ERROR_PREFIX}: connection closed by peer") from None
+            raise TunnelClosedError(f"{_ERROR_PREFIX}: connection closed by peer") from None
         except websocket.WebSocketException as error:
             raise TunnelError(f"{_ERROR_PREFIX}: {error}") from error
 
@@ -149,7 +149,7 @@ class Tunnel:
 class TlsStream:
     """TLS over any `Stream`, because `ssl` can wrap only operating system sockets. Not thread-safe."""
 
-    def __init__(self, stream: Stream, context: ssl.SSLContext, server_hostname: str) -> None:
+    def __init__(self, stream: SocketLike, context: ssl.SSLContext, server_hostname: str) -> None:
         """Perform the TLS handshake. Raises ssl.SSLError, or the errors of the underlying stream."""
         self._stream = stream
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -273,7 +273,7 @@ def _kubelet_error(body: bytes) -> TunnelError:
     """Translate the kubelet's port-forward error. An unrecognized cause is passed through."""
     text = body.decode(errors="replace").strip()
     if "connection refused" in text.lower():
-        return TunnelRefused(f"{_ERROR_PREFIX}: connection refused")
+        return TunnelRefusedError(f"{_ERROR_PREFIX}: connection refused")
     if _STOPPED.search(text):
         return TunnelError(f"{_ERROR_PREFIX}: the Pod has stopped")
     return TunnelError(f"{_ERROR_PREFIX}: {_KUBELET_PREFIX.sub('', text)}")
@@ -286,7 +286,7 @@ PORT_FORWARD, DIRECT = "portForward", "direct"
 
 
 @dataclass(frozen=True)
-class ForwardDialer:
+class PortForwardDialer:
     """A dialer that reaches Pods by name through the API server. Requires `create` on `pods/portforward`.
 
     With TLS, the server's certificate is verified against the Pod's DNS name, as for a direct connection.
@@ -299,8 +299,8 @@ class ForwardDialer:
     def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
         """Return a Valkey client that connects through a port-forward. See the data plane's `Dialer`."""
 
-        def open_stream() -> Stream:
-            stream: Stream = open_tunnel(self.api, self.namespace, endpoint.pod, endpoint.port, timeout_s)
+        def open_stream() -> SocketLike:
+            stream: SocketLike = open_tunnel(self.api, self.namespace, endpoint.pod, endpoint.port, timeout_s)
             tls = self.credentials.tls
             return stream if tls is None else TlsStream(stream, tls, endpoint.host)
 
@@ -316,7 +316,7 @@ class ForwardDialer:
 def dialer_for(transport: str, api: Api, namespace: str, credentials: Credentials) -> Dialer:
     """Return the dialer for the transport "portForward" or "direct". Raises KubeconfigError for any other."""
     if transport == PORT_FORWARD:
-        return ForwardDialer(api, namespace, credentials)
+        return PortForwardDialer(api, namespace, credentials)
     if transport == DIRECT:
         return DirectDialer(credentials)
     raise KubeconfigError(f"unknown transport '{transport}'", remedy=f"Set `transport` to {PORT_FORWARD} or {DIRECT}.")

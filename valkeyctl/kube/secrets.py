@@ -9,9 +9,9 @@ import string
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.tls import AUTHORITY, CERTIFICATE, KEY, Certificates
+from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
 from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.errors import ApiConflict, ApiNotFound, OwnedByOthers, SecretMissing
+from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError, OwnershipError, SecretMissingError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, PASSWORD_VOLUME, SERVER_CONTAINER, TLS_VOLUME, secret_name, selector
 
 LENGTH = 32
@@ -27,7 +27,7 @@ def read_credentials(
     api: Api,
     namespace: str,
     reference: Mapping[str, str | None] | None,
-    hint: str = "auth.passwordSecret",
+    setting: str = "auth.passwordSecret",
     *,
     instance: str = "",
 ) -> Credentials:
@@ -36,12 +36,12 @@ def read_credentials(
     Args:
         reference: `{"user": …, "secretName": …, "key": …, "tls": …}`, or None for empty credentials. `tls` names the
             certificate Secret if the servers use TLS.
-        hint: The setting that refers to the Secret, for error messages.
+        setting: The setting that refers to the Secret, for error messages.
         instance: If the Secret is this instance's generated one, errors advise running `pulumi up` instead of creating
             the Secret by hand.
 
     Raises:
-        SecretMissing: A Secret or key is missing, or its value is empty or not UTF-8.
+        SecretMissingError: A Secret or key is missing, or its value is empty or not UTF-8.
         KubeError: An API request failed.
     """
     if reference is None:
@@ -50,24 +50,26 @@ def read_credentials(
     generated = bool(instance) and name == secret_name(instance)
     certificates = read_certificates(api, namespace, str(reference["tls"])) if reference.get("tls") else None
     try:
-        (password,) = _read_keys(api, namespace, name, (key,), hint)
+        (password,) = _read_keys(api, namespace, name, (key,), setting)
         return Credentials(reference.get("user"), password, certificates)
-    except SecretMissing as error:
+    except SecretMissingError as error:
         if not generated:
             raise
-        raise SecretMissing(error.problem, where="the generated password", remedy=_GENERATED_REMEDY) from error
+        raise SecretMissingError(error.problem, where="the generated password", remedy=_GENERATED_REMEDY) from error
 
 
-def read_certificates(api: Api, namespace: str, name: str, hint: str = "tls.secretName") -> Certificates:
+def read_certificates(api: Api, namespace: str, name: str, setting: str = "tls.secretName") -> Certificates:
     """Read the CA, certificate and key from a TLS Secret. Raises the same errors as `read_credentials`."""
-    return Certificates(*_read_keys(api, namespace, name, (AUTHORITY, CERTIFICATE, KEY), hint))
+    return Certificates(*_read_keys(api, namespace, name, (CA_FILE, CERT_FILE, KEY_FILE), setting))
 
 
 def _read_keys(api: Api, namespace: str, name: str, keys: Sequence[str], hint: str) -> list[str]:
     """Read the decoded values of `keys` from one Secret."""
     secret = api.find(path_of("v1", "secrets", namespace, name))
     if secret is None:
-        raise SecretMissing(f"namespace {namespace} has no Secret '{name}'", where=hint, remedy="Create the Secret.")
+        raise SecretMissingError(
+            f"namespace {namespace} has no Secret '{name}'", where=hint, remedy="Create the Secret."
+        )
     data: dict[str, str] = secret.get("data") or {}
     return [_decode_key(data, key, f"Secret '{name}' in namespace {namespace}", hint) for key in keys]
 
@@ -75,7 +77,7 @@ def _read_keys(api: Api, namespace: str, name: str, keys: Sequence[str], hint: s
 def _decode_key(data: Mapping[str, str], key: str, secret: str, hint: str) -> str:
     if key not in data:
         listed = ", ".join(sorted(data)) or "none"
-        raise SecretMissing(
+        raise SecretMissingError(
             f"{secret} has no key '{key}'; available keys: {listed}",
             where=hint,
             remedy="Reference an existing key, or add this key to the Secret.",
@@ -83,9 +85,9 @@ def _decode_key(data: Mapping[str, str], key: str, secret: str, hint: str) -> st
     try:
         text = base64.b64decode(data[key], validate=True).decode()
     except (binascii.Error, UnicodeDecodeError) as error:
-        raise SecretMissing(f"key '{key}' of {secret} is not UTF-8 text", where=hint) from error
+        raise SecretMissingError(f"key '{key}' of {secret} is not UTF-8 text", where=hint) from error
     if not text:
-        raise SecretMissing(f"key '{key}' of {secret} is empty", where=hint, remedy="Set a value for the key.")
+        raise SecretMissingError(f"key '{key}' of {secret} is empty", where=hint, remedy="Set a value for the key.")
     return text
 
 
@@ -112,11 +114,13 @@ def password_in_use(pods: Iterable[Object]) -> dict[str, str | None] | None:
 def running_servers(api: Api, namespace: str, instance: str) -> list[Object]:
     """List the instance's running Pods, which have a password in use. Raises KubeError if the request fails."""
     return [
-        pod for pod in api.items(path_of("v1", "pods", namespace), {"labelSelector": selector(instance)}) if runs(pod)
+        pod
+        for pod in api.items(path_of("v1", "pods", namespace), {"labelSelector": selector(instance)})
+        if is_pod_running(pod)
     ]
 
 
-def runs(pod: Object) -> bool:
+def is_pod_running(pod: Object) -> bool:
     """Return whether a Pod is running and not terminating.
 
     A terminating Pod, such as one left by a recent `pulumi destroy`, receives no more connections.
@@ -124,7 +128,7 @@ def runs(pod: Object) -> bool:
     return not terminating(pod) and (pod.get("status") or {}).get("phase") == "Running"
 
 
-def copying(namespace: str, pods: Iterable[Object], name: str, key: str, *, owner: str = "") -> str:
+def password_restore_commands(namespace: str, pods: Iterable[Object], name: str, key: str, *, owner: str = "") -> str:
     """Return kubectl commands that copy the password from the first of these Pods into the Secret `name`.
 
     Pass `owner` for a generated Secret, to also set its owner annotation.
@@ -157,10 +161,10 @@ def ensure_password(
     The password is deliberately not returned. `owners` is the current owner followed by its former names.
 
     Raises:
-        OwnedByOthers: The Secret exists with another owner, or none.
-        ApiConflict: Concurrent writes caused every attempt to fail.
-        SecretMissing: The password is missing while servers of `instance` are running. A new one would lock out all
-            clients.
+        OwnershipError: The Secret exists with another owner, or none.
+        ApiConflictError: Concurrent writes caused every attempt to fail.
+        SecretMissingError: The password is missing while servers of `instance` are running. A new one would lock out
+            all clients.
     """
     collection = path_of("v1", "secrets", namespace)
     patch: Object = {"metadata": {"labels": dict(labels), "annotations": {OWNER_ANNOTATION: owners[0]}}}
@@ -171,7 +175,7 @@ def ensure_password(
                 _refuse_if_servers_run(api, namespace, name, key=key, owner=owners[0], instance=instance)
                 api.create(collection, _new_secret(namespace, name, patch["metadata"], key))
                 return
-            refuse_foreign_secret(existing, *owners)
+            check_secret_owner(existing, *owners)
             if has_key(existing, key):
                 api.merge(f"{collection}/{name}", patch)
                 return
@@ -179,25 +183,25 @@ def ensure_password(
             # With the resourceVersion, only one of two concurrent writers succeeds, and both use its password.
             version = {"resourceVersion": existing["metadata"]["resourceVersion"]}
             metadata = {**patch["metadata"], **version}
-            api.merge(f"{collection}/{name}", {"metadata": metadata, "stringData": {key: generate()}})
-        except (ApiConflict, ApiNotFound):
+            api.merge(f"{collection}/{name}", {"metadata": metadata, "stringData": {key: generate_password()}})
+        except (ApiConflictError, ApiNotFoundError):
             if attempt == _ATTEMPTS - 1:
                 raise
         else:
             return
 
 
-def refuse_foreign_secret(secret: Object, *owners: str) -> None:
-    """Raise OwnedByOthers unless the Secret's owner annotation is one of `owners`."""
+def check_secret_owner(secret: Object, *owners: str) -> None:
+    """Raise OwnershipError unless the Secret's owner annotation is one of `owners`."""
     owner = str((secret["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
     if owner not in owners:
-        raise OwnedByOthers(
+        raise OwnershipError(
             f"Secret '{secret['metadata']['name']}' exists and " + (f"belongs to {owner}" if owner else "has no owner"),
             remedy="To use your own Secret, reference it in `auth.passwordSecret`. Otherwise delete it.",
         )
 
 
-def generate() -> str:
+def generate_password() -> str:
     """Return a new random password."""
     return "".join(secrets.choice(ALPHABET) for _ in range(LENGTH))
 
@@ -208,7 +212,7 @@ def _new_secret(namespace: str, name: str, metadata: Object, key: str) -> Object
         "kind": "Secret",
         "type": "Opaque",
         "metadata": {**metadata, "name": name, "namespace": namespace},
-        "stringData": {key: generate()},
+        "stringData": {key: generate_password()},
     }
 
 
@@ -217,7 +221,7 @@ def mounted_certificates(pod: Object) -> str:
     return next((str(secret["secretName"]) for secret in _mounted_secrets(pod, TLS_VOLUME)), "")
 
 
-def signs_in_by(pod: Object, name: str | None) -> bool:
+def mounts_password_secret(pod: Object, name: str | None) -> bool:
     """Return whether the Pod mounts the Secret `name` as its password."""
     return any(secret.get("secretName") == name for secret in _mounted_secrets(pod))
 
@@ -243,8 +247,9 @@ def _refuse_if_servers_run(api: Api, namespace: str, name: str, *, key: str, own
     # Refuse even if the servers mount another Secret: they would reject new Pods that use the new password.
     running = running_servers(api, namespace, instance)
     if running:
-        raise SecretMissing(
+        raise SecretMissingError(
             f"Secret '{name}' in namespace {namespace} has no key '{key}'",
             cause=f"{len(running)} servers are running with a password, and a new one would lock out all clients",
-            remedy=f"Restore the password from a running Pod:\n{copying(namespace, running, name, key, owner=owner)}",
+            remedy="Restore the password from a running Pod:\n"
+            + password_restore_commands(namespace, running, name, key, owner=owner),
         )

@@ -14,14 +14,14 @@ from typing import TypeVar
 from valkeyctl.dataplane.model import member_of_host
 from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.desired_state import DesiredState, declared_formed, delete_desired_state, upsert_config_map
-from valkeyctl.kube.errors import ApiConflict, ApiNotFound, KubeError
+from valkeyctl.kube.desired_state import DesiredState, delete_desired_state, published_formed, upsert_config_map
+from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError, KubeError
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
     MANAGER,
     OWNER_ANNOTATION,
-    declared_name,
+    desired_state_name,
     instance_labels,
     primary_lease_name,
     primary_service_name,
@@ -62,17 +62,17 @@ class InstanceStatus:
     Attributes:
         layout: The slot ranges of each shard.
         primaries: The primary's Pod of each shard.
-        done: Descriptions of the applied steps.
+        applied_steps: Descriptions of the applied steps.
         failure: The error of the last reconcile, or "" if it succeeded.
-        failure_of: The process whose reconcile failed, in the format of `observer`.
+        failed_process: The process whose reconcile failed, in the format of `observer`.
         formed: The instance has been Ready before.
         finished: A `pulumi up` has succeeded, so Pulumi's state includes the topology. An instance can be formed
             without this, if agents completed the work of a killed `pulumi up`.
         destroying: The whole instance is being deleted.
-        handed_over: The token of the last user-requested switchover that `pulumi up` performed.
+        switchover_id: The token of the last user-requested switchover that `pulumi up` performed.
         empty: The replication group had no keys when last checked, so empty volumes do not indicate data loss.
         shards: The cluster's shard count after the last successful `pulumi up`, or 0 if unknown.
-        declared: The desired state that was last applied, without `formed`. Agents can write it, so it is untrusted.
+        desired: The desired state that was last applied, without `formed`. Agents can write it, so it is untrusted.
         observer: The process that made the observation: "up of acme/valkey/prod" or "agent sessions-s0-0".
     """
 
@@ -81,17 +81,17 @@ class InstanceStatus:
     layout: Mapping[str, str] = field(default_factory=dict[str, str])
     primaries: Mapping[str, str] = field(default_factory=dict[str, str])
     server_version: str = ""
-    done: Sequence[str] = ()
+    applied_steps: Sequence[str] = ()
     failure: str = ""
-    failure_of: str = ""
+    failed_process: str = ""
     failure_details: FailureDetails = FailureDetails()
     formed: bool = False
     finished: bool = False
     destroying: bool = False
-    handed_over: str = ""
+    switchover_id: str = ""
     empty: bool = False
     shards: int = 0
-    declared: DesiredState | None = None
+    desired: DesiredState | None = None
     observed_at: str = ""
     observer: str = ""
     owner: str = ""
@@ -107,13 +107,13 @@ def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | Non
     status = None if config_map is None else parse_status(config_map)
     if status is not None and (status.formed or status.destroying):
         return status
-    declared = api.find(path_of("v1", "configmaps", namespace, declared_name(instance)))
-    return replace(status or InstanceStatus(phase=""), formed=True) if declared_formed(declared) else status
+    declared = api.find(path_of("v1", "configmaps", namespace, desired_state_name(instance)))
+    return replace(status or InstanceStatus(phase=""), formed=True) if published_formed(declared) else status
 
 
 def write_status(api: Api, namespace: str, instance: str, owner: str, status: InstanceStatus) -> None:
     """Write the whole status, removing the keys of unset fields. Idempotent. Raises KubeError if a request fails."""
-    architecture = status.declared.architecture if status.declared else None
+    architecture = status.desired.architecture if status.desired else None
     _upsert(api, namespace, instance, owner, render_status(status), architecture=architecture)
 
 
@@ -124,20 +124,20 @@ def ensure_status(
     owner: str,
     *,
     architecture: str = CLUSTER,
-    remembered: Mapping[str, str] | None = None,
+    initial: Mapping[str, str] | None = None,
 ) -> None:
     """Create the status ConfigMap if it does not exist, because agents may patch it but not create it. Idempotent.
 
-    `remembered` is the data of an earlier status, with which a newly created ConfigMap is initialized.
+    `initial` is the data of an earlier status, with which a newly created ConfigMap is initialized.
     """
-    _upsert(api, namespace, instance, owner, {}, architecture=architecture, initial=remembered)
+    _upsert(api, namespace, instance, owner, {}, architecture=architecture, initial=initial)
 
 
-def write_seen(api: Api, namespace: str, instance: str, status: InstanceStatus) -> None:
+def write_observed_status(api: Api, namespace: str, instance: str, status: InstanceStatus) -> None:
     """Write the status fields that an agent observes.
 
     Fields that an observation does not determine, such as `declared` and `destroying`, are left unchanged. `formed` can
-    be set but is never cleared. Raises ApiNotFound if the status does not exist, or another KubeError.
+    be set but is never cleared. Raises ApiNotFoundError if the status does not exist, or another KubeError.
     """
     data = {
         key: value
@@ -152,7 +152,7 @@ def write_seen(api: Api, namespace: str, instance: str, status: InstanceStatus) 
 def write_empty(api: Api, namespace: str, instance: str, *, empty: bool) -> None:
     """Record whether a replication group has no keys. Idempotent.
 
-    Raises ApiNotFound if the status does not exist, or another KubeError.
+    Raises ApiNotFoundError if the status does not exist, or another KubeError.
     """
     path = path_of("v1", "configmaps", namespace, status_name(instance))
     api.merge(path, {"data": {"empty": "true" if empty else None}})
@@ -168,18 +168,18 @@ def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:
     if config_map is not None and (other := parse_status(config_map).owner) not in ("", owner):
         return other
     delete_desired_state(api, namespace, instance, owner)
-    with suppress(ApiNotFound):
+    with suppress(ApiNotFoundError):
         _upsert(api, namespace, instance, owner, {"destroying": "true", "observedAt": _now()})
     return ""
 
 
-def remove_traces(api: Api, namespace: str, instance: str, owners: Collection[str]) -> None:
+def delete_runtime_objects(api: Api, namespace: str, instance: str, owners: Collection[str]) -> None:
     """Delete the instance's status and desired-state ConfigMaps, Leases and EndpointSlices. Idempotent.
 
     Only objects that belong to one of `owners` are deleted.
     """
     for version, plural, name in (
-        ("v1", "configmaps", declared_name(instance)),
+        ("v1", "configmaps", desired_state_name(instance)),
         ("v1", "configmaps", status_name(instance)),
         ("coordination.k8s.io/v1", "leases", instance),
         ("coordination.k8s.io/v1", "leases", primary_lease_name(instance)),
@@ -194,21 +194,21 @@ def remove_traces(api: Api, namespace: str, instance: str, owners: Collection[st
 
 def render_status(status: InstanceStatus) -> dict[str, str | None]:
     """Serialize the status as ConfigMap data for a merge patch, in which None removes a key."""
-    declared = status.declared
+    declared = status.desired
     return {
         "phase": status.phase,
         "conditions": _json(status.conditions),
         "layout": _json(status.layout),
         "primaries": _json(status.primaries),
         "serverVersion": status.server_version,
-        "done": _json(list(status.done)[-_MAX_STEPS_KEPT:]),
+        "done": _json(list(status.applied_steps)[-_MAX_STEPS_KEPT:]),
         "failure": status.failure or None,
-        "failureOf": status.failure_of if status.failure and status.failure_of else None,
+        "failureOf": status.failed_process if status.failure and status.failed_process else None,
         "failureDetails": _json(status.failure_details) if status.failure else None,
         "formed": "true" if status.formed else None,
         "finished": "true" if status.finished else None,
         "destroying": "true" if status.destroying else None,
-        "handedOver": status.handed_over or None,
+        "handedOver": status.switchover_id or None,
         "empty": "true" if status.empty else None,
         "shards": str(status.shards) if status.shards else None,
         "declared": None if declared is None else _json(declared.published(formed=False)),
@@ -226,17 +226,17 @@ def parse_status(config_map: Object) -> InstanceStatus:
         layout=parse_layout(data),
         primaries=_load_map(data, "primaries"),
         server_version=data.get("serverVersion", ""),
-        done=_load(data, "done", tuple[str, ...]) or (),
+        applied_steps=_load(data, "done", tuple[str, ...]) or (),
         failure=data.get("failure", ""),
-        failure_of=data.get("failureOf", ""),
+        failed_process=data.get("failureOf", ""),
         failure_details=_load(data, "failureDetails", FailureDetails) or FailureDetails(),
         formed=data.get("formed") == "true",
         finished=data.get("finished") == "true",
         destroying=data.get("destroying") == "true",
-        handed_over=data.get("handedOver", ""),
+        switchover_id=data.get("handedOver", ""),
         empty=data.get("empty") == "true",
         shards=int(shards) if (shards := data.get("shards") or "").isdecimal() else 0,
-        declared=_load(data, "declared", DesiredState),
+        desired=_load(data, "declared", DesiredState),
         observed_at=data.get("observedAt", ""),
         observer=data.get("observer", ""),
         owner=str((config_map["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
@@ -303,14 +303,14 @@ def _now() -> str:
 # include a timestamp.
 
 NORMAL, WARNING = "Normal", "Warning"
-#: The limit on step Events per `Recorder`. Without it, a cluster of 128 shards would flood the namespace.
+#: The limit on step Events per `EventRecorder`. Without it, a cluster of 128 shards would flood the namespace.
 MAX_EVENTS = 64
 #: Up to this many shards, a phase is recorded on every StatefulSet. Above it, only on the first.
 MAX_SHARDS_WITH_PHASE_EVENTS = 12
 
 
 @dataclass
-class Recorder:
+class EventRecorder:
     """A writer of one instance's Events. API errors are not raised, because they must not abort the operation.
 
     Attributes:
@@ -335,11 +335,11 @@ class Recorder:
         """Record an applied step on the StatefulSets of the two lowest `shards`, or of shard 0 if there are none."""
         self._record(sorted(shards)[:2] or [0], NORMAL, "TopologyChanged", message)
 
-    def phase(self, phase: str, message: str, *, bad: bool) -> None:
-        """Record that a phase was reached, as a Warning if `bad` is true."""
+    def phase(self, phase: str, message: str, *, warning: bool) -> None:
+        """Record that a phase was reached, as a Warning if `warning` is true."""
         shards = range(len(self._by_name)) if len(self._by_name) <= MAX_SHARDS_WITH_PHASE_EVENTS else range(1)
         # The final outcome is exempt from `MAX_EVENTS`.
-        self._record(shards, WARNING if bad else NORMAL, phase, message, always=True)
+        self._record(shards, WARNING if warning else NORMAL, phase, message, always=True)
 
     def _record(self, shards: Iterable[int], kind: str, reason: str, message: str, *, always: bool = False) -> None:
         for shard in shards:
@@ -348,12 +348,16 @@ class Recorder:
                 continue
             self.written += 1
             try:
-                record(self.api, workload, kind=kind, reason=reason, message=message, create_only=self.create_only)
+                record_event(
+                    self.api, workload, kind=kind, reason=reason, message=message, create_only=self.create_only
+                )
             except KubeError as error:
                 self.failed = str(error)
 
 
-def record(api: Api, involved: Object, *, kind: str, reason: str, message: str, create_only: bool = False) -> None:
+def record_event(
+    api: Api, involved: Object, *, kind: str, reason: str, message: str, create_only: bool = False
+) -> None:
     """Create an Event on the object `involved`, or increment the count of an identical one. Raises KubeError."""
     metadata = involved["metadata"]
     namespace = str(metadata["namespace"])
@@ -385,7 +389,7 @@ def record(api: Api, involved: Object, *, kind: str, reason: str, message: str, 
     }
     try:
         api.create(collection, body)
-    except ApiConflict:
+    except ApiConflictError:
         if create_only:
             return  # An identical Event was created in the same millisecond.
         path = f"{collection}/{name}"

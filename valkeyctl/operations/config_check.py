@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from valkeyctl.dataplane.client import Dialer, Session
-from valkeyctl.dataplane.errors import ErrorReply, ValkeyctlError
-from valkeyctl.dataplane.info import differing, directive, pairs_of
+from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
+from valkeyctl.dataplane.info import changed_settings, directive, parse_config_get
 from valkeyctl.dataplane.model import Endpoint, Member, one_line
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.labels import (
     NAME_LABEL,
@@ -25,12 +25,12 @@ from valkeyctl.kube.labels import (
     REFUSED_REASON,
     instance_labels,
 )
-from valkeyctl.kube.pods import NO_ROOM, facts_of, last_words, pod_facts
+from valkeyctl.kube.pods import NO_CAPACITY_REASONS, exit_message_of, pod_state_of, read_pod_states
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import Place
-from valkeyctl.operations.session import api_of
+from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.session import kube_client
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The dry-run Job, which starts a server with the given directives and stops it again.
@@ -118,12 +118,12 @@ def outcome_of(pod: Object) -> Outcome | None:
     for container in (pod.get("status") or {}).get("containerStatuses") or []:
         terminated = (container.get("state") or {}).get("terminated")
         if container.get("name") == "trial" and terminated:
-            code, output = int(terminated.get("exitCode") or 0), last_words(str(terminated.get("message") or ""))
+            code, output = int(terminated.get("exitCode") or 0), exit_message_of(str(terminated.get("message") or ""))
             if 0 < code < _FIRST_RUNTIME_EXIT_CODE:
                 return Outcome(refusal=output or f"the server exited with code {code}")
             return Outcome(skip_reason=f"the server did not run: {output or terminated.get('reason')}" if code else "")
-    facts = facts_of(Member(0, 0), pod, None)
-    if facts.stuck or facts.reason in NO_ROOM:
+    facts = pod_state_of(Member(0, 0), pod, None)
+    if facts.stuck or facts.reason in NO_CAPACITY_REASONS:
         return Outcome(skip_reason=one_line(f"{facts.reason}: {facts.message}"))
     return None
 
@@ -203,7 +203,7 @@ _UNSAFE_TO_TEST = ("maxmemory", "appendonly", "save", "cluster-node-timeout", "m
 """Directives with effects that outlast an immediate revert: evictions, a new file, a failed peer, rejected writes."""
 
 
-class SettingRefused(ValkeyctlError):  # noqa: N818 - named after the event
+class ConfigRejectedError(ValkeyctlError):
     """A server rejected a desired directive. No configuration was written."""
 
 
@@ -230,7 +230,7 @@ class ConfigUnderTest:
     placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
 
 
-def dry_run(place: Place, desired: ConfigUnderTest, *, live: bool, at_start: bool, engine: Engine) -> None:
+def dry_run(place: InstanceRef, desired: ConfigUnderTest, *, live: bool, at_start: bool, engine: Engine) -> None:
     """Test the desired directives, and raise SettingRefused with the server's message if it rejects one.
 
     If the dry-run Job cannot run, that is logged and the update continues.
@@ -244,17 +244,17 @@ def dry_run(place: Place, desired: ConfigUnderTest, *, live: bool, at_start: boo
         _test_in_job(place, desired, engine)
 
 
-def _test_on_running_server(place: Place, desired: ConfigUnderTest) -> bool:
+def _test_on_running_server(place: InstanceRef, desired: ConfigUnderTest) -> bool:
     """Test the live directives on a running server, and return whether a suitable server was found.
 
     The test reverts its changes immediately. If that fails, the server's agent reverts them within seconds.
     """
-    api = api_of(place)
+    api = kube_client(place)
     test_server: Endpoint | None = None
-    refusal: ErrorReply | None = None
+    refusal: ReplyError | None = None
     with suppress(ValkeyctlError):  # Later steps report unreachable servers.
         credentials = read_credentials(api, place.namespace, desired.credentials, instance=place.instance)
-        endpoints = Directory(api, place.namespace, place.instance, desired.port)()
+        endpoints = MemberDiscovery(api, place.namespace, place.instance, desired.port)()
         dialer = dialer_for(place.transport, api, place.namespace, credentials)
         test_server = _pick_test_server(dialer, list(endpoints.values()), desired.version)
         if test_server is not None:
@@ -264,20 +264,20 @@ def _test_on_running_server(place: Place, desired: ConfigUnderTest) -> bool:
     return test_server is not None
 
 
-def _test_in_job(place: Place, desired: ConfigUnderTest, engine: Engine) -> None:
+def _test_in_job(place: InstanceRef, desired: ConfigUnderTest, engine: Engine) -> None:
     directives = {"cluster-enabled": "yes" if desired.cluster else "no", **desired.at_start, **desired.live}
     text = "".join(f"{directive(name, value)}\n" for name, value in directives.items())
 
     job = DryRun(place.namespace, place.instance, place.owner, desired.image, text, desired.placement)
-    outcome = run_dry_run_job(api_of(place), job, engine.waiting)
+    outcome = run_dry_run_job(kube_client(place), job, engine.waiting)
     if outcome.refusal:
         raise _refused(f"a temporary server with image {desired.image}", outcome.refusal)
     if outcome.skip_reason:
         engine.info(f"skipped the config dry run: {outcome.skip_reason}")
 
 
-def _refused(server: str, cause: str, where: str = "") -> SettingRefused:
-    return SettingRefused(
+def _refused(server: str, cause: str, where: str = "") -> ConfigRejectedError:
+    return ConfigRejectedError(
         f"{server} rejected the config; nothing was written",
         where=where,
         cause=cause,
@@ -285,7 +285,7 @@ def _refused(server: str, cause: str, where: str = "") -> SettingRefused:
     )
 
 
-def _try_on(endpoint: Endpoint, dialer: Dialer, settings: Mapping[str, str]) -> ErrorReply | None:
+def _try_on(endpoint: Endpoint, dialer: Dialer, settings: Mapping[str, str]) -> ReplyError | None:
     """Apply the settings with `CONFIG SET` and revert them. Return the error reply, or None if they are accepted.
 
     Raises ValkeyctlError if the connection fails.
@@ -295,13 +295,13 @@ def _try_on(endpoint: Endpoint, dialer: Dialer, settings: Mapping[str, str]) -> 
         current = _config_get(session, settings)
         # A directive that this server lacks belongs to another version. Unknown names are reported elsewhere.
         testable = {name: value for name, value in settings.items() if name in current and name not in _UNSAFE_TO_TEST}
-        changed = differing(testable, current)
+        changed = changed_settings(testable, current)
         if not changed:
             return None
-        reply = session.ask([("CONFIG", "SET", *_config_args(changed))])[0]
-        if isinstance(reply, ErrorReply):
+        reply = session.execute([("CONFIG", "SET", *_config_args(changed))])[0]
+        if isinstance(reply, ReplyError):
             return reply
-        session.ask([("CONFIG", "SET", *_config_args({name: current[name] for name in changed}))])
+        session.execute([("CONFIG", "SET", *_config_args({name: current[name] for name in changed}))])
         return None
     finally:
         session.close()
@@ -316,7 +316,7 @@ def _pick_test_server(dialer: Dialer, endpoints: list[Endpoint], version: str) -
         try:
             session = Session(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)
             try:
-                reply = session.ask([("INFO", "server", "replication")])[0]
+                reply = session.execute([("INFO", "server", "replication")])[0]
             finally:
                 session.close()
         except ValkeyctlError:
@@ -335,8 +335,8 @@ def _same_minor_version(info: str, version: str) -> bool:
 
 
 def _config_get(session: Session, settings: Mapping[str, str]) -> dict[str, str]:
-    reply = session.ask([("CONFIG", "GET", *settings)])[0]
-    return pairs_of(reply) if isinstance(reply, list) else {}
+    reply = session.execute([("CONFIG", "GET", *settings)])[0]
+    return parse_config_get(reply) if isinstance(reply, list) else {}
 
 
 def _config_args(settings: Mapping[str, str]) -> Iterator[str]:
@@ -357,7 +357,7 @@ _FIX_SETTING_REMEDY = "Correct the rejected setting under `config`, and run `pul
 _AGENT_LOGS_REMEDY = "Check the agent logs of these Pods with `kubectl logs <pod> -c agent`."
 
 
-class SettingsDiffer(ValkeyctlError):  # noqa: N818 - named after the event
+class ConfigMismatchError(ValkeyctlError):
     """Members lack the desired directives. The message gives the members, their values and the servers' errors."""
 
 
@@ -380,7 +380,7 @@ class VerifySession(Protocol):
         ...
 
     @property
-    def place(self) -> Place:
+    def place(self) -> InstanceRef:
         """Return the instance's location."""
         ...
 
@@ -390,7 +390,7 @@ class VerifySession(Protocol):
         ...
 
     @property
-    def directory(self) -> Directory:
+    def directory(self) -> MemberDiscovery:
         """Return the discovery of the members' endpoints."""
         ...
 
@@ -409,14 +409,18 @@ class Difference:
         return f"{self.name} on {self.member} is {actual}, expected {self.desired!r}"
 
 
-def await_settings(
-    session: VerifySession, *, deadline: float, tell: Callable[[str], None], may_go_on: Callable[[], None]
+def verify_config(
+    session: VerifySession,
+    *,
+    deadline: float,
+    show_progress: Callable[[str], None],
+    check_interrupted: Callable[[], None],
 ) -> list[str]:
     """Wait until every member has the desired live directives. Read-only.
 
     Waits at most `VERIFY_TIMEOUT_S` seconds, and not beyond `deadline` (monotonic time). Returns one warning for each
     mismatch that remains on an outdated Pod. Raises SettingsDiffer for any other mismatch, KubeError, or the errors of
-    `may_go_on`.
+    `check_interrupted`.
     """
     desired = session.live_settings
     if not desired:
@@ -424,14 +428,14 @@ def await_settings(
     until = min(time.monotonic() + VERIFY_TIMEOUT_S, deadline)
     with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
         while True:
-            may_go_on()
+            check_interrupted()
             diffs = differences(session, pool, desired)
             if not diffs:
                 return []
             if time.monotonic() >= until:
                 return _report_mismatches(session, diffs)
             more = f" and {len(diffs) - 1} more" if len(diffs) > 1 else ""
-            tell(f"waiting for the agents to apply the config: {diffs[0]}{more}")
+            show_progress(f"waiting for the agents to apply the config: {diffs[0]}{more}")
             time.sleep(_VERIFY_POLL_S)
 
 
@@ -441,10 +445,10 @@ def differences(session: VerifySession, pool: ConnectionPool, desired: Mapping[s
     wanted = {member: endpoints[member] for member in session.members if member in endpoints}
 
     def config_get(connection: Session) -> Mapping[str, str]:
-        reply = connection.ask([("CONFIG", "GET", *desired)])[0]
+        reply = connection.execute([("CONFIG", "GET", *desired)])[0]
         if isinstance(reply, ValkeyctlError):
             raise reply
-        return pairs_of(reply) if isinstance(reply, list) else {}
+        return parse_config_get(reply) if isinstance(reply, list) else {}
 
     replies = pool.each(wanted, config_get)
     mismatches: list[Difference] = []
@@ -452,13 +456,14 @@ def differences(session: VerifySession, pool: ConnectionPool, desired: Mapping[s
         result = replies.get(member, {})
         actual = {} if isinstance(result, ValkeyctlError) else result
         mismatches += [
-            Difference(member, name, value, actual.get(name)) for name, value in differing(desired, actual).items()
+            Difference(member, name, value, actual.get(name))
+            for name, value in changed_settings(desired, actual).items()
         ]
     return mismatches
 
 
 def _report_mismatches(session: VerifySession, found: list[Difference]) -> list[str]:
-    facts = {fact.member: fact for fact in pod_facts(session.directory, session.members)}
+    facts = {fact.member: fact for fact in read_pod_states(session.directory, session.members)}
     deferred = [diff for diff in found if diff.member in facts and facts[diff.member].outdated]
     wrong = [diff for diff in found if diff not in deferred]
     if not wrong:
@@ -467,7 +472,7 @@ def _report_mismatches(session: VerifySession, found: list[Difference]) -> list[
     more = f"; and {len(wrong) - _MAX_LISTED} more" if len(wrong) > _MAX_LISTED else ""
     pods = {facts[diff.member].pod for diff in wrong if diff.member in facts}
     refusals = _refusals(session.api, session.place.namespace, pods)
-    raise SettingsDiffer(
+    raise ConfigMismatchError(
         f"the config was not applied within {VERIFY_TIMEOUT_S:.0f} s: {shown}{more}",
         cause="; ".join(refusals),
         where=session.place.instance,

@@ -11,29 +11,29 @@ from valkeyctl.dataplane.client import Credentials, Dialer
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import MAX_REPLICAS, Endpoint, Member, Spec
-from valkeyctl.dataplane.pool import PATIENT_TIMEOUT_S, fan_out
+from valkeyctl.dataplane.pool import STATUS_TIMEOUT_S, fan_out
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.observe import observe as observe_group
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import Condition, Phase, Status, View
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import Members, read_desired_state
-from valkeyctl.kube.discovery import Directory, running_pods, shard_of
+from valkeyctl.kube.desired_state import GroupMembers, read_desired_state
+from valkeyctl.kube.discovery import MemberDiscovery, running_pods, shard_of
 from valkeyctl.kube.errors import DesiredStateError
 from valkeyctl.kube.pod_diagnosis import paused_condition
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.replication import (
     ReplicationObservation,
-    SentinelSide,
-    former_side_of,
-    look_at,
+    SentinelAccess,
+    observe_replication_group,
+    previous_sentinel_access_of,
 )
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status, recorded_primary
-from valkeyctl.operations.props import Place, place_outputs
-from valkeyctl.operations.rollout_plan import Versioned
-from valkeyctl.operations.session import api_of
-from valkeyctl.operations.switchover import FailoverMode, authority_of
+from valkeyctl.operations.props import InstanceRef, endpoint_outputs
+from valkeyctl.operations.rollout_plan import VersionedServer
+from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.switchover import FailoverMode, open_failover_mode
 from valkeyctl.operations.teardown import recorded_sentinels
 from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S, DriftQuery, Observation, Topology, health_outputs
 
@@ -56,7 +56,7 @@ def read_drift(topology: Topology, query: DriftQuery, *, was_ready: bool = False
     if observation.up_to_date or not was_ready or topology.desired.paused:
         return observation
     time.sleep(RETRY_DELAY_S)
-    return _compare(topology, replace(query, timeout_s=PATIENT_TIMEOUT_S))
+    return _compare(topology, replace(query, timeout_s=STATUS_TIMEOUT_S))
 
 
 def read_drift_briefly(topology: Topology, query: DriftQuery) -> Observation:
@@ -66,15 +66,15 @@ def read_drift_briefly(topology: Topology, query: DriftQuery) -> Observation:
         return Observation(up_to_date=False, problem=f"not all members responded within {BRIEF_TIMEOUT_S:g} s")
 
     results = fan_out(
-        (None,), lambda _: _compare(topology, query), max_parallel=1, timeout_s=BRIEF_TIMEOUT_S, late=timed_out
+        (None,), lambda _: _compare(topology, query), max_parallel=1, timeout_s=BRIEF_TIMEOUT_S, on_timeout=timed_out
     )
     return results[None]
 
 
 def _compare(topology: Topology, query: DriftQuery) -> Observation:
-    place = topology.desired.place
+    place = topology.desired.ref
     try:
-        api = api_of(place)
+        api = kube_client(place)
         status = read_status(api, place.namespace, place.instance)
         query = replace(query, formed=query.formed or bool(status and status.formed))
         published = False
@@ -91,11 +91,11 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
 
 def _compare_paused(topology: Topology, api: Api) -> Observation:
     """Observe a paused instance without connecting to any server. A running Pod counts as drift."""
-    place = topology.desired.place
-    running = running_pods(Directory(api, place.namespace, place.instance, topology.desired.port))
+    place = topology.desired.ref
+    running = running_pods(MemberDiscovery(api, place.namespace, place.instance, topology.desired.port))
     health = health_outputs(Phase.DEGRADED if running else Phase.PAUSED, [paused_condition(running)])
     # There is no step to list: the Kubernetes provider scales the StatefulSet to zero, and `Preflight` previews that.
-    return Observation(up_to_date=not running, outputs={**health, **place_outputs(topology.desired)})
+    return Observation(up_to_date=not running, outputs={**health, **endpoint_outputs(topology.desired)})
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -109,32 +109,37 @@ class LiveCluster:
     """A spec derived from an instance's existing StatefulSets, with the clients that reach their Pods."""
 
     api: Api
-    directory: Directory
+    directory: MemberDiscovery
     dialer: Dialer
     spec: Spec
 
-    def look(self) -> View:
+    def observe(self) -> View:
         """Observe all existing members as cluster nodes."""
         return observe(self.spec, self.directory(), self.dialer, timeout_s=REPLY_TIMEOUT_S)
 
-    def servers(self, shards: int | None) -> Collection[Versioned]:
+    def servers(self, shards: int | None) -> Collection[VersionedServer]:
         """Return the reachable servers. `shards` is the desired shard count, or None for a replication group.
 
         Shards that are being removed and have no slots or keys are omitted, because they hold no data.
         """
         if shards is not None:
-            nodes = self.look().nodes
+            nodes = self.observe().nodes
             kept = {*range(shards), *(member.shard for member, node in nodes.items() if node.slots or node.keys)}
             return [node for member, node in nodes.items() if member.shard in kept]
         spec = ReplicationSpec(self.spec.instance, self.spec.replicas)
         return observe_group(spec, self.directory(), self.dialer, timeout_s=REPLY_TIMEOUT_S).nodes.values()
 
 
-def present(place: Place, *, port: int, credentials: SecretReference, patience_s: float = 0.0) -> LiveCluster | None:
-    """Return the existing instance, or None if it has no StatefulSet. Raises SecretMissing or another KubeError."""
-    api = api_of(place, patience_s=patience_s)
-    directory = Directory(api, place.namespace, place.instance, port)
-    sizes = sizes_of(place, directory)
+def find_cluster(
+    place: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0
+) -> LiveCluster | None:
+    """Return the existing instance, or None if it has no StatefulSet.
+
+    Raises SecretMissingError or another KubeError.
+    """
+    api = kube_client(place, retry_s=retry_s)
+    directory = MemberDiscovery(api, place.namespace, place.instance, port)
+    sizes = statefulset_sizes(place, directory)
     if not sizes:
         return None
     resolved = read_credentials(api, place.namespace, credentials, instance=place.instance)
@@ -146,7 +151,7 @@ def present(place: Place, *, port: int, credentials: SecretReference, patience_s
     return LiveCluster(api, directory, dialer, spec)
 
 
-def sizes_of(place: Place, directory: Directory, shards: int | None = None) -> Sequence[int]:
+def statefulset_sizes(place: InstanceRef, directory: MemberDiscovery, shards: int | None = None) -> Sequence[int]:
     """Return `spec.replicas` of each shard's StatefulSet, indexed by shard, with 0 for a missing StatefulSet.
 
     `shards` limits the result to the first shards, which excludes those that only await deletion.
@@ -164,14 +169,14 @@ class LiveGroup:
     """An existing replication group, with the clients that reach it. `spec` has the StatefulSet's current size."""
 
     api: Api
-    place: Place
+    place: InstanceRef
     status: InstanceStatus | None
     credentials: Credentials
-    directory: Directory
+    directory: MemberDiscovery
     dialer: Dialer
     spec: ReplicationSpec
-    side: SentinelSide | None
-    by_lease: bool
+    sentinels: SentinelAccess | None
+    uses_lease: bool
 
     @property
     def endpoints(self) -> Mapping[Member, Endpoint]:
@@ -179,51 +184,53 @@ class LiveGroup:
         return self.directory()
 
     @property
-    def recorded(self) -> int | None:
+    def last_primary(self) -> int | None:
         """Return the ordinal of the last primary according to the status, if it has one."""
         return recorded_primary(self.status)
 
-    def look(self) -> ReplicationObservation:
+    def observe(self) -> ReplicationObservation:
         """Observe the servers and any Sentinels. Raises KubeError."""
-        return look_at(
+        return observe_replication_group(
             self.spec,
             self.directory,
             self.dialer,
             timeout_s=REPLY_TIMEOUT_S,
-            side=self.side,
-            by_lease=self.by_lease,
-            recorded=self.recorded,
+            sentinel_access=self.sentinels,
+            uses_lease=self.uses_lease,
+            recorded=self.last_primary,
         )
 
-    def authority(self, stack: ExitStack) -> FailoverMode:
+    def failover_mode(self, stack: ExitStack) -> FailoverMode:
         """Return the group's current failover mode. Its connections close with `stack`."""
-        return authority_of(
+        return open_failover_mode(
             self.directory,
             self.place,
             self.dialer,
             self.spec.members,
             stack,
-            side=self.side,
-            by_lease=self.by_lease,
-            recorded=self.recorded,
+            side=self.sentinels,
+            by_lease=self.uses_lease,
+            recorded=self.last_primary,
         )
 
 
-def standing(place: Place, *, port: int, credentials: SecretReference, patience_s: float = 0.0) -> LiveGroup | None:
+def find_group(
+    place: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0
+) -> LiveGroup | None:
     """Return the existing replication group, or None if its StatefulSet is missing or scaled to zero.
 
-    Raises SecretMissing, StatusNotBelieved or another KubeError.
+    Raises SecretMissingError, UntrustedStatusError or another KubeError.
     """
-    api = api_of(place, patience_s=patience_s)
-    directory = Directory(api, place.namespace, place.instance, port)
+    api = kube_client(place, retry_s=retry_s)
+    directory = MemberDiscovery(api, place.namespace, place.instance, port)
     # The StatefulSet may have been scaled by hand beyond the supported number of replicas.
-    size = min(1 + MAX_REPLICAS, next(iter(sizes_of(place, directory)), 0))
+    size = min(1 + MAX_REPLICAS, next(iter(statefulset_sizes(place, directory)), 0))
     if size == 0:
         return None
     resolved = read_credentials(api, place.namespace, credentials, instance=place.instance)
     status = read_status(api, place.namespace, place.instance)
-    recorded_spec = status.declared if status else None
-    members = Members(place.namespace, place.instance, size - 1, port)
+    recorded_spec = status.desired if status else None
+    members = GroupMembers(place.namespace, place.instance, size - 1, port)
     return LiveGroup(
         api=api,
         place=place,
@@ -237,6 +244,8 @@ def standing(place: Place, *, port: int, credentials: SecretReference, patience_
             formed=bool(status and status.formed),
             empty=bool(status and status.empty),
         ),
-        side=former_side_of(recorded_sentinels(status, place), members, api, place.transport, resolved),
-        by_lease=bool(recorded_spec and recorded_spec.automatic_failover_s),
+        sentinels=previous_sentinel_access_of(
+            recorded_sentinels(status, place), members, api, place.transport, resolved
+        ),
+        uses_lease=bool(recorded_spec and recorded_spec.automatic_failover_s),
     )

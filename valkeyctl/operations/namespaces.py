@@ -7,10 +7,10 @@ from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.model import so_many
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.errors import ApiConflict, ApiError, ApiForbidden, ApiNotFound
+from valkeyctl.kube.errors import ApiConflictError, ApiError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     MANAGED_BY_LABEL,
@@ -95,7 +95,7 @@ def ensure_namespace(
     if existing is None:
         try:
             api.create("/api/v1/namespaces", body)
-        except ApiConflict:
+        except ApiConflictError:
             existing = api.get(path)
         else:
             return True
@@ -125,8 +125,10 @@ def delete_namespace(
         return f"kept namespace {name}: this stack did not create it"
     if not terminating(existing):
         try:
-            blockers = contents(api.patient(_LIST_RETRY_S), name, lambda kind, item: _is_transient(kind, item, owner))
-        except ApiForbidden as error:
+            blockers = contents(
+                api.with_retries(_LIST_RETRY_S), name, lambda kind, item: _is_transient(kind, item, owner)
+            )
+        except ApiForbiddenError as error:
             return f"kept namespace {name}: cannot list its contents ({error.problem})"
         if blockers:
             listing = ", ".join(blockers[:8]) + (f" and {len(blockers) - 8} more" if len(blockers) > 8 else "")
@@ -178,16 +180,16 @@ def wait_gone(api: Api, name: str, wait_s: float) -> Object | None:
 def contents(api: Api, namespace: str, ignored: Callable[[str, Object], bool]) -> list[str]:
     """Return "kind name" for each object in the namespace, except controller-created and `ignored` objects.
 
-    Raises ApiForbidden if a kind cannot be listed, because the namespace then cannot be shown to be empty.
+    Raises ApiForbiddenError if a kind cannot be listed, because the namespace then cannot be shown to be empty.
     """
 
     def listed(kind: tuple[str, str, str]) -> list[str]:
         version, plural, name = kind
         try:
             items = api.items(path_of(version, plural, namespace), metadata_only=True)
-        except ApiNotFound:
+        except ApiNotFoundError:
             return []
-        except ApiForbidden:
+        except ApiForbiddenError:
             raise
         except ApiError as error:
             if error.status == 405:
@@ -254,11 +256,11 @@ class RemovedInstance:
 
     def _data(self) -> str:
         if self.deleted:
-            return f"its data and {so_many(self.deleted, 'PVC')} are permanently deleted"
+            return f"its data and {pluralize(self.deleted, 'PVC')} are permanently deleted"
         if self.kept and not self.written:
-            return f"its data is permanently deleted, because it is not persisted to its {so_many(self.kept, 'PVC')}"
+            return f"its data is permanently deleted, because it is not persisted to its {pluralize(self.kept, 'PVC')}"
         if self.kept:
-            return f"its data is retained on {so_many(self.kept, 'PVC')} (`reclaimPolicy: Retain`)"
+            return f"its data is retained on {pluralize(self.kept, 'PVC')} (`reclaimPolicy: Retain`)"
         return "its data is permanently deleted, because it has no PVCs"
 
 
@@ -295,7 +297,7 @@ def _with_volumes(instance: str, claims: Collection[Object], *, written: bool) -
 
 def _is_persisted(status: InstanceStatus | None) -> bool:
     """Return whether the volumes hold the data. Servers without persistence still save it before a pause."""
-    return status is None or status.declared is None or status.declared.persistent or status.phase == Phase.PAUSED
+    return status is None or status.desired is None or status.desired.persistent or status.phase == Phase.PAUSED
 
 
 def _instance(item: Object) -> str:

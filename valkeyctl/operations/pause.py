@@ -10,23 +10,23 @@ from typing import Any, ClassVar, Protocol, TypeVar
 
 from valkeyctl.dataplane.client import Dialer
 from valkeyctl.dataplane.cluster.pause import (
-    disk_troubles,
-    hold_writes,
+    aof_problems,
+    disk_problems,
     in_sync_with_primary,
-    log_troubles,
+    pause_writes,
     plan_pause,
-    release_writes,
     serving_primaries,
-    silent_shards,
-    tell_settings,
+    set_config,
+    shards_without_primary,
+    unpause_writes,
 )
-from valkeyctl.dataplane.cluster.reconcile import converge
-from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded, Interrupted, ValkeyctlError
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import DiskProblem
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.plan import Done, Plan, Round
+from valkeyctl.dataplane.plan import Done, Plan, Steps
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.replication.apply import converge as converge_group
+from valkeyctl.dataplane.replication.apply import reconcile_replication as converge_group
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Action
@@ -38,23 +38,23 @@ from valkeyctl.kube.desired_state import (
     read_desired_state,
     write_desired_state,
 )
-from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import DesiredStateError
-from valkeyctl.kube.pods import pod_facts
+from valkeyctl.kube.pods import read_pod_states
 from valkeyctl.kube.status import read_status, write_status
-from valkeyctl.operations.drift import LiveCluster, LiveGroup, present, sizes_of, standing
-from valkeyctl.operations.pod_wait import put_back_labels
+from valkeyctl.operations.drift import LiveCluster, LiveGroup, find_cluster, find_group, statefulset_sizes
+from valkeyctl.operations.pod_wait import restore_selector_labels
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import Place
+from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout_plan import serving_primary
-from valkeyctl.operations.session import api_of, hold_for_up
-from valkeyctl.operations.switchover import FailoverMode, informed_of
+from valkeyctl.operations.session import hold_update_lease, kube_client
+from valkeyctl.operations.switchover import FailoverMode, spec_with_fresh_primary
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The pause flag in the desired state that is published to the agents, for all topologies.
 
 
-def read_told(api: Api, place: Place) -> DesiredState | None:
+def read_published_state(api: Api, place: InstanceRef) -> DesiredState | None:
     """Return the desired state published to the agents. Raises KubeError.
 
     Returns None if it is missing or unreadable, in which case the update rewrites it.
@@ -65,20 +65,20 @@ def read_told(api: Api, place: Place) -> DesiredState | None:
         return None
 
 
-def _publish_paused(api: Api, place: Place, *, paused: bool) -> None:
+def _publish_paused(api: Api, place: InstanceRef, *, paused: bool) -> None:
     """Set the pause flag in the agents' desired state and in the status, in each case only if it exists."""
-    published = read_told(api, place)
+    published = read_published_state(api, place)
     if published is not None and published.paused is not paused:
         write_desired_state(api, place.namespace, replace(published, owner=place.owner, paused=paused))
     status = read_status(api, place.namespace, place.instance)
-    if status is not None and status.declared is not None and status.declared.paused is not paused:
-        declared = replace(status.declared, paused=paused)
-        write_status(api, place.namespace, place.instance, place.owner, replace(status, declared=declared))
+    if status is not None and status.desired is not None and status.desired.paused is not paused:
+        declared = replace(status.desired, paused=paused)
+        write_status(api, place.namespace, place.instance, place.owner, replace(status, desired=declared))
 
 
-def holds_data(api: Api, place: Place) -> bool:
+def holds_data(api: Api, place: InstanceRef) -> bool:
     """Return whether the instance has been Ready, per its status or published state, and is not being destroyed."""
-    status, published = read_status(api, place.namespace, place.instance), read_told(api, place)
+    status, published = read_status(api, place.namespace, place.instance), read_published_state(api, place)
     formed = bool(status and status.formed) or bool(published and published.formed)
     return formed and not (status and status.destroying)
 
@@ -108,7 +108,7 @@ _CANNOT_PAUSE = "cannot pause without risking data loss"
 
 
 @dataclass(frozen=True)
-class Pausing:
+class PauseSpec:
     """The live directives of a paused instance, and the settings to connect to its servers.
 
     `shards` is a cluster's desired shard count. Shards beyond it own no slots, and Pulumi deletes them at the end of
@@ -122,23 +122,26 @@ class Pausing:
     is_cluster: bool = True
 
 
-def to_do(place: Place, *, paused: bool, shards: int | None = None, beside: str = "") -> str:
+def describe_pause(place: InstanceRef, *, paused: bool, shards: int | None = None, pods_suffix: str = "") -> str:
     """Return a preview line for a pause or resume, or "" if there is nothing to do or the API server is unreachable.
 
-    `shards` is as for `Pausing`. `beside` is text to insert after the Pod count, naming what else stops or starts.
+    `shards` is as for `PauseSpec`. `pods_suffix` is text to insert after the Pod count, naming what else stops or
+    starts.
     """
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        api = api_of(place)
-        directory = Directory(api, place.namespace, place.instance)
+        api = kube_client(place)
+        directory = MemberDiscovery(api, place.namespace, place.instance)
         if paused:
-            pods = sum(sizes_of(place, directory, shards))
-            return f"stop {_describe_pods(pods)}{beside}; the data stays on {_describe_volumes(pods)}" if pods else ""
-        published = read_told(api, place)
+            pods = sum(statefulset_sizes(place, directory, shards))
+            return (
+                f"stop {_describe_pods(pods)}{pods_suffix}; the data stays on {_describe_volumes(pods)}" if pods else ""
+            )
+        published = read_published_state(api, place)
         if published is not None and published.paused:
             pods = len(published.members)
-            if sum(sizes_of(place, directory, shards)) == pods:
+            if sum(statefulset_sizes(place, directory, shards)) == pods:
                 return "cancel an unfinished pause: no Pod was stopped, and blocked writes resume"
-            return f"start {_describe_pods(pods)}{beside} with the data on {_describe_volumes(pods)}"
+            return f"start {_describe_pods(pods)}{pods_suffix} with the data on {_describe_volumes(pods)}"
     return ""
 
 
@@ -150,11 +153,11 @@ def _describe_volumes(count: int) -> str:
     return "its volume" if count == 1 else f"their {count} volumes"
 
 
-def pause(place: Place, desired: Pausing, engine: Engine, show_progress: Callable[[str], None]) -> None:
+def pause(place: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: Callable[[str], None]) -> None:
     """Prepare all running members to stop in any order without losing a write. Idempotent.
 
     On return, writes are paused for at most `WRITE_PAUSE_S` seconds. Does nothing if the instance has never been Ready.
-    Raises Blocked, after undoing the preparation, and LeaseHeld, Interrupted or KubeError.
+    Raises BlockedError, after undoing the preparation, and LeaseHeldError, ReconcileInterruptedError or KubeError.
     """
 
     def progress(report: Progress) -> None:
@@ -167,10 +170,10 @@ def pause(place: Place, desired: Pausing, engine: Engine, show_progress: Callabl
             return
         live = instance.live
         # A Pod that its StatefulSet does not select would keep running and accepting writes.
-        for step in put_back_labels(live.api, pod_facts(live.directory, sorted(instance.members))):
+        for step in restore_selector_labels(live.api, read_pod_states(live.directory, sorted(instance.members))):
             engine.info(step.message)
         in_sync = _await_in_sync(instance, engine)
-        lease = stack.enter_context(hold_for_up(live.api, place, engine, show_progress))
+        lease = stack.enter_context(hold_update_lease(live.api, place, engine, show_progress))
 
         def check_interrupted() -> None:
             engine.require()
@@ -182,46 +185,48 @@ def pause(place: Place, desired: Pausing, engine: Engine, show_progress: Callabl
         except ValkeyctlError as error:
             # The agents revert the directives, because they differ from the ConfigMap.
             with suppress(ValkeyctlError):  # A failed cleanup must not hide the original error.
-                release_writes(live.dialer, live.directory())
-                if not isinstance(error, Interrupted):  # After an interruption, the Lease may have a new holder.
+                unpause_writes(live.dialer, live.directory())
+                if not isinstance(
+                    error, ReconcileInterruptedError
+                ):  # After an interruption, the Lease may have a new holder.
                     _publish_paused(live.api, place, paused=False)
             raise
     engine.info(f"paused writes; in-sync replicas have caught up: {_describe_pods(len(instance.members))} can stop")
 
 
-def wake(place: Place, desired: Pausing, engine: Engine, show_progress: Callable[[str], None]) -> None:
+def resume(place: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: Callable[[str], None]) -> None:
     """Clear the pause flag before the Pods start, so that their agents may reconcile again. Idempotent.
 
-    Servers that are still running after an interrupted pause resume accepting writes. Raises LeaseHeld, Interrupted or
-    KubeError.
+    Servers that are still running after an interrupted pause resume accepting writes. Raises LeaseHeldError,
+    Interrupted or KubeError.
     """
-    published = read_told(api_of(place), place)
+    published = read_published_state(kube_client(place), place)
     if published is None or not published.paused:
         return
-    api = api_of(place, patience_s=_API_RETRY_S)
-    live = present(place, port=desired.port, credentials=desired.credentials, patience_s=_API_RETRY_S)
-    with hold_for_up(api, place, engine, show_progress):
+    api = kube_client(place, retry_s=_API_RETRY_S)
+    live = find_cluster(place, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    with hold_update_lease(api, place, engine, show_progress):
         _publish_paused(api, place, paused=False)
         if live is not None:
-            release_writes(live.dialer, live.directory())
+            unpause_writes(live.dialer, live.directory())
 
 
 def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine) -> frozenset[Member]:
     """Wait up to `SYNC_TIMEOUT_S` seconds for all members to be in sync, and return those that are.
 
-    This runs without the Lease, because the agents may need it for repairs. Raises Blocked if a shard has running
+    This runs without the Lease, because the agents may need it for repairs. Raises BlockedError if a shard has running
     servers but no reachable primary, because their data may not be on any volume.
     """
     try:
         instance.wait_for_sync(
             instance.members, exactly=False, timeout_s=SYNC_TIMEOUT_S, check_interrupted=engine.require
         )
-    except DeadlineExceeded as error:
+    except DeadlineExceededError as error:
         view = instance.observe()
         shards = instance.shards_without_primary(view)
-        pods = pod_facts(instance.live.directory, sorted(m for m in instance.members if m.shard in shards))
-        if running := [pod.pod for pod in pods if pod.server_runs or pod.lacks]:
-            raise Blocked(
+        pods = read_pod_states(instance.live.directory, sorted(m for m in instance.members if m.shard in shards))
+        if running := [pod.pod for pod in pods if pod.server_running or pod.missing_labels]:
+            raise BlockedError(
                 _CANNOT_PAUSE,
                 where=instance.live.spec.instance,
                 cause=f"no primary is reachable for the running Pods {', '.join(running)}, so their data may not be "
@@ -249,26 +254,26 @@ def _quiesce(
     if settings.get("appendonly") == "yes":
         _require_complete_aof(live.dialer, endpoints())
     directives = {name: settings[name] for name in _SHUTDOWN_DIRECTIVES if name in settings}
-    _refuse_on_problems(tell_settings(live.dialer, endpoints(), directives))
+    _refuse_on_problems(set_config(live.dialer, endpoints(), directives))
     primaries = _pause_primaries(instance, members, check_interrupted)
-    _refuse_on_problems(disk_troubles(live.dialer, primaries))
+    _refuse_on_problems(disk_problems(live.dialer, primaries))
     if instance.may_promote_on_shutdown:
         # The replicas have caught up, so writes can be paused on them too. The last one to stop may have been promoted
         # by then, and would accept writes that no other volume has.
-        _refuse_on_problems(hold_writes(live.dialer, endpoints(), for_s=WRITE_PAUSE_S))
+        _refuse_on_problems(pause_writes(live.dialer, endpoints(), for_s=WRITE_PAUSE_S))
 
 
 def _require_complete_aof(dialer: Dialer, endpoints: Mapping[Member, Endpoint]) -> None:
-    """Wait up to `AOF_REWRITE_TIMEOUT_S` seconds for AOF rewrites. Raises Blocked if a server has no complete AOF.
+    """Wait up to `AOF_REWRITE_TIMEOUT_S` seconds for AOF rewrites. Raises BlockedError if a server has no complete AOF.
 
     That happens after `appendonly` was enabled in this update or in an interrupted one, and the server would exit
     without saving. A member that has passed is not checked again: its AOF stays valid until a rewrite replaces it.
     """
     until = time.monotonic() + AOF_REWRITE_TIMEOUT_S
-    problems = log_troubles(dialer, endpoints)
+    problems = aof_problems(dialer, endpoints)
     while DiskProblem.AOF_REWRITING in problems.values() and time.monotonic() < until:
         time.sleep(0.5)
-        problems = log_troubles(dialer, {member: endpoints[member] for member in problems})
+        problems = aof_problems(dialer, {member: endpoints[member] for member in problems})
     _refuse_on_problems(
         problems,
         remedy="If you just enabled `appendonly`, revert it, or run `pulumi up` without `paused` and pause after the "
@@ -282,20 +287,20 @@ def _pause_primaries(
     """Pause writes on the primaries, wait for their replicas among `members` to catch up, and return the primaries.
 
     A primary that was briefly unreachable has kept accepting writes, so the procedure repeats if a new one appears.
-    Raises Blocked.
+    Raises BlockedError.
     """
     primaries = instance.primaries(instance.observe())
     paused: dict[Member, Endpoint] = {}
     for _ in range(_WRITE_PAUSE_ATTEMPTS):
         paused |= primaries
         check_interrupted()
-        _refuse_on_problems(hold_writes(instance.live.dialer, paused, for_s=WRITE_PAUSE_S))
+        _refuse_on_problems(pause_writes(instance.live.dialer, paused, for_s=WRITE_PAUSE_S))
         try:
             view = instance.wait_for_sync(
                 members, exactly=True, timeout_s=CATCH_UP_TIMEOUT_S, check_interrupted=check_interrupted
             )
-        except DeadlineExceeded as error:
-            raise Blocked(
+        except DeadlineExceededError as error:
+            raise BlockedError(
                 f"cannot pause: the replicas did not catch up within {CATCH_UP_TIMEOUT_S:.0f} s of CLIENT PAUSE",
                 where=instance.live.spec.instance,
                 cause=error.pending,
@@ -313,10 +318,10 @@ def _refuse_on_problems(
     problems: Mapping[Member, str | ValkeyctlError],
     remedy: str = "Check the logs of these Pods (`kubectl logs -c server`), and run `pulumi up` again.",
 ) -> None:
-    """Raise Blocked if any member has a problem that could lose data."""
+    """Raise BlockedError if any member has a problem that could lose data."""
     if problems:
         cause = "; ".join(f"{member}: {problems[member]}" for member in sorted(problems)[:4])
-        raise Blocked(_CANNOT_PAUSE, cause=cause, remedy=remedy)
+        raise BlockedError(_CANNOT_PAUSE, cause=cause, remedy=remedy)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -350,7 +355,7 @@ class _PauseTopology(Protocol[ViewT]):
     def wait_for_sync(
         self, members: frozenset[Member], *, exactly: bool, timeout_s: float, check_interrupted: Callable[[], None]
     ) -> ViewT:
-        """Wait until `members` are in sync, with equal offsets if `exactly` is set. Raises DeadlineExceeded."""
+        """Wait until `members` are in sync, with equal offsets if `exactly` is set. Raises DeadlineExceededError."""
         ...
 
     def primaries(self, view: ViewT) -> Mapping[Member, Endpoint]:
@@ -367,17 +372,17 @@ class _PauseTopology(Protocol[ViewT]):
 
 
 def _connect(
-    place: Place, desired: Pausing, progress: Callable[[Progress], None], stack: ExitStack
+    place: InstanceRef, desired: PauseSpec, progress: Callable[[Progress], None], stack: ExitStack
 ) -> _PauseTopology[Any] | None:
     """Return the existing instance, or None if it has no StatefulSet. Its connections close with `stack`."""
     if not desired.is_cluster:
-        group = standing(place, port=desired.port, credentials=desired.credentials, patience_s=_API_RETRY_S)
-        return group and _GroupPause(group, frozenset(group.spec.members), progress, group.authority(stack))
-    cluster = present(place, port=desired.port, credentials=desired.credentials, patience_s=_API_RETRY_S)
+        group = find_group(place, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+        return group and _GroupPause(group, frozenset(group.spec.members), progress, group.failover_mode(stack))
+    cluster = find_cluster(place, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
     if cluster is None:
         return None
     # A shard that is already scaled to zero has no members to stop.
-    sizes = sizes_of(place, cluster.directory, desired.shards)
+    sizes = statefulset_sizes(place, cluster.directory, desired.shards)
     members = frozenset(Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(size))
     return _ClusterPause(cluster, members, progress)
 
@@ -392,19 +397,19 @@ class _ClusterPause:
     progress: Callable[[Progress], None]
 
     def observe(self) -> View:
-        return self.live.look()
+        return self.live.observe()
 
     def wait_for_sync(
         self, members: frozenset[Member], *, exactly: bool, timeout_s: float, check_interrupted: Callable[[], None]
     ) -> View:
-        return converge(
+        return reconcile_cluster(
             self.live.spec,
             self.live.directory,
             self.live.dialer,
             deadline_s=timeout_s,
             progress=self.progress,
-            may_go_on=check_interrupted,
-            decide=lambda spec, view: plan_pause(spec, view, members=members, exactly=exactly),
+            check_interrupted=check_interrupted,
+            planner=lambda spec, view: plan_pause(spec, view, members=members, exactly=exactly),
         )
 
     def primaries(self, view: View) -> Mapping[Member, Endpoint]:
@@ -414,7 +419,7 @@ class _ClusterPause:
         return in_sync_with_primary(self.live.spec, view)
 
     def shards_without_primary(self, view: View) -> Collection[int]:
-        return silent_shards(self.live.spec, view)
+        return shards_without_primary(self.live.spec, view)
 
 
 @dataclass(frozen=True)
@@ -428,7 +433,7 @@ class _GroupPause:
     mode: FailoverMode
 
     def observe(self) -> ReplicationView:
-        return self.live.look().view
+        return self.live.observe().view
 
     def wait_for_sync(
         self, members: frozenset[Member], *, exactly: bool, timeout_s: float, check_interrupted: Callable[[], None]
@@ -439,18 +444,18 @@ class _GroupPause:
             self.live.dialer,
             deadline_s=timeout_s,
             progress=self.progress,
-            may_go_on=check_interrupted,
-            decide=lambda spec, view: plan_group_pause(
-                informed_of(view, self.mode, spec), view, members=members, exactly=exactly
+            check_interrupted=check_interrupted,
+            planner=lambda spec, view: plan_group_pause(
+                spec_with_fresh_primary(view, self.mode, spec), view, members=members, exactly=exactly
             ),
         )
 
     def primaries(self, view: ReplicationView) -> Mapping[Member, Endpoint]:
-        primary = serving_primary(self.mode.informed(self.live.spec), view)
+        primary = serving_primary(self.mode.with_primary(self.live.spec), view)
         return {} if primary is None else {primary: view.nodes[primary].endpoint}
 
     def in_sync(self, view: ReplicationView) -> frozenset[Member]:
-        return group_in_sync(self.mode.informed(self.live.spec), view)
+        return group_in_sync(self.mode.with_primary(self.live.spec), view)
 
     def shards_without_primary(self, view: ReplicationView) -> Collection[int]:
         return () if self.primaries(view) else (0,)
@@ -468,11 +473,11 @@ def plan_group_pause(
         return Done()
     primary = serving_primary(spec, view)
     if primary is None:
-        return Round((), (Wait(Member(0, 0), "exactly one primary is reachable"),))
+        return Steps((), (Wait(Member(0, 0), "exactly one primary is reachable"),))
     offset = view.nodes[primary].history.offset
     caught_up = {m for m in group_in_sync(spec, view) if not exactly or view.nodes[m].history.offset == offset}
     waits = tuple(Wait(m, f"it has caught up with its primary {primary}") for m in sorted(set(members) - caught_up))
-    return Round((), waits) if waits else Done()
+    return Steps((), waits) if waits else Done()
 
 
 def group_in_sync(spec: ReplicationSpec, view: ReplicationView) -> frozenset[Member]:

@@ -7,15 +7,22 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from valkeyctl.dataplane.cluster.state import PATIENCE_S, ClusterState
-from valkeyctl.dataplane.errors import Blocked
-from valkeyctl.dataplane.model import Member, so_many
+from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
+from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.client import Api, path_of
-from valkeyctl.kube.discovery import Directory, shard_of
-from valkeyctl.kube.errors import ApiForbidden, ApiNotFound, KubeError
-from valkeyctl.kube.pod_diagnosis import advice, trouble
-from valkeyctl.kube.pods import NO_ROOM, NO_WORKLOAD, NOT_SELECTED, SCALED_DOWN, PodFacts, pod_facts
+from valkeyctl.kube.discovery import MemberDiscovery, shard_of
+from valkeyctl.kube.errors import ApiForbiddenError, ApiNotFoundError, KubeError
+from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes
+from valkeyctl.kube.pods import (
+    NO_CAPACITY_REASONS,
+    NO_STATEFULSET,
+    NOT_SELECTED,
+    SCALED_DOWN,
+    PodState,
+    read_pod_states,
+)
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Timeouts for Pods that cannot start.
@@ -25,7 +32,7 @@ from valkeyctl.kube.pods import NO_ROOM, NO_WORKLOAD, NOT_SELECTED, SCALED_DOWN,
 #: selects its Pod, because the update has already tried to repair that. The other timeouts allow for a second image
 #: pull, for a server that crashes because of another server, and for someone to raise a quota.
 STUCK_POD_TIMEOUT_S: dict[str, float] = {
-    NO_WORKLOAD: 4.0,
+    NO_STATEFULSET: 4.0,
     SCALED_DOWN: 4.0,
     NOT_SELECTED: 4.0,
     "InvalidImageName": 4.0,
@@ -53,15 +60,18 @@ class PodStartDeadline:
 
     _since: dict[Member, float] = field(default_factory=dict[Member, float])
 
-    def answered(self, members: Collection[Member]) -> None:
+    def reset_responding(self, members: Collection[Member]) -> None:
         """Reset the timers of members whose servers responded."""
         for member in members:
             self._since.pop(member, None)
 
-    def check(self, pods: Sequence[PodFacts]) -> None:
-        """Raise Blocked if a Pod has been stuck beyond its timeout. Ignore outdated Pods: the rollout replaces them."""
+    def check(self, pods: Sequence[PodState]) -> None:
+        """Raise BlockedError if a Pod has been stuck beyond its timeout.
+
+        Ignore outdated Pods: the rollout replaces them.
+        """
         now = time.monotonic()
-        expired: list[PodFacts] = []
+        expired: list[PodState] = []
         for pod in pods:
             if not pod.stuck or pod.outdated:
                 continue
@@ -71,13 +81,13 @@ class PodStartDeadline:
         if expired:
             raise _stuck_error(expired)
 
-    def forget(self, members: Collection[Member]) -> None:
+    def reset_replaced(self, members: Collection[Member]) -> None:
         """Reset the timers of members whose Pods were replaced."""
         for member in members:
             self._since.pop(member, None)
 
 
-def stuck_timeout_s(pod: PodFacts) -> float:
+def stuck_timeout_s(pod: PodState) -> float:
     """Return the number of seconds to wait for this Pod's problem to clear."""
     timeout_s = STUCK_POD_TIMEOUT_S.get(pod.reason, 120.0)
     if pod.reason in ("ErrImagePull", "ImagePullBackOff") and any(word in pod.message for word in _IMAGE_NOT_FOUND):
@@ -85,13 +95,13 @@ def stuck_timeout_s(pod: PodFacts) -> float:
     return timeout_s
 
 
-def _stuck_error(pods: Sequence[PodFacts]) -> Blocked:
+def _stuck_error(pods: Sequence[PodState]) -> BlockedError:
     """Return the error for Pods that cannot start, with a remedy."""
     names = ", ".join(pod.pod for pod in pods[:4])
     more = f" and {len(pods) - 4} more" if len(pods) > 4 else ""
-    actions = "; ".join(advice(pods)) or "check the Pods with `kubectl describe pod`"
+    actions = "; ".join(suggest_fixes(pods)) or "check the Pods with `kubectl describe pod`"
     remedy = f"{actions[0].upper()}{actions[1:]}."
-    if any(pod.reason not in (NO_WORKLOAD, SCALED_DOWN, NOT_SELECTED) for pod in pods):
+    if any(pod.reason not in (NO_STATEFULSET, SCALED_DOWN, NOT_SELECTED) for pod in pods):
         remedy += " Then run `pulumi up` again, which replaces these Pods."
     # Pods that only lack their selector labels are running, but discovery cannot find them.
     summary = (
@@ -99,7 +109,7 @@ def _stuck_error(pods: Sequence[PodFacts]) -> Blocked:
         if all(pod.reason == NOT_SELECTED for pod in pods)
         else "Pods cannot start"
     )
-    return Blocked(f"{summary}: {names}{more}", remedy=remedy)
+    return BlockedError(f"{summary}: {names}{more}", remedy=remedy)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -111,14 +121,14 @@ POD_CHECK_INTERVAL_S = 2.0
 
 @dataclass
 class PodWatch:
-    """A rate-limited check of the Pods that one update waits for. `tell` receives progress lines."""
+    """A rate-limited check of the Pods that one update waits for. `show_progress` receives progress lines."""
 
-    directory: Directory
-    tell: Callable[[str], None]
-    patience: PodStartDeadline = field(default_factory=PodStartDeadline)
+    directory: MemberDiscovery
+    show_progress: Callable[[str], None]
+    start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
     _checked_at: float = 0.0
 
-    def look(
+    def check(
         self,
         missing_for_s: Iterable[float],
         all_members: Collection[Member],
@@ -127,7 +137,7 @@ class PodWatch:
     ) -> bool:
         """Report the problems of the awaited Pods, and return whether one of them lacks cluster capacity.
 
-        Returns False without a request if no check is due. Raises Blocked if a Pod is stuck beyond its timeout.
+        Returns False without a request if no check is due. Raises BlockedError if a Pod is stuck beyond its timeout.
 
         Args:
             missing_for_s: Seconds for which each unreachable member has been unreachable.
@@ -142,21 +152,23 @@ class PodWatch:
             return False
         self._checked_at = now
         awaited_members = awaited()
-        all_pods = self.facts(all_members)
+        all_pods = self.read_pods(all_members)
         pods = [pod for pod in all_pods if pod.member in awaited_members]
-        lines = trouble(pods)
+        lines = describe_pod_problems(pods)
         if lines:
-            self.tell(f"waiting for Pods: {'; '.join(lines[:3])}{' …' if len(lines) > 3 else ''}")
+            self.show_progress(f"waiting for Pods: {'; '.join(lines[:3])}{' …' if len(lines) > 3 else ''}")
         # Pods that are being removed may still free capacity, so do not time out on capacity while any exist.
-        tolerated_reasons = NO_ROOM if any(pod.member in leaving and pod.phase != "Absent" for pod in all_pods) else ()
-        checked = [pod for pod in pods if pod.reason != NO_WORKLOAD or pod.member not in leaving]
-        self.patience.check([pod for pod in checked if pod.reason not in tolerated_reasons])
-        return any(pod.reason in NO_ROOM for pod in pods)
+        tolerated_reasons = (
+            NO_CAPACITY_REASONS if any(pod.member in leaving and pod.phase != "Absent" for pod in all_pods) else ()
+        )
+        checked = [pod for pod in pods if pod.reason != NO_STATEFULSET or pod.member not in leaving]
+        self.start_deadline.check([pod for pod in checked if pod.reason not in tolerated_reasons])
+        return any(pod.reason in NO_CAPACITY_REASONS for pod in pods)
 
-    def facts(self, members: Collection[Member]) -> list[PodFacts]:
+    def read_pods(self, members: Collection[Member]) -> list[PodState]:
         """Return the state of these members' Pods, or an empty list if the Kubernetes request fails."""
         try:
-            return pod_facts(self.directory, members)
+            return read_pod_states(self.directory, members)
         except KubeError:
             return []
 
@@ -168,7 +180,7 @@ class PodWatch:
 # then appears absent while its server keeps running. Pulumi does not manage Pods, so it cannot repair this.
 
 
-def put_back_labels(api: Api, pods: Iterable[PodFacts]) -> list[CompletedStep]:
+def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[CompletedStep]:
     """Restore missing selector labels, and return one step per patched Pod. Idempotent.
 
     A Pod that is gone, or that RBAC forbids patching, is skipped; the stuck-Pod error later gives the user the command
@@ -176,11 +188,11 @@ def put_back_labels(api: Api, pods: Iterable[PodFacts]) -> list[CompletedStep]:
     """
     steps: list[CompletedStep] = []
     for pod in pods:
-        if pod.lacks:
+        if pod.missing_labels:
             path = path_of("v1", "pods", pod.namespace, pod.pod)
-            with suppress(ApiForbidden, ApiNotFound):
-                api.merge(path, {"metadata": {"labels": dict(label.split("=", 1) for label in pod.lacks)}})
-                message = f"restored selector labels of Pod {pod.pod}: {' '.join(pod.lacks)}"
+            with suppress(ApiForbiddenError, ApiNotFoundError):
+                api.merge(path, {"metadata": {"labels": dict(label.split("=", 1) for label in pod.missing_labels)}})
+                message = f"restored selector labels of Pod {pod.pod}: {' '.join(pod.missing_labels)}"
                 steps.append(CompletedStep(message, frozenset({pod.member.shard})))
     return steps
 
@@ -191,7 +203,7 @@ def put_back_labels(api: Api, pods: Iterable[PodFacts]) -> list[CompletedStep]:
 # Callers that scale must hold the instance's Lease. Failed requests raise KubeError.
 
 
-def put_back_sizes(directory: Directory, members: Collection[Member]) -> list[CompletedStep]:
+def restore_replica_counts(directory: MemberDiscovery, members: Collection[Member]) -> list[CompletedStep]:
     """Scale up every StatefulSet that has fewer replicas than `members`, and return one step for each. Idempotent.
 
     Pulumi updates the StatefulSets before this runs, but only if they differ from its state. After an interrupted pause
@@ -202,13 +214,13 @@ def put_back_sizes(directory: Directory, members: Collection[Member]) -> list[Co
         desired = sum(1 for member in members if member.shard == shard)
         if current is not None and current < desired:
             _set_replicas(directory, name, desired)
-            message = f"scaled StatefulSet {name} from {current} back to {so_many(desired, 'Pod')}"
+            message = f"scaled StatefulSet {name} from {current} back to {pluralize(desired, 'Pod')}"
             steps.append(_scale_step(directory, name, message))
     return steps
 
 
 def scale_down_drained_shards(
-    directory: Directory, state: ClusterState, *, sure_after_s: float = PATIENCE_S
+    directory: MemberDiscovery, state: ClusterState, *, unreachable_after_s: float = MISSING_MEMBER_TIMEOUT_S
 ) -> list[CompletedStep]:
     """Scale the StatefulSets of drained shards to zero, and return one step for each. Idempotent.
 
@@ -219,36 +231,41 @@ def scale_down_drained_shards(
     - The StatefulSets are not in Pulumi's state because the update that created them was killed. Their Pods never
       become Ready, and would block the eviction of other Pods.
 
-    If the shards are added again, `put_back_sizes` scales them up. `sure_after_s` is as for `drained_shards`.
+    If the shards are added again, `restore_replica_counts` scales them up. `unreachable_after_s` is as for
+    `drained_shards`.
     """
     steps: list[CompletedStep] = []
-    for name in idle_shards(directory, state, sure_after_s=sure_after_s):
+    for name in drained_statefulsets(directory, state, unreachable_after_s=unreachable_after_s):
         _set_replicas(directory, name, 0)
         steps.append(_scale_step(directory, name, f"scaled StatefulSet {name} to 0: its shard is drained"))
     return steps
 
 
-def idle_shards(directory: Directory, state: ClusterState, *, sure_after_s: float) -> list[str]:
+def drained_statefulsets(directory: MemberDiscovery, state: ClusterState, *, unreachable_after_s: float) -> list[str]:
     """Return the names of the StatefulSets of drained shards that are not yet scaled to zero."""
-    shards = drained_shards(state, sure_after_s)
+    shards = drained_shards(state, unreachable_after_s)
     return [name for name, shard, current in _replica_counts(directory) if shard in shards and current != 0]
 
 
-def drained_shards(state: ClusterState, sure_after_s: float = PATIENCE_S) -> tuple[int, ...]:
+def drained_shards(state: ClusterState, unreachable_after_s: float = MISSING_MEMBER_TIMEOUT_S) -> tuple[int, ...]:
     """Return the shards being removed whose nodes hold no keys and have no peers. Pure.
 
-    A member also counts as drained if it has been unreachable for `sure_after_s` seconds and no node knows it, because
-    its own Pod may be unschedulable. This applies only if the reachable nodes know the owner of every slot; otherwise
-    the member might own some.
+    A member also counts as drained if it has been unreachable for `unreachable_after_s` seconds and no node knows it,
+    because its own Pod may be unschedulable. This applies only if the reachable nodes know the owner of every slot;
+    otherwise the member might own some.
     """
     drained = {member for member, node in state.released.items() if not node.keys and not node.peers}
-    if not state.free and all(state.ghost_of_id[node_id].member is not None for node_id in state.lost):
-        drained |= {m for m in state.unheard if m.shard not in state.draining and state.silent_for(m, sure_after_s)}
+    if not state.free and all(state.stale_by_id[node_id].member is not None for node_id in state.lost):
+        drained |= {
+            m
+            for m in state.unknown_members
+            if m.shard not in state.draining and state.missing_for(m, unreachable_after_s)
+        }
     staying = {member.shard for member in state.spec.leaving if member not in drained}
     return tuple(shard for shard in state.spec.leaving_shards if shard not in staying)
 
 
-def _replica_counts(directory: Directory) -> list[tuple[str, int | None, int | None]]:
+def _replica_counts(directory: MemberDiscovery) -> list[tuple[str, int | None, int | None]]:
     """Return (name, shard, `spec.replicas`) for each StatefulSet, with None for an unknown value."""
     counts: list[tuple[str, int | None, int | None]] = []
     for workload in directory.workloads():
@@ -257,11 +274,11 @@ def _replica_counts(directory: Directory) -> list[tuple[str, int | None, int | N
     return counts
 
 
-def _scale_step(directory: Directory, name: str, message: str) -> CompletedStep:
+def _scale_step(directory: MemberDiscovery, name: str, message: str) -> CompletedStep:
     """Return the record that reports a change of the replica count of the StatefulSet `name`."""
     shard = shard_of(name, directory.instance)
     return CompletedStep(message, frozenset(() if shard is None else (shard,)))
 
 
-def _set_replicas(directory: Directory, name: str, replicas: int) -> None:
+def _set_replicas(directory: MemberDiscovery, name: str, replicas: int) -> None:
     directory.api.merge(path_of("apps/v1", "statefulsets", directory.namespace, name), {"spec": {"replicas": replicas}})

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 
-from valkeyctl.dataplane.info import numbers_of
+from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.progress import Weight, amount
+from valkeyctl.dataplane.progress import SlotSizes, format_bytes
 from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet, moved
 from valkeyctl.kube.desired_state import layout_of
 from valkeyctl.kube.labels import FAILOVER, REPLICA
@@ -37,7 +37,7 @@ _TOPOLOGY_CHANGE_EFFECTS = {
 """The in-place topology changes, as (from, to), and their effect on clients."""
 
 
-def foretell(olds: Props, news: Props) -> Iterator[str]:
+def describe_changes(olds: Props, news: Props) -> Iterator[str]:
     """Yield one preview line per change that the `Preflight` inputs show. Yield nothing for a new instance."""
     if olds:
         describers = (
@@ -112,9 +112,9 @@ def _describe_topology_change(olds: Props, news: Props) -> str:
 
 
 def _describe_version_change(olds: Props, news: Props) -> str:
-    """Describe a version change if both versions are known. `downgrades` defines when it becomes irreversible."""
+    """Describe a version change if both versions are known. See also `nodes_blocking_downgrade`."""
     old, new = (str(props.get("version") or "") for props in (olds, news))
-    before, after = numbers_of(old), numbers_of(new)
+    before, after = minor_version_tuple(old), minor_version_tuple(new)
     if before is None or after is None or old == new:
         return ""
     if after <= before:
@@ -182,7 +182,7 @@ def planned_moves(olds: Props, news: Props) -> SlotSet:
     return moved(before, after)
 
 
-def describe_migration(olds: Props, news: Props, size: Weight | None = None, *, migrated: SlotSet = EMPTY) -> str:
+def describe_migration(olds: Props, news: Props, size: SlotSizes | None = None, *, migrated: SlotSet = EMPTY) -> str:
     """Return a preview line for a layout change, or "" if no slot moves.
 
     The line gives the amount of data to migrate, and the old and new slot count of each affected shard.
@@ -209,17 +209,17 @@ def describe_migration(olds: Props, news: Props, size: Weight | None = None, *, 
     return f"{action}: migrate {_count(len(slots), 'slot')}{suffix}; slots per shard: {_join_truncated(counts)}"
 
 
-def describe_misplaced_slots(size: Weight) -> str:
+def describe_misplaced_slots(size: SlotSizes) -> str:
     """Return a preview line for slots that have drifted from an unchanged layout, or "" if there are none."""
     count = len(size.sizes) + len(size.unknown)
     return f"restore the slot layout: migrate {_count(count, 'slot')} ({_describe_size(size)})" if count else ""
 
 
-def _describe_size(size: Weight) -> str:
+def _describe_size(size: SlotSizes) -> str:
     if not size.sizes:
         return "size unknown: their primaries did not respond" if size.unknown else ""
     keys = sum(size.keys.values())
-    contents = f"{_count(keys, 'key')}, {amount(sum(size.sizes.values()))}" if keys else "no keys"
+    contents = f"{_count(keys, 'key')}, {format_bytes(sum(size.sizes.values()))}" if keys else "no keys"
     if not size.unknown:
         return contents
     return (

@@ -7,13 +7,13 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.replicas import is_fit, owner_of
+from valkeyctl.dataplane.cluster.replicas import is_eligible, owner_of
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member, Spec
 from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.pods import Placement, PodFacts, placement_of
+from valkeyctl.kube.pods import Placement, PodState, placement_of
 from valkeyctl.operations.session import ClusterSession
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -220,27 +220,27 @@ class _PlacementNetwork:
 _NO_ZONES = "spreading primaries over Kubernetes nodes but not zones: RBAC does not allow `get` on `nodes`"
 
 
-def with_roles(
+def with_placed_primaries(
     session: ClusterSession,
     view: View,
-    facts: Sequence[PodFacts],
-    tell: Callable[[str], None] = lambda _line: None,
+    pods: Sequence[PodState],
+    show_progress: Callable[[str], None] = lambda _line: None,
     *,
-    first: bool = False,
+    is_new: bool = False,
 ) -> Spec:
     """Return the session's spec with `primaries` set to the best placement for the Pods' current locations.
 
-    The spec is returned unchanged unless spreading is enabled or the cluster was just formed (`first`). A new cluster
+    The spec is returned unchanged unless spreading is enabled or the cluster was just formed (`is_new`). A new cluster
     needs spreading because a Pod that started late loses its slots to another member, which can put most primaries on
-    one Kubernetes node. If spreading is enabled and RBAC forbids reading Nodes, `tell` receives a notice. Raises
-    KubeError.
+    one Kubernetes node. If spreading is enabled and RBAC forbids reading Nodes, `show_progress` receives a notice.
+    Raises KubeError.
     """
-    declaration = session.declaration
-    if not declaration.spread_primaries and not first:
+    declaration = session.desired
+    if not declaration.spread_primaries and not is_new:
         return session.spec
-    placement = placement_of(session.api, facts)
-    if not placement.may_read and declaration.spread_primaries:
-        tell(_NO_ZONES)
+    placement = placement_of(session.api, pods)
+    if not placement.can_read_nodes and declaration.spread_primaries:
+        show_progress(_NO_ZONES)
     return with_spread_primaries(session.spec, view, placement, prefer_zero=declaration.prefer_ordinal_zero)
 
 
@@ -257,7 +257,8 @@ def with_spread_primaries(spec: Spec, view: View, placement: Placement, *, prefe
     roles = ShardRoles(
         primaries={shard.index: owner.member.ordinal for shard, owner in owners},
         eligible={
-            shard.index: [node.member.ordinal for node in shard.nodes if is_fit(node, owner)] for shard, owner in owners
+            shard.index: [node.member.ordinal for node in shard.nodes if is_eligible(node, owner)]
+            for shard, owner in owners
         },
         pinned=spec.primaries,
         prefer_zero=prefer_zero,

@@ -13,22 +13,22 @@ from enum import IntEnum, auto
 from typing import Protocol
 
 from valkeyctl.dataplane import steps as cluster
-from valkeyctl.dataplane.errors import DeadlineExceeded, Interrupted, ValkeyctlError, WaitReason
-from valkeyctl.dataplane.model import Member, so_many
+from valkeyctl.dataplane.errors import DeadlineExceededError, ReconcileInterruptedError, ValkeyctlError, WaitReason
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.replication import plan as replication
 from valkeyctl.dataplane.sentinel import steps as sentinel
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
-from valkeyctl.dataplane.steps import AtMember, CompletedStep
+from valkeyctl.dataplane.steps import BaseStep, CompletedStep
 from valkeyctl.dataplane.view import Condition, Phase, View
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import DesiredState
-from valkeyctl.kube.errors import KubeError, LeaseHeld
-from valkeyctl.kube.pod_diagnosis import advice, trouble
-from valkeyctl.kube.pods import PodFacts
-from valkeyctl.kube.status import FailureDetails, InstanceStatus, Recorder, write_status
-from valkeyctl.operations.props import Place
+from valkeyctl.kube.errors import KubeError, LeaseHeldError
+from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes
+from valkeyctl.kube.pods import PodState
+from valkeyctl.kube.status import EventRecorder, FailureDetails, InstanceStatus, write_status
+from valkeyctl.operations.props import InstanceRef
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The interface to the Pulumi engine.
@@ -62,7 +62,7 @@ class Engine(Protocol):
         ...
 
     def require(self) -> None:
-        """Raise Interrupted if the Pulumi CLI has exited."""
+        """Raise ReconcileInterruptedError if the Pulumi CLI has exited."""
         ...
 
 
@@ -84,17 +84,17 @@ class UpdatePhase(IntEnum):
 
 #: The phase of each routine step, or None if only the debug log shows it. Any other step, such as a switchover or a
 #: promotion, gets a line of its own.
-_PHASE_OF_STEP: Mapping[type[AtMember] | None, UpdatePhase | None] = {
+_PHASE_OF_STEP: Mapping[type[BaseStep] | None, UpdatePhase | None] = {
     cluster.AssignSlots: UpdatePhase.ASSIGN_SLOTS,
-    cluster.Introduce: UpdatePhase.JOIN_NODES,
-    cluster.Replicate: UpdatePhase.ATTACH_REPLICAS,
+    cluster.Meet: UpdatePhase.JOIN_NODES,
+    cluster.ClusterReplicate: UpdatePhase.ATTACH_REPLICAS,
     cluster.MigrateSlots: UpdatePhase.MIGRATE_SLOTS,
-    cluster.MoveKeys: UpdatePhase.MIGRATE_SLOTS,
+    cluster.MigrateKeys: UpdatePhase.MIGRATE_SLOTS,
     cluster.Leave: UpdatePhase.REMOVE_NODES,
     cluster.Forget: UpdatePhase.REMOVE_NODES,
     cluster.SetEpoch: None,
     cluster.SetNodeTimeout: None,
-    cluster.Remind: None,
+    cluster.Announce: None,
     cluster.DropSlots: None,
     cluster.CloseSlot: None,
     cluster.ResetNode: None,
@@ -128,7 +128,7 @@ def log_step(engine: Engine, step: CompletedStep) -> None:
 class _OpenPhase:
     started_at: float
     ended_at: float | None = None
-    steps: list[AtMember] = field(default_factory=list[AtMember])
+    steps: list[BaseStep] = field(default_factory=list[BaseStep])
 
 
 class PhaseLog:
@@ -196,33 +196,33 @@ class PhaseLog:
         current.ended_at = None
         return current
 
-    def _describe(self, phase: UpdatePhase, steps: Sequence[AtMember]) -> str:
+    def _describe(self, phase: UpdatePhase, steps: Sequence[BaseStep]) -> str:
         members = {step.member for step in steps}
         match phase:
             case UpdatePhase.ASSIGN_SLOTS:
                 slots = union(step.slots for step in steps if isinstance(step, cluster.AssignSlots))
                 text = f"assigned {_count_slots(slots)} to {_name_shards({member.shard for member in members})}"
             case UpdatePhase.JOIN_NODES if self._joined:
-                text = f"joined {so_many(len(self._joined), 'node')}"
+                text = f"joined {pluralize(len(self._joined), 'node')}"
             case UpdatePhase.JOIN_NODES:
-                text = f"reconnected {so_many(len(members), 'node')}"
+                text = f"reconnected {pluralize(len(members), 'node')}"
             case UpdatePhase.ATTACH_REPLICAS:
-                text = f"attached {so_many(len(members), 'replica')}"
+                text = f"attached {pluralize(len(members), 'replica')}"
             case UpdatePhase.REPLACE_PODS:
-                text = f"replaced {so_many(len(self._replaced), 'Pod')}"
+                text = f"replaced {pluralize(len(self._replaced), 'Pod')}"
             case UpdatePhase.MIGRATE_SLOTS:
                 text = self._describe_migration(steps)
             case UpdatePhase.REMOVE_NODES:
                 left = {step.member for step in steps if isinstance(step, cluster.Leave)}
                 stale = {step.node_id for step in steps if isinstance(step, cluster.Forget)}
-                text = f"removed {so_many(len(left), 'node') if left else so_many(len(stale), 'stale node')}"
+                text = f"removed {pluralize(len(left), 'node') if left else pluralize(len(stale), 'stale node')}"
             case UpdatePhase.CONFIGURE_SENTINELS:
-                text = f"configured {so_many(len(members), 'Sentinel')}"
+                text = f"configured {pluralize(len(members), 'Sentinel')}"
         return text
 
-    def _describe_migration(self, steps: Sequence[AtMember]) -> str:
+    def _describe_migration(self, steps: Sequence[BaseStep]) -> str:
         gained = {shard: slots for shard, slots in self._gained_slots.items() if slots}
-        method = ", key by key" if any(isinstance(step, cluster.MoveKeys) for step in steps) else ""
+        method = ", key by key" if any(isinstance(step, cluster.MigrateKeys) for step in steps) else ""
         if not gained:
             return f"finished an interrupted slot migration{method}"
         return f"migrated {_count_slots(union(gained.values()))} to {_name_shards(gained)}{method}"
@@ -246,7 +246,7 @@ def _format_duration(seconds: float) -> str:
 
 _UNHEALTHY_PHASES = (Phase.DEGRADED, Phase.FAILED, Phase.UNREACHABLE)
 _RESUME = "`pulumi up` again; it resumes where it stopped."
-MORE_TIME = f"Run {_RESUME} Increase `timeoutSeconds` to allow more time."
+TIMEOUT_REMEDY = f"Run {_RESUME} Increase `timeoutSeconds` to allow more time."
 """The remedy for an update that only ran out of time."""
 _REPEATED_SYNC_REMEDY = (
     "If a replica repeats its full sync under heavy writes, increase the memory limit or set "
@@ -254,7 +254,7 @@ _REPEATED_SYNC_REMEDY = (
 )
 
 
-class UpdateFailed(ValkeyctlError):  # noqa: N818 - named after the event
+class UpdateFailedError(ValkeyctlError):
     """The desired state was not reached. The cause includes the problems of the Pods."""
 
 
@@ -275,9 +275,9 @@ class ProgressReporter:
     """The reporter of one update, which writes to the Pulumi log, to Events and to the status ConfigMap."""
 
     api: Api
-    place: Place
+    place: InstanceRef
     engine: Engine
-    recorder: Recorder
+    recorder: EventRecorder
     deadline: Deadline
     status: InstanceStatus = field(default_factory=lambda: InstanceStatus(str(Phase.INITIALIZING)))
     phases: PhaseLog = field(default_factory=PhaseLog)
@@ -303,10 +303,10 @@ class ProgressReporter:
                 server_version=last.server_version,
                 formed=formed,
                 finished=finished,
-                handed_over=last.handed_over,
+                switchover_id=last.switchover_id,
                 empty=last.empty,
                 shards=last.shards,
-                declared=spec,
+                desired=spec,
                 # The retained values keep the time at which they were observed.
                 observed_at=last.observed_at,
                 observer=self.observer,
@@ -328,7 +328,9 @@ class ProgressReporter:
                 log_step(self.engine, step)
             self.recorder.step(step.message, step.shards)
         if steps:
-            self.write(replace(self.status, done=(*self.status.done, *(step.message for step in steps))))
+            self.write(
+                replace(self.status, applied_steps=(*self.status.applied_steps, *(step.message for step in steps)))
+            )
 
     def progress(self, progress: Progress, prefix: str = "", *, more_to_do: bool = False) -> None:
         """Record newly completed steps, log the phases that have ended, and update the progress line.
@@ -363,16 +365,16 @@ class ProgressReporter:
         """Mark the update as finished in the status, and report `summary` in the log and in an Event."""
         self._log_phases()
         self.record_health(health)
-        shards = self.status.declared.shards if self.status.declared else 0
+        shards = self.status.desired.shards if self.status.desired else 0
         self.write(replace(self.status, formed=True, finished=True, shards=shards))
-        details = f"Valkey {health.server_version}; {so_many(len(self.status.done), 'step')}"
-        self.recorder.phase(str(health.phase), f"{summary} ({details})", bad=False)
+        details = f"Valkey {health.server_version}; {pluralize(len(self.status.applied_steps), 'step')}"
+        self.recorder.phase(str(health.phase), f"{summary} ({details})", warning=False)
         self.engine.info(f"{health.phase}: {summary}")
 
-    def fail(self, error: ValkeyctlError, phase: Phase, pods: Sequence[PodFacts], risk: str = "") -> ValkeyctlError:
+    def fail(self, error: ValkeyctlError, phase: Phase, pods: Sequence[PodState], risk: str = "") -> ValkeyctlError:
         """Record a failure in the status and in an Event, and return the error to show to the user.
 
-        LeaseHeld and Interrupted are returned unchanged; any other error becomes UpdateFailed.
+        LeaseHeldError and Interrupted are returned unchanged; any other error becomes UpdateFailedError.
 
         Args:
             phase: The last observed phase.
@@ -381,9 +383,9 @@ class ProgressReporter:
         """
         # Servers continue a slot migration after the deadline, so Rebalancing stays accurate. Any other healthy phase
         # would hide that the update failed.
-        still_migrating = phase is Phase.REBALANCING and isinstance(error, DeadlineExceeded)
+        still_migrating = phase is Phase.REBALANCING and isinstance(error, DeadlineExceededError)
         final_phase = phase if phase in _UNHEALTHY_PHASES or still_migrating else Phase.FAILED
-        pod_problems = trouble(pods)
+        pod_problems = describe_pod_problems(pods)
         failure = _with_causes(error, *pod_problems, risk)
         details = FailureDetails(pod_problems=tuple(pod_problems), summary=_with_causes(error, risk).message)
         self.write(
@@ -391,28 +393,28 @@ class ProgressReporter:
                 self.status,
                 phase=str(final_phase),
                 failure=failure.message,
-                failure_of=self.status.observer,
+                failed_process=self.status.observer,
                 failure_details=details,
             )
         )
-        self.recorder.phase(str(final_phase), failure.problem, bad=True)
-        if isinstance(error, LeaseHeld | Interrupted):
+        self.recorder.phase(str(final_phase), failure.problem, warning=True)
+        if isinstance(error, LeaseHeldError | ReconcileInterruptedError):
             return error
-        return UpdateFailed(
+        return UpdateFailedError(
             f"{self.place.instance} is {final_phase}: {error.what}",
             where="" if error.where == self.place.instance else error.where,
             cause=failure.cause,
             remedy=error.remedy or self._default_remedy(error, pods),
         )
 
-    def _default_remedy(self, error: ValkeyctlError, pods: Sequence[PodFacts]) -> str:
-        actions = "; ".join(advice(pods))
+    def _default_remedy(self, error: ValkeyctlError, pods: Sequence[PodState]) -> str:
+        actions = "; ".join(suggest_fixes(pods))
         if actions:
             return f"{actions[0].upper()}{actions[1:]}. Then run {_RESUME}"
         # Suggest a longer timeout only if the overall deadline passed: per-step timeouts are not configurable.
-        if isinstance(error, DeadlineExceeded) and time.monotonic() >= self.deadline.at:
+        if isinstance(error, DeadlineExceededError) and time.monotonic() >= self.deadline.at:
             syncing = WaitReason.REPLICA_SYNC in error.wait_reasons
-            return f"{_REPEATED_SYNC_REMEDY} {MORE_TIME}" if syncing else MORE_TIME
+            return f"{_REPEATED_SYNC_REMEDY} {TIMEOUT_REMEDY}" if syncing else TIMEOUT_REMEDY
         return f"Fix the cause above and run {_RESUME}"
 
     def write(self, status: InstanceStatus) -> None:

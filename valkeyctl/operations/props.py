@@ -11,7 +11,7 @@ from valkeyctl.kube.desired_state import (
     COMPUTED,
     ClusterSection,
     DesiredState,
-    Members,
+    GroupMembers,
     ReplicationSection,
     SentinelConfig,
 )
@@ -21,7 +21,7 @@ from valkeyctl.kube.serialization import JSON_KEY, decode, json_key
 Props = Mapping[str, Any]
 
 #: How long a write is retried while the API server does not respond.
-WRITE_PATIENCE_S = 10.0
+WRITE_RETRY_S = 10.0
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Comparison of properties.
@@ -60,7 +60,7 @@ def _normalize(value: Any) -> Any:
 
 
 @dataclass(frozen=True)
-class Place:
+class InstanceRef:
     """The location of an instance and the settings to connect to it. The repr omits the kubeconfig."""
 
     namespace: str
@@ -74,9 +74,9 @@ class Place:
 CONNECTION_KEYS = ("context", "kubeconfig", "transport")
 
 
-def place_of(props: Props) -> Place:
+def instance_ref_of(props: Props) -> InstanceRef:
     """Return the instance location from a resource's properties."""
-    return Place(
+    return InstanceRef(
         namespace=str(props.get("namespace") or ""),
         instance=str(props.get("instance") or ""),
         owner=str(props.get("owner") or ""),
@@ -104,7 +104,7 @@ class SwitchoverSpec:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Declaration(DesiredState):
+class AssignmentInputs(DesiredState):
     """The desired state, with the inputs that only `pulumi up` uses. The fields added here are never published.
 
     Each field is an input of the dynamic resource, and so is each field of the two sections. See `input_keys`.
@@ -123,9 +123,9 @@ class Declaration(DesiredState):
         prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
         parallel_shards: The number of shards whose Pods a rollout replaces at the same time.
         handover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
-        former_watch: The previous Sentinels according to Pulumi's state.
-        new_layout: Whether the layout has changed since the cluster was last Ready.
-        more_memory: Whether `maxmemory` has been raised since the cluster was last Ready.
+        previous_sentinel_config: The previous Sentinels according to Pulumi's state.
+        layout_changed: Whether the layout has changed since the cluster was last Ready.
+        maxmemory_raised: Whether `maxmemory` has been raised since the cluster was last Ready.
     """
 
     namespace: str = ""
@@ -143,14 +143,14 @@ class Declaration(DesiredState):
     prefer_ordinal_zero: bool = False
     parallel_shards: int = 1
     handover: SwitchoverSpec | None = None
-    former_watch: SentinelConfig | None = field(default=None, metadata=COMPUTED)
-    new_layout: bool = field(default=False, metadata=COMPUTED)
-    more_memory: bool = field(default=False, metadata=COMPUTED)
+    previous_sentinel_config: SentinelConfig | None = field(default=None, metadata=COMPUTED)
+    layout_changed: bool = field(default=False, metadata=COMPUTED)
+    maxmemory_raised: bool = field(default=False, metadata=COMPUTED)
 
     @property
-    def place(self) -> Place:
+    def ref(self) -> InstanceRef:
         """The instance's location."""
-        return place_of(vars(self))
+        return instance_ref_of(vars(self))
 
     @property
     def live_settings(self) -> Mapping[str, str]:
@@ -158,14 +158,14 @@ class Declaration(DesiredState):
         return settings_of(self.settings)
 
     @property
-    def group(self) -> Members:
+    def group(self) -> GroupMembers:
         """The DNS names of a replication group's desired members."""
-        return Members(self.namespace, self.instance, self.replicas, self.port)
+        return GroupMembers(self.namespace, self.instance, self.replicas, self.port)
 
 
 def input_keys() -> tuple[str, ...]:
     """Return the inputs of `SlotAssignment` and `PrimaryAssignment`. A change of any of them requires an update."""
-    records = (Declaration, ClusterSection, ReplicationSection)
+    records = (AssignmentInputs, ClusterSection, ReplicationSection)
     return tuple(json_key(field) for record in records for field in fields(record) if field.metadata != COMPUTED)
 
 
@@ -176,7 +176,7 @@ def checked_inputs(inputs: Props) -> Props:
     return inputs
 
 
-def declaration_of(props: Props, olds: Props | None = None) -> Declaration:
+def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
     """Parse properties that are fully known and have passed `check`, which fills in a cluster's `layout`.
 
     `olds` are the resource's previous outputs. Raises DecodeError if a property has the wrong type.
@@ -187,16 +187,21 @@ def declaration_of(props: Props, olds: Props | None = None) -> Declaration:
         section = {"cluster": inputs}
     else:
         section = {
-            "replication": {**inputs, "sentinel": _in_namespace(props.get("sentinel"), place_of(props).namespace)}
+            "replication": {
+                **inputs,
+                "sentinel": _in_namespace(props.get("sentinel"), instance_ref_of(props).namespace),
+            }
         }
     return replace(
-        decode(Declaration, {**inputs, **section}),
-        handover=handover_of(props),
-        former_watch=watch_of(olds.get("sentinel"), place_of(olds).namespace) if olds else None,
+        decode(AssignmentInputs, {**inputs, **section}),
+        switchover=parse_switchover(props),
+        previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace)
+        if olds
+        else None,
     )
 
 
-def watch_of(sentinel: Props | None, namespace: str) -> SentinelConfig | None:
+def parse_sentinel_config(sentinel: Props | None, namespace: str) -> SentinelConfig | None:
     """Parse a `sentinel` property, or return None if it is empty. `namespace` is the default for the Sentinels."""
     return decode(SentinelConfig, _in_namespace(sentinel, namespace)) if sentinel else None
 
@@ -205,7 +210,7 @@ def _in_namespace(sentinel: Props | None, namespace: str) -> Props | None:
     return {"namespace": namespace, **_normalize(sentinel)} if sentinel else None
 
 
-def handover_of(props: Props) -> SwitchoverSpec | None:
+def parse_switchover(props: Props) -> SwitchoverSpec | None:
     """Return the requested switchover, if any. Pulumi passes numbers as floats, so `to` may be "1", 1 or 1.0."""
     value: Props = props.get("handover") or {}
     if not value.get("token"):
@@ -223,7 +228,7 @@ def settings_of(settings: Mapping[str, Mapping[str, str]] | None) -> dict[str, s
 # Outputs.
 
 
-def place_outputs(declaration: Declaration) -> dict[str, Any]:
+def endpoint_outputs(declaration: AssignmentInputs) -> dict[str, Any]:
     """Return the outputs that do not depend on running Pods: the endpoints and the Secret name.
 
     A replication group also has `primary`, the URI for writes, and `replicas`, the one for reads. `sentinels` and
@@ -241,6 +246,9 @@ def place_outputs(declaration: Declaration) -> dict[str, Any]:
     endpoints: dict[str, Any] = {"host": host(service), "port": port, "uri": uri(service)}
     if declaration.replication is not None:
         endpoints |= {"primary": uri(service), "replicas": uri(replicas_service_name(instance))}
-    if declaration.watch is not None:
-        endpoints |= {"sentinels": list(declaration.watch.hosts), "primaryName": declaration.watch.name}
+    if declaration.sentinel_config is not None:
+        endpoints |= {
+            "sentinels": list(declaration.sentinel_config.hosts),
+            "primaryName": declaration.sentinel_config.name,
+        }
     return {"endpoints": endpoints, "secret_name": str(credentials.get("secretName") or "")}

@@ -13,10 +13,10 @@ from dataclasses import dataclass, field, replace
 from typing import Generic, TypeVar
 
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.rollout import plan_roles, upgraded_first
-from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded
+from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done, Plan, Round, StepT
+from valkeyctl.dataplane.plan import Done, Plan, Steps, StepT
 from valkeyctl.dataplane.reconcile import SETTLE_S, Deadline
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Action as GroupAction
@@ -24,12 +24,12 @@ from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.steps import Action, CompletedStep, Wait
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.labels import SERVER_CONTAINER, config_name
-from valkeyctl.kube.pods import PodFacts, delete_now, evict, pod_facts
-from valkeyctl.operations.primary_placement import with_roles
-from valkeyctl.operations.progress import MORE_TIME
-from valkeyctl.operations.props import Place
+from valkeyctl.kube.pods import PodState, delete_pod, evict, read_pod_states
+from valkeyctl.operations.primary_placement import with_placed_primaries
+from valkeyctl.operations.progress import TIMEOUT_REMEDY
+from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout_plan import (
     Await,
     Finished,
@@ -38,12 +38,12 @@ from valkeyctl.operations.rollout_plan import (
     ObservedInstance,
     Refuse,
     Replace,
+    RolloutOptions,
     RolloutStep,
     SwitchPrimaries,
-    Terms,
     plan_rollout,
+    rollout_pods,
     serving_primary,
-    states,
 )
 from valkeyctl.operations.session import ClusterSession
 from valkeyctl.operations.switchover import FailoverMode, SwitchoverContext
@@ -76,13 +76,13 @@ class Evictor:
     where: str
     _first_and_last_refusal: dict[str, tuple[float, float]] = field(default_factory=dict[str, tuple[float, float]])
 
-    def is_backing_off(self, pod: PodFacts) -> bool:
+    def is_backing_off(self, pod: PodState) -> bool:
         """Return whether this Pod's eviction was refused too recently to retry."""
         times = self._first_and_last_refusal.get(pod.uid)
         return times is not None and time.monotonic() - times[1] < EVICTION_RETRY_S
 
     def remove(
-        self, pod: PodFacts, step: Replace, *, deadline: float, may_bypass: Callable[[str], bool] = lambda _: False
+        self, pod: PodState, step: Replace, *, deadline: float, may_bypass: Callable[[str], bool] = lambda _: False
     ) -> EvictionRefusal | None:
         """Evict one Pod of `step`, or delete it if it runs no server. Return None if it was removed.
 
@@ -95,10 +95,10 @@ class Evictor:
                 return None
             if not may_bypass(reason):
                 return self._record_refusal(pod, reason, deadline)
-        delete_now(self.api, self.namespace, pod.pod, uid=pod.uid)
+        delete_pod(self.api, self.namespace, pod.pod, uid=pod.uid)
         return None
 
-    def _record_refusal(self, pod: PodFacts, reason: str, deadline: float) -> EvictionRefusal:
+    def _record_refusal(self, pod: PodState, reason: str, deadline: float) -> EvictionRefusal:
         now = time.monotonic()
         first, last = self._first_and_last_refusal.get(pod.uid, (now, now))
         if now - last >= _REFUSAL_RESET_S:
@@ -106,7 +106,7 @@ class Evictor:
         self._first_and_last_refusal[pod.uid] = first, now
         until = min(first + EVICTION_TIMEOUT_S, deadline)
         if now >= until:
-            raise Blocked(
+            raise BlockedError(
                 f"eviction of Pod {pod.pod} was refused for {max(0.0, until - first):.0f} s",
                 where=self.where,
                 cause=reason,
@@ -116,7 +116,7 @@ class Evictor:
         return EvictionRefusal(f"waiting to evict Pod {pod.pod}: {reason}", now - first)
 
 
-def describe_replacement(pod: PodFacts, step: Replace) -> str:
+def describe_replacement(pod: PodState, step: Replace) -> str:
     """Return the log line for a Pod that `step` has removed."""
     detail = f" that was not running ({pod.reason or pod.phase})" if step.not_running else ""
     return f"{pod.member}: replaced Pod{detail}"
@@ -139,18 +139,18 @@ class RolloutContext:
     """The callbacks and the deadline that a rollout gets from its update.
 
     Attributes:
-        may_go_on: Raises if the update must stop.
-        did: Records a completed step.
+        check_interrupted: Raises if the update must stop.
+        record_step: Records a completed step.
         warn: Logs a warning.
-        tell: Shows a progress line.
-        replaced: Receives the members whose Pods were just evicted or deleted.
+        show_progress: Shows a progress line.
+        on_replaced: Receives the members whose Pods were just evicted or deleted.
     """
 
-    may_go_on: Callable[[], None]
-    did: Callable[[CompletedStep], None]
+    check_interrupted: Callable[[], None]
+    record_step: Callable[[CompletedStep], None]
     warn: Callable[[str], None]
-    tell: Callable[[str], None]
-    replaced: Callable[[Sequence[Member]], None]
+    show_progress: Callable[[str], None]
+    on_replaced: Callable[[Sequence[Member]], None]
     deadline: Deadline
 
 
@@ -163,12 +163,12 @@ class PodReplacer:
     """
 
     api: Api
-    place: Place
-    directory: Directory
+    place: InstanceRef
+    directory: MemberDiscovery
     members: Sequence[Member]
     leaving: Sequence[Member]
     context: RolloutContext
-    pods: Sequence[PodFacts] = ()
+    pods: Sequence[PodState] = ()
     _refreshed_at: float = field(default=float("-inf"))
     _config_changed_at: str = ""
     _total: int = 0
@@ -178,12 +178,12 @@ class PodReplacer:
         self._evictor = Evictor(self.api, self.place.namespace, self.place.instance)
 
     @property
-    def outdated(self) -> list[PodFacts]:
+    def outdated(self) -> list[PodState]:
         """Return the Pods last seen with an old template, or crash-looping on an old configuration."""
         return [pod for pod in self.pods if pod.outdated]
 
     @property
-    def progress(self) -> str:
+    def progress_prefix(self) -> str:
         """Return a prefix for progress lines that counts the replaced Pods, or "" if there is no rollout."""
         return f"{self._total - len(self.outdated)} of {self._total} Pods updated; " if self._total else ""
 
@@ -193,7 +193,7 @@ class PodReplacer:
             return
         self.pods = [
             replace(pod, outdated=True) if _crashes_on_old_config(pod, self._config_changed_at) else pod
-            for pod in pod_facts(self.directory, self.members)
+            for pod in read_pod_states(self.directory, self.members)
         ]
         self._refreshed_at = time.monotonic()
         self._total = max(self._total, len(self.outdated))
@@ -209,14 +209,14 @@ class PodReplacer:
     def wait_for_controller(self) -> None:
         """Wait until the StatefulSet controller has observed the latest templates, then read the Pods.
 
-        Outdated Pods cannot be identified before that. Raises Blocked after `CONTROLLER_TIMEOUT_S` seconds or at the
-        deadline.
+        Outdated Pods cannot be identified before that. Raises BlockedError after `CONTROLLER_TIMEOUT_S` seconds or at
+        the deadline.
         """
         until = min(time.monotonic() + CONTROLLER_TIMEOUT_S, self.context.deadline.at)
         while names := [str(item["metadata"]["name"]) for item in self.directory.workloads() if not is_observed(item)]:
-            self.context.may_go_on()
+            self.context.check_interrupted()
             if time.monotonic() >= until:
-                raise Blocked(
+                raise BlockedError(
                     f"the StatefulSet controller did not observe {', '.join(names[:4])} within "
                     f"{CONTROLLER_TIMEOUT_S:.0f} s",
                     where=self.place.instance,
@@ -228,38 +228,38 @@ class PodReplacer:
         self._config_changed_at = _last_changed_at(self.api.find(path) or {})
         self.refresh()
 
-    def timeout_error(self, cause: str) -> DeadlineExceeded:
+    def timeout_error(self, cause: str) -> DeadlineExceededError:
         """Return the error for a rollout that ran out of time. `cause` is what it was waiting for, or ""."""
-        return DeadlineExceeded(
+        return DeadlineExceededError(
             f"the rollout timed out with {len(self.outdated)} of {self._total} Pods still outdated",
             where=self.place.instance,
             cause=cause,
-            remedy=MORE_TIME,
+            remedy=TIMEOUT_REMEDY,
         )
 
     def replace(self, step: Replace) -> bool:
         """Evict the Pods in `step`, or delete them if they run no server. Return whether any Pod was removed.
 
         Stops at the first refused eviction without retrying, because the step may no longer be safe by then. Raises
-        Blocked if a PodDisruptionBudget has refused for too long, or KubeError.
+        BlockedError if a PodDisruptionBudget has refused for too long, or KubeError.
         """
         pods = {pod.member: pod for pod in self.pods}
         removed: list[Member] = []
         for member in step.members:
-            self.context.may_go_on()
+            self.context.check_interrupted()
             pod = pods[member]
             if not self._remove(pod, step, is_first=not removed):
                 break
             removed.append(member)
             if step.loses_data:
                 self.context.warn(f"DATA LOSS: Pod {pod.pod} had the only copy of its data; `allowDataLoss` is set")
-            self.context.did(CompletedStep(describe_replacement(pod, step), frozenset({member.shard})))
+            self.context.record_step(CompletedStep(describe_replacement(pod, step), frozenset({member.shard})))
         if removed:
-            self.context.replaced(removed)
+            self.context.on_replaced(removed)
             self._refreshed_at = float("-inf")
         return bool(removed)
 
-    def _remove(self, pod: PodFacts, step: Replace, *, is_first: bool) -> bool:
+    def _remove(self, pod: PodState, step: Replace, *, is_first: bool) -> bool:
         """Try to remove a Pod, and return whether it was removed. `is_first` is false if `step` already removed one.
 
         The instance's own PodDisruptionBudget allows one disruption at a time. It is bypassed by deleting the Pod if
@@ -275,11 +275,11 @@ class PodReplacer:
             return False
         refusal = self._evictor.remove(pod, step, deadline=self.context.deadline.at, may_bypass=may_bypass)
         if refusal is not None and refusal.duration_s >= REPORT_REFUSAL_AFTER_S:
-            self.context.tell(f"{self.progress}{refusal.message}")
+            self.context.show_progress(f"{self.progress_prefix}{refusal.message}")
         return refusal is None
 
     def _has_unready_departing_pod(self) -> bool:
-        return bool(self.leaving) and any(not pod.ready for pod in pod_facts(self.directory, self.leaving))
+        return bool(self.leaving) and any(not pod.ready for pod in read_pod_states(self.directory, self.leaving))
 
 
 def is_observed(workload: Object) -> bool:
@@ -295,14 +295,14 @@ def _last_changed_at(item: Object) -> str:
     return max((str(entry.get("time") or "") for entry in fields), default="")
 
 
-def _crashes_on_old_config(pod: PodFacts, config_changed_at: str) -> bool:
+def _crashes_on_old_config(pod: PodState, config_changed_at: str) -> bool:
     """Return whether a Pod's server is crash-looping and the configuration changed after the Pod was created.
 
     A Pod keeps its initial settings until a running server has accepted new ones. Live settings are not part of the Pod
     template, so correcting them would not otherwise replace the Pod.
     """
-    crashes = pod.reason == "CrashLoopBackOff" and pod.container == SERVER_CONTAINER and not pod.server_runs
-    return crashes and pod.made_at < config_changed_at
+    crashes = pod.reason == "CrashLoopBackOff" and pod.container == SERVER_CONTAINER and not pod.server_running
+    return crashes and pod.created_at < config_changed_at
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -315,11 +315,11 @@ ViewT = TypeVar("ViewT", View, ReplicationView)
 class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
     """The rolling update of an instance. Subclasses connect it to a topology's reconcile loop and switchover."""
 
-    def __init__(self, replacer: PodReplacer, options: Terms) -> None:
+    def __init__(self, replacer: PodReplacer, options: RolloutOptions) -> None:
         self._replacer = replacer
         self._options = options
 
-    def decide(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+    def plan_pass(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
         """Return the reconcile plan, or Done to return control to the rollout as soon as a Pod can be replaced."""
         self._replacer.poll(members_missing=bool(view.missing))
         planned = self._plan(spec, view)
@@ -331,8 +331,8 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         """Reconcile and execute rollout steps until no Pod is outdated. Return the final observed state."""
         replacer = self._replacer
         while True:
-            replacer.context.may_go_on()
-            view = self._reconcile(self.decide)
+            replacer.context.check_interrupted()
+            view = self._reconcile(self.plan_pass)
             if not replacer.outdated:
                 return view
             replacer.refresh()
@@ -345,7 +345,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
                 raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
 
     def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
-        return plan_rollout(self._observed(spec, view), states(self._replacer.pods), self._options)
+        return plan_rollout(self._observed(spec, view), rollout_pods(self._replacer.pods), self._options)
 
     def _execute(self, step: RolloutStep, view: ViewT) -> None:
         match step:
@@ -355,7 +355,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
             case SwitchPrimaries():
                 self._switch_over(step.primaries, view)
             case Refuse():
-                raise Blocked(step.what, where=self._replacer.place.instance, cause=step.cause, remedy=step.remedy)
+                raise BlockedError(step.what, where=self._replacer.place.instance, cause=step.cause, remedy=step.remedy)
             case Await() | Finished():
                 time.sleep(_POLL_S)
 
@@ -369,7 +369,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         step = self._next_step(spec, view)
         if not isinstance(step, Replace) or self._replacer.replace(step):
             return Done()
-        return Round((), (Wait(step.members[0], "the PodDisruptionBudget allows its eviction"),))
+        return Steps((), (Wait(step.members[0], "the PodDisruptionBudget allows its eviction"),))
 
     @abstractmethod
     def _current_spec(self) -> SpecT:
@@ -395,19 +395,19 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
 class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
     """The rolling update of a replication group.
 
-    `wish` is the ordinal of the preferred switchover target. The caller sets it before `run`.
+    `desired_primary` is the ordinal of the preferred switchover target. The caller sets it before `run`.
     """
 
     def __init__(
         self,
         spec: ReplicationSpec,
-        options: Terms,
+        options: RolloutOptions,
         replacer: PodReplacer,
         mode: FailoverMode,
         context: SwitchoverContext,
     ) -> None:
         super().__init__(replacer, options)
-        self.wish: int | None = None
+        self.desired_primary: int | None = None
         self._spec = spec
         self._mode = mode
         self._context = context
@@ -416,30 +416,30 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
         """Reconcile the servers, replace all outdated Pods, and return the final observed state.
 
         The primary moves only as the rollout needs; the caller places it afterward. Idempotent and resumable. Raises
-        Blocked, DeadlineExceeded, KubeError, or the errors of `may_go_on`.
+        BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`.
         """
         self._replacer.wait_for_controller()
         return self._replace_outdated_pods()
 
     def _current_spec(self) -> ReplicationSpec:
-        return self._mode.informed(self._spec)
+        return self._mode.with_primary(self._spec)
 
     def _reconcile(self, planner: Callable[[ReplicationSpec, ReplicationView], Plan[GroupAction]]) -> ReplicationView:
-        return self._context.converge(planner)
+        return self._context.reconcile(planner)
 
     def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[GroupAction]:
         return plan_group(spec, view)
 
     def _observed(self, spec: ReplicationSpec, view: ReplicationView) -> ObservedInstance:
-        return ObservedGroup(replace(spec, primary=self.wish), view)
+        return ObservedGroup(replace(spec, primary=self.desired_primary), view)
 
     def _switch_over(self, primaries: Mapping[int, int], view: ReplicationView) -> None:
         if (primary := serving_primary(self._current_spec(), view)) is not None:
-            self._mode.hand_over(Member(0, primaries[0]), primary, self._context)
+            self._mode.switch_over(Member(0, primaries[0]), primary, self._context)
 
 
-Decide = Callable[[Spec, View], Plan[Action]]
-ReconcileCluster = Callable[[Spec, Decide, float], View]
+ClusterPlanner = Callable[[Spec, View], Plan[Action]]
+ReconcileCluster = Callable[[Spec, ClusterPlanner, float], View]
 """A function that reconciles the cluster to a Spec with the given planner, within a timeout in seconds."""
 
 SWITCHOVER_TIMEOUT_S = 60.0
@@ -454,39 +454,40 @@ class ClusterRollout(Rollout[Spec, View, Action]):
     """The rolling update of a cluster, followed by the placement of its primaries."""
 
     def __init__(
-        self, session: ClusterSession, options: Terms, replacer: PodReplacer, reconcile: ReconcileCluster
+        self, session: ClusterSession, options: RolloutOptions, replacer: PodReplacer, reconcile: ReconcileCluster
     ) -> None:
         super().__init__(replacer, options)
         self._session = session
         self._reconcile_to = reconcile
         self._migration_postponed = False
 
-    def run(self, *, slots_wait: bool = False) -> View:
+    def run(self, *, postpone_migration: bool = False) -> View:
         """Reconcile the cluster, replace all outdated Pods, and return the final observed state.
 
-        Idempotent and resumable. `slots_wait` postpones slot migration until the Pods are replaced, for slots that need
-        the larger memory of the new Pods. Raises Blocked, DeadlineExceeded, KubeError, or the errors of `may_go_on`.
+        Idempotent and resumable. `postpone_migration` postpones slot migration until the Pods are replaced, for slots
+        that need the larger memory of the new Pods. Raises BlockedError, DeadlineExceededError, KubeError, or the
+        errors of `check_interrupted`.
         """
         self._replacer.wait_for_controller()
-        if slots_wait and self._replacer.outdated:
+        if postpone_migration and self._replacer.outdated:
             self._migration_postponed = True
             self._replace_outdated_pods()
             self._migration_postponed = False
         return self._place_primaries(self._replace_outdated_pods())
 
     @property
-    def has_more_to_do(self) -> bool:
+    def has_pending_work(self) -> bool:
         """Return whether Pod replacements or postponed slot migrations remain."""
         return self._migration_postponed or bool(self._replacer.outdated)
 
     def _current_spec(self) -> Spec:
-        return replace(self._session.spec, primaries={}, slots_stay=self._migration_postponed)
+        return replace(self._session.spec, primaries={}, keep_slots=self._migration_postponed)
 
-    def _reconcile(self, planner: Decide) -> View:
+    def _reconcile(self, planner: ClusterPlanner) -> View:
         return self._reconcile_to(self._current_spec(), planner, float("inf"))
 
     def _plan(self, spec: Spec, view: View) -> Plan[Action]:
-        return plan(upgraded_first(spec, view, outdated=bool(self._replacer.outdated)), view)
+        return plan(defer_migration_until_upgraded(spec, view, outdated=bool(self._replacer.outdated)), view)
 
     def _observed(self, spec: Spec, view: View) -> ObservedInstance:
         return ObservedCluster(replace(spec, primaries=self._session.spec.primaries), view)
@@ -504,9 +505,9 @@ class ClusterRollout(Rollout[Spec, View, Action]):
         session, replacer = self._session, self._replacer
         is_new = not session.spec.formed
         for _ in range(_PLACEMENT_ATTEMPTS):
-            if session.declaration.spread_primaries or is_new:
+            if session.desired.spread_primaries or is_new:
                 replacer.refresh()
-            spec = with_roles(session, view, replacer.pods, replacer.context.tell, first=is_new)
+            spec = with_placed_primaries(session, view, replacer.pods, replacer.context.show_progress, is_new=is_new)
             if isinstance(plan(spec, view), Done):
                 break
             view = self._reconcile_to(spec, plan, float("inf"))
@@ -528,8 +529,8 @@ class _SwitchoverPlanner:
     def __call__(self, spec: Spec, view: View) -> Plan[Action]:
         """Return the plan of `plan_roles`, or Done if it has stalled."""
         planned = plan_roles(spec, view)
-        only_waits = isinstance(planned, Round) and not planned.actions
-        if not only_waits or isinstance(plan(replace(spec, primaries={}, slots_stay=True), view), Done):
+        only_waits = isinstance(planned, Steps) and not planned.actions
+        if not only_waits or isinstance(plan(replace(spec, primaries={}, keep_slots=True), view), Done):
             self._stalled_since = None
             return planned
         now = time.monotonic()

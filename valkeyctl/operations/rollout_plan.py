@@ -16,18 +16,18 @@ from typing import Protocol, TypeVar
 
 from valkeyctl.dataplane.candidates import Candidate, switchover_target
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.replicas import can_hand_over, owner_of
-from valkeyctl.dataplane.cluster.rollout import upgraded_first
+from valkeyctl.dataplane.cluster.replicas import can_switch_over, owner_of
+from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.info import line_of, numbers_of
+from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done, Plan, Planned, StepT
+from valkeyctl.dataplane.plan import Blocked, Done, Plan, PlanStep, StepT
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.view import NodeView, Role, View
-from valkeyctl.kube.pods import PodFacts
+from valkeyctl.kube.pods import PodState
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Rollout steps.
@@ -82,7 +82,7 @@ RolloutStep = Finished | Replace | SwitchPrimaries | Await | Refuse
 
 
 @dataclass(frozen=True)
-class Terms:
+class RolloutOptions:
     """The options of a rollout. `version` is the desired (major, minor) version, or None if it is unknown."""
 
     parallel_shards: int = 1
@@ -108,27 +108,27 @@ class RolloutPod:
 Pods = Mapping[Member, RolloutPod]
 
 
-def states(facts: Sequence[PodFacts], *, revision: str = "") -> Pods:
+def rollout_pods(pods: Sequence[PodState], *, revision: str = "") -> Pods:
     """Return the planner's input for each Pod. A `revision` evaluates them against a template not yet applied."""
     return {
         pod.member: RolloutPod(
             pod.member,
             exists=pod.phase != "Absent",
-            outdated=_is_outdated(pod, revision or pod.newest),
-            running=pod.server_runs,
+            outdated=_is_outdated(pod, revision or pod.template_revision),
+            running=pod.server_running,
             terminating=pod.terminating,
         )
-        for pod in facts
+        for pod in pods
     }
 
 
-def _is_outdated(pod: PodFacts, revision: str) -> bool:
+def _is_outdated(pod: PodState, revision: str) -> bool:
     """Return whether a Pod is outdated relative to `revision`.
 
     If the StatefulSet still has another template, compare the Pod's own revision. It can already match, for example
     when a partial rollout is reverted.
     """
-    if pod.phase == "Absent" or revision == pod.newest:
+    if pod.phase == "Absent" or revision == pod.template_revision:
         return pod.outdated
     return pod.revision != revision
 
@@ -186,7 +186,7 @@ class ObservedInstance(Protocol):
 # The planner.
 
 
-def plan_rollout(instance: ObservedInstance, pods: Pods, options: Terms) -> RolloutStep:
+def plan_rollout(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -> RolloutStep:
     """Return the next rollout step, or Finished if no Pod is outdated. Deterministic.
 
     The step is safe only in the given state. Observe again after executing it.
@@ -215,7 +215,7 @@ def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
     return tuple(member for member, pod in pods.items() if pod.replaceable and not pod.running)
 
 
-def _next_step(instance: ObservedInstance, outdated: Collection[Member], options: Terms) -> RolloutStep:
+def _next_step(instance: ObservedInstance, outdated: Collection[Member], options: RolloutOptions) -> RolloutStep:
     """Return the next step for a healthy instance: replace the shards' replicas, then switch their primaries over."""
     queue = _in_rollout_order(instance, outdated)
     shard, members = queue[0]
@@ -277,7 +277,7 @@ def _replace_only_member(instance: ObservedInstance, server: NodeView | ServerVi
     """Plan the replacement of a shard's only member. The shard is unavailable while it restarts."""
     member = server.member
     if instance.spec.persistent:
-        return Await(f"{member} is still writing its AOF") if server.writes_log else Replace((member,))
+        return Await(f"{member} is still writing its AOF") if server.rewriting_aof else Replace((member,))
     if instance.accepts_data_loss:
         return Replace((member,), loses_data=True)
     return Refuse(
@@ -295,7 +295,7 @@ def _describe_pod_wait(missing: Sequence[Member]) -> str:
 # Version checks. A server cannot read data that a newer minor version has written.
 
 
-class Versioned(Protocol):
+class VersionedServer(Protocol):
     """An observed server of any topology."""
 
     @property
@@ -314,10 +314,10 @@ class Versioned(Protocol):
         ...
 
 
-NodeT = TypeVar("NodeT", bound=Versioned)
+NodeT = TypeVar("NodeT", bound=VersionedServer)
 
 
-def downgrades(
+def nodes_blocking_downgrade(
     persistent: bool,  # noqa: FBT001
     nodes: Iterable[NodeT],
     desired: tuple[int, int] | None,
@@ -330,7 +330,7 @@ def downgrades(
     """
     if desired is None:
         return []
-    newer = [node for node in nodes if (numbers_of(node.version) or desired) > desired]
+    newer = [node for node in nodes if (minor_version_tuple(node.version) or desired) > desired]
     return [node for node in newer if persistent or node.role is Role.PRIMARY]
 
 
@@ -339,38 +339,39 @@ def _downgrade_refusal(
 ) -> Refuse | None:
     affected_shards = sorted({member.shard for member in outdated})
     servers = [server for index in affected_shards for server in instance.shards[index].servers.values()]
-    newer = downgrades(instance.spec.persistent, servers, version)
+    newer = nodes_blocking_downgrade(instance.spec.persistent, servers, version)
     if version is None or not newer:
         return None
     return Refuse(
         f"cannot downgrade from Valkey {newer[0].version} to {version[0]}.{version[1]}",
         f"an older minor version cannot read the data of {', '.join(str(server.member) for server in newer[:4])}",
-        f'Set `version: "{line_of(newer[0].version)}"` again. Until then, a Pod that restarts will fail to start.',
+        f'Set `version: "{minor_version(newer[0].version)}"` again. '
+        "Until then, a Pod that restarts will fail to start.",
     )
 
 
-def slots_come_last(spec: Spec, view: View, pods: Pods, version: str) -> bool:
-    """Return whether slot migration will wait for the rollout (see `upgraded_first`) once new shards exist.
+def migration_waits_for_rollout(spec: Spec, view: View, pods: Pods, version: str) -> bool:
+    """Return whether slot migration will wait for the rollout (see `defer_migration_until_upgraded`).
 
     New shards start with the desired `version` ("" if unknown), and receive no slots before they run.
     """
     if not any(pod.outdated for pod in pods.values()):
         return False
-    if upgraded_first(spec, view, outdated=True).slots_stay:
+    if defer_migration_until_upgraded(spec, view, outdated=True).keep_slots:
         return True
     adds_shard = any(
         slots and not any(member in pods and pods[member].exists for member in spec.shard_members(shard))
         for shard, slots in enumerate(spec.layout)
     )
-    other_versions = {line_of(node.version) for node in view.nodes.values()} - {line_of(version)}
-    return adds_shard and bool(line_of(version) and other_versions)
+    other_versions = {minor_version(node.version) for node in view.nodes.values()} - {minor_version(version)}
+    return adds_shard and bool(minor_version(version) and other_versions)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Descriptions for previews and errors.
 
 
-def forecast(instance: ObservedInstance, pods: Pods) -> tuple[str, ...]:
+def preview_rollout(instance: ObservedInstance, pods: Pods) -> tuple[str, ...]:
     """Return preview lines: one per shard with outdated Pods, in rollout order, then one per remaining switchover."""
     lines: list[str] = []
     if stopped := sorted(member for member, pod in pods.items() if pod.outdated and not pod.running):
@@ -411,7 +412,7 @@ def _describe_order(instance: ObservedInstance, shard: ObservedShard, outdated: 
         yield f"switch back to {primary}"
 
 
-def at_risk(instance: ObservedInstance, pods: Pods) -> str:
+def restart_warning(instance: ObservedInstance, pods: Pods) -> str:
     """Return a warning that lists the outdated Pods that would fail if they restarted now, or "" if there are none.
 
     This applies when a Pod with the latest template cannot start. Members that are the only reachable copy of their
@@ -439,7 +440,9 @@ class ObservedCluster:
     """The `ObservedInstance` of a cluster."""
 
     def __init__(self, spec: Spec, view: View) -> None:
-        self._state = ClusterState(replace(upgraded_first(spec, view, outdated=True), primaries={}), view)
+        self._state = ClusterState(
+            replace(defer_migration_until_upgraded(spec, view, outdated=True), primaries={}), view
+        )
         self._shards = decide_shards(self._state)
         self._primaries = {shard.index: node for shard in self._shards if (node := owner_of(self._state, shard))}
         self.spec: Spec | ReplicationSpec = spec
@@ -466,7 +469,7 @@ class ObservedCluster:
         eligible = [
             node
             for node in self._shards[shard].nodes
-            if node is not primary and can_hand_over(self._state, self._shards, primary, node)
+            if node is not primary and can_switch_over(self._state, self._shards, primary, node)
         ]
         best = switchover_target(
             eligible,
@@ -475,7 +478,7 @@ class ObservedCluster:
         )
         return best.member if best else None
 
-    def _affected_members(self, step: Planned) -> Sequence[Member]:
+    def _affected_members(self, step: PlanStep) -> Sequence[Member]:
         """Return the members that a step affects. If it involves two, prefer the one that owns no slots."""
         members = [member for member in (step.member, getattr(step, "to", None)) if isinstance(member, Member)]
         return [member for member in members if member not in self._state.owned] or members
@@ -501,13 +504,17 @@ class ObservedGroup:
 
     def switchover_candidate(self, shard: int) -> Member | None:
         """Return the best replica that is in sync and can write to its disk."""
-        return heir_of(self._state, self._primary, self.shards[shard].desired_primary) if self._primary else None
+        return (
+            group_switchover_candidate(self._state, self._primary, self.shards[shard].desired_primary)
+            if self._primary
+            else None
+        )
 
 
 def _pending_work(
     planned: Plan[StepT],
     members: Iterable[Member],
-    affected_by: Callable[[Planned], Iterable[Member]],
+    affected_by: Callable[[PlanStep], Iterable[Member]],
 ) -> PendingWork:
     """Summarize a reconcile plan. A plan that is or will be blocked affects all `members`."""
     if isinstance(planned, Done):
@@ -527,7 +534,7 @@ def serving_primary(spec: ReplicationSpec, view: ReplicationView) -> Member | No
     return primary.member if primary else None
 
 
-def heir_of(
+def group_switchover_candidate(
     state: ReplicationState, primary: ServerView, desired: int | None = None, *, among: Collection[Member] | None = None
 ) -> Member | None:
     """Return the eligible replica to promote, or None. Prefer the ordinal `desired`, and then the least lag.
@@ -541,7 +548,7 @@ def heir_of(
     eligible = [
         node
         for member, node in state.nodes.items()
-        if (among is None or member in among) and node is not primary and state.can_take_over(node, primary)
+        if (among is None or member in among) and node is not primary and state.can_switch_over_to(node, primary)
     ]
     best = switchover_target(eligible, describe, primary_offset=primary.history.offset)
     return best.member if best else None

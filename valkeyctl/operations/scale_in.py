@@ -13,39 +13,46 @@ from typing import Protocol
 
 from valkeyctl.dataplane.cluster.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.observe import observe
-from valkeyctl.dataplane.cluster.reconcile import converge
-from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_retreat
-from valkeyctl.dataplane.errors import Blocked, DeadlineExceeded, ValkeyctlError, WaitReason
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_scale_in
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, Spec, member_of_host, one_line
-from valkeyctl.dataplane.plan import Done, Plan, Round
+from valkeyctl.dataplane.plan import Done, Plan, Steps
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.replication.apply import converge as converge_group
+from valkeyctl.dataplane.replication.apply import reconcile_replication as converge_group
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Action, plan
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
 from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet, planned_layout, union
-from valkeyctl.dataplane.steps import Wait, counted
+from valkeyctl.dataplane.steps import Wait, format_slots
 from valkeyctl.dataplane.view import JobState, NodeView, Role, View
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import Members, SentinelConfig, read_desired_state, write_desired_state
-from valkeyctl.kube.discovery import Directory, SentinelDirectory
-from valkeyctl.kube.endpointslices import Wanted, write_endpoints
+from valkeyctl.kube.desired_state import GroupMembers, SentinelConfig, read_desired_state, write_desired_state
+from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery
+from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.labels import status_name, workload_name
-from valkeyctl.kube.pods import decided_by
+from valkeyctl.kube.pods import read_failover_modes
 from valkeyctl.kube.portforward import dialer_for
-from valkeyctl.kube.replication import side_of
+from valkeyctl.kube.replication import sentinel_access_of
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status
-from valkeyctl.operations.drift import LiveCluster, LiveGroup, present, sizes_of, standing
+from valkeyctl.operations.drift import LiveCluster, LiveGroup, find_cluster, find_group, statefulset_sizes
 from valkeyctl.operations.pause import holds_data
 from valkeyctl.operations.progress import Engine, log_step
-from valkeyctl.operations.props import WRITE_PATIENCE_S, Place
+from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
 from valkeyctl.operations.rollout import EXTRA_SWITCHOVER_S
-from valkeyctl.operations.rollout_plan import describe_switchover, heir_of
-from valkeyctl.operations.session import api_of, hold_for_up
-from valkeyctl.operations.switchover import Decide, FailoverMode, SentinelMode, SwitchoverContext, agree, informed_of
+from valkeyctl.operations.rollout_plan import describe_switchover, group_switchover_candidate
+from valkeyctl.operations.session import hold_update_lease, kube_client
+from valkeyctl.operations.switchover import (
+    FailoverMode,
+    GroupPlanner,
+    SentinelMode,
+    SwitchoverContext,
+    reconcile_sentinels,
+    spec_with_fresh_primary,
+)
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Removing replicas: switch each departing primary over to a remaining member while all Pods still run.
@@ -66,21 +73,21 @@ class ReplicaScaleIn:
     is_cluster: bool = True
 
 
-def members_that_go(place: Place, replicas: int, *, patience_s: float = 0.0) -> Sequence[Member]:
+def departing_members(place: InstanceRef, replicas: int, *, api_retry_s: float = 0.0) -> Sequence[Member]:
     """Return the members that a formed instance's StatefulSets still request beyond `replicas` replicas per shard.
 
     This reads the live StatefulSets, so an update that was killed between two of them resumes correctly. Raises
     KubeError.
     """
-    api = api_of(place, patience_s=patience_s)
+    api = kube_client(place, retry_s=api_retry_s)
     status = read_status(api, place.namespace, place.instance)
     if status is None or not status.formed or status.destroying:
         return ()
-    sizes = sizes_of(place, Directory(api, place.namespace, place.instance))
+    sizes = statefulset_sizes(place, MemberDiscovery(api, place.namespace, place.instance))
     return [Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(1 + replicas, size)]
 
 
-def roles_that_move(place: Place, desired: ReplicaScaleIn) -> list[str]:
+def preview_switchovers(place: InstanceRef, desired: ReplicaScaleIn) -> list[str]:
     """Return a preview line for each primary on a departing member, or none if the instance cannot be observed."""
     with suppress(ValkeyctlError):
         if (instance := _connect(place, desired)) is not None:
@@ -88,10 +95,13 @@ def roles_that_move(place: Place, desired: ReplicaScaleIn) -> list[str]:
     return []
 
 
-def retreat(place: Place, desired: ReplicaScaleIn, engine: Engine, show_progress: Callable[[str], None]) -> None:
+def move_primaries_off_departing_members(
+    place: InstanceRef, desired: ReplicaScaleIn, engine: Engine, show_progress: Callable[[str], None]
+) -> None:
     """Switch over all primaries on departing members, under the instance's Lease. Idempotent.
 
-    Raises Blocked if no remaining member can take over in time, and LeaseHeld, Interrupted or KubeError.
+    Raises BlockedError if no remaining member can take over in time, and LeaseHeldError, ReconcileInterruptedError or
+    KubeError.
     """
     instance = _connect(place, desired, api_retry_s=_API_RETRY_S)
     if instance is None:
@@ -99,12 +109,12 @@ def retreat(place: Place, desired: ReplicaScaleIn, engine: Engine, show_progress
     with _under_lease(instance.api, place, engine, show_progress) as context:
         try:
             instance.move_primaries(context)
-        except DeadlineExceeded as error:
+        except DeadlineExceededError as error:
             raise _scale_in_blocked(place, desired.replicas, error.pending) from error
 
 
-def _scale_in_blocked(place: Place, replicas: int, cause: str) -> Blocked:
-    return Blocked(
+def _scale_in_blocked(place: InstanceRef, replicas: int, cause: str) -> BlockedError:
+    return BlockedError(
         "cannot move the primary off the departing Pods, so no replica was removed",
         where=place.instance,
         cause=cause,
@@ -129,8 +139,10 @@ class _Context:
 
 
 @contextmanager
-def _under_lease(api: Api, place: Place, engine: Engine, show_progress: Callable[[str], None]) -> Generator[_Context]:
-    with hold_for_up(api, place, engine, show_progress) as lease:
+def _under_lease(
+    api: Api, place: InstanceRef, engine: Engine, show_progress: Callable[[str], None]
+) -> Generator[_Context]:
+    with hold_update_lease(api, place, engine, show_progress) as lease:
 
         def check_interrupted() -> None:
             engine.require()
@@ -152,17 +164,17 @@ class _ScaleInTopology(Protocol):
         ...
 
     def move_primaries(self, context: _Context) -> None:
-        """Switch over until every primary is a remaining member. Raises DeadlineExceeded or Blocked."""
+        """Switch over until every primary is a remaining member. Raises DeadlineExceededError or Blocked."""
         ...
 
 
-def _connect(place: Place, desired: ReplicaScaleIn, *, api_retry_s: float = 0.0) -> _ScaleInTopology | None:
+def _connect(place: InstanceRef, desired: ReplicaScaleIn, *, api_retry_s: float = 0.0) -> _ScaleInTopology | None:
     """Return the existing instance, or None if it has no StatefulSet."""
     keep = 1 + desired.replicas
     if desired.is_cluster:
-        cluster = present(place, port=desired.port, credentials=desired.credentials, patience_s=api_retry_s)
+        cluster = find_cluster(place, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
         return cluster and _ClusterScaleIn(cluster.api, cluster, keep)
-    group = standing(place, port=desired.port, credentials=desired.credentials, patience_s=api_retry_s)
+    group = find_group(place, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
     return group and _GroupScaleIn(group.api, group, keep)
 
 
@@ -175,19 +187,19 @@ class _ClusterScaleIn:
     keep: int
 
     def switchovers(self) -> Mapping[Member, Member | None]:
-        primaries = leaving_primaries(self.cluster.spec, self.cluster.look(), keep=self.keep)
+        primaries = leaving_primaries(self.cluster.spec, self.cluster.observe(), keep=self.keep)
         return dict.fromkeys(primary.member for primary in primaries)
 
     def move_primaries(self, context: _Context) -> None:
-        converge(
+        reconcile_cluster(
             self.cluster.spec,
             self.cluster.directory,
             self.cluster.dialer,
             # Switchovers run sequentially, and after a rollout every shard may need one.
             deadline_s=SCALE_IN_TIMEOUT_S + max(0, len(self.switchovers()) - 1) * EXTRA_SWITCHOVER_S,
             progress=context.progress,
-            may_go_on=context.check_interrupted,
-            decide=lambda spec, view: plan_retreat(spec, view, keep=self.keep),
+            check_interrupted=context.check_interrupted,
+            planner=lambda spec, view: plan_scale_in(spec, view, keep=self.keep),
         )
 
 
@@ -200,33 +212,33 @@ class _GroupScaleIn:
     keep: int
 
     def switchovers(self) -> Mapping[Member, Member | None]:
-        observed = self.group.look()
+        observed = self.group.observe()
         state = ReplicationState(observed.spec, observed.view)
         primary = decide_primary(state).primary
         if primary is None or primary.member.ordinal < self.keep:
             return {}
-        return {primary.member: heir_of(state, primary, among=observed.spec.members[: self.keep])}
+        return {primary.member: group_switchover_candidate(state, primary, among=observed.spec.members[: self.keep])}
 
     def move_primaries(self, context: _Context) -> None:
         group = self.group
         with ExitStack() as stack:
-            mode = group.authority(stack)
-            view = _switchover_context(group, mode, context).converge(
+            mode = group.failover_mode(stack)
+            view = _switchover_context(group, mode, context).reconcile(
                 lambda spec, view: plan_group_scale_in(spec, view, keep=self.keep)
             )
-            state = ReplicationState(mode.informed(group.spec), view)
+            state = ReplicationState(mode.with_primary(group.spec), view)
             primary = decide_primary(state).primary
             if primary is None or primary.member.ordinal < self.keep:
                 return
             # A member whose agent runs another failover mode would not accept the role.
-            agent_modes = decided_by(group.directory)
+            agent_modes = read_failover_modes(group.directory)
             remaining = group.spec.members[: self.keep]
             eligible = [member for member in remaining if agent_modes.get(member) == agent_modes.get(primary.member)]
-            target = heir_of(state, primary, among=eligible)
+            target = group_switchover_candidate(state, primary, among=eligible)
             if target is None:
                 cause = f"a change of `architecture` has not reached all Pods, so none can succeed {primary.member}"
                 raise _scale_in_blocked(group.place, self.keep - 1, cause)
-            mode.hand_over(target, primary.member, _switchover_context(group, mode, context))
+            mode.switch_over(target, primary.member, _switchover_context(group, mode, context))
 
 
 def plan_group_scale_in(spec: ReplicationSpec, view: ReplicationView, *, keep: int) -> Plan[Action]:
@@ -238,14 +250,14 @@ def plan_group_scale_in(spec: ReplicationSpec, view: ReplicationView, *, keep: i
     state = ReplicationState(spec, view)
     primary = decide_primary(state).primary
     if primary is None:
-        return Round((), (Wait(Member(0, 0), "exactly one primary is reachable: it may be a departing member"),))
+        return Steps((), (Wait(Member(0, 0), "exactly one primary is reachable: it may be a departing member"),))
     remaining = spec.members[:keep]
-    if primary.member in remaining or heir_of(state, primary, among=remaining) is not None:
+    if primary.member in remaining or group_switchover_candidate(state, primary, among=remaining) is not None:
         return Done()
     repairs = plan(spec, view)
     condition = f"it is in sync with the departing primary {primary.member}"
-    return Round(
-        repairs.actions if isinstance(repairs, Round) else (),
+    return Steps(
+        repairs.actions if isinstance(repairs, Steps) else (),
         tuple(Wait(member, condition, WaitReason.REPLICA_SYNC) for member in remaining),
     )
 
@@ -253,21 +265,25 @@ def plan_group_scale_in(spec: ReplicationSpec, view: ReplicationView, *, keep: i
 def _switchover_context(group: LiveGroup, mode: FailoverMode, context: _Context) -> SwitchoverContext:
     """Return the callbacks that let `mode` act on an existing group, for `SCALE_IN_TIMEOUT_S` seconds from now."""
 
-    def reconcile(decide: Decide, at_most_s: float = float("inf"), *, wanted: Member | None = None) -> ReplicationView:
+    def reconcile(
+        decide: GroupPlanner, at_most_s: float = float("inf"), *, wanted: Member | None = None
+    ) -> ReplicationView:
         return converge_group(
             group.spec if wanted is None else replace(group.spec, primary=wanted.ordinal),
             group.directory,
             group.dialer,
             deadline_s=min(at_most_s, SCALE_IN_TIMEOUT_S),
             progress=context.progress,
-            may_go_on=context.check_interrupted,
-            decide=lambda spec, view: mode.admit(decide(informed_of(view, mode, spec), view)),
+            check_interrupted=context.check_interrupted,
+            planner=lambda spec, view: mode.adapt_plan(decide(spec_with_fresh_primary(view, mode, spec), view)),
         )
 
     def route_writes_to(primary: Member) -> None:
         with suppress(KubeError):  # The agents also write the EndpointSlices.
             if (endpoint := group.directory().get(primary)) is not None:
-                write_endpoints(group.api, group.place.namespace, group.place.instance, Wanted(rw=(endpoint,)))
+                write_endpoints(
+                    group.api, group.place.namespace, group.place.instance, DesiredEndpoints(rw=(endpoint,))
+                )
 
     return SwitchoverContext(
         reconcile,
@@ -283,51 +299,55 @@ def _switchover_context(group: LiveGroup, mode: FailoverMode, context: _Context)
 # Removing Sentinels from an instance's own set.
 
 
-def sentinels_that_change(watch: SentinelConfig | None, place: Place) -> str:
+def preview_sentinel_scaling(sentinels: SentinelConfig | None, place: InstanceRef) -> str:
     """Return a preview line if the number of the instance's own Sentinels changes, otherwise ""."""
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        existing = _own_sentinels(watch, place)
-        if watch is None or not existing:
+        existing = _own_sentinels(sentinels, place)
+        if sentinels is None or not existing:
             return ""
-        if departing := [member for member in existing if member.ordinal >= watch.replicas]:
+        if departing := [member for member in existing if member.ordinal >= sentinels.replicas]:
             return f"remove Sentinels: {', '.join(map(str, departing))}"
-        if added := [member for member in map(sentinel, range(watch.replicas)) if member not in existing]:
+        if added := [member for member in map(sentinel, range(sentinels.replicas)) if member not in existing]:
             return f"add Sentinels: {', '.join(map(str, added))}"
     return ""
 
 
-def _own_sentinels(watch: SentinelConfig | None, place: Place) -> Collection[Sentinel]:
+def _own_sentinels(sentinels: SentinelConfig | None, place: InstanceRef) -> Collection[Sentinel]:
     """Return the existing Sentinels of the instance's own set."""
-    if watch is None or not watch.own or not watch.set_name:
+    if sentinels is None or not sentinels.own or not sentinels.set_name:
         return ()
-    return SentinelDirectory(api_of(place), place.namespace, watch.set_name, watch.port).there()
+    return SentinelDiscovery(kube_client(place), place.namespace, sentinels.set_name, sentinels.port).existing_members()
 
 
-def release_sentinels(
-    watch: SentinelConfig, place: Place, desired: ReplicaScaleIn, engine: Engine, show_progress: Callable[[str], None]
+def deregister_departing_sentinels(
+    sentinels: SentinelConfig,
+    place: InstanceRef,
+    desired: ReplicaScaleIn,
+    engine: Engine,
+    show_progress: Callable[[str], None],
 ) -> None:
     """Make departing Sentinels stop monitoring, and the remaining ones forget them. Idempotent.
 
     The agents receive the smaller set first, so that they do not register the group with those Sentinels again. Raises
-    LeaseHeld, Blocked, DeadlineExceeded, Interrupted or KubeError.
+    LeaseHeldError, Blocked, DeadlineExceededError, Interrupted or KubeError.
     """
-    if all(member.ordinal < watch.replicas for member in _own_sentinels(watch, place)):
+    if all(member.ordinal < sentinels.replicas for member in _own_sentinels(sentinels, place)):
         return
-    group = standing(place, port=desired.port, credentials=desired.credentials, patience_s=_API_RETRY_S)
+    group = find_group(place, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
     if group is None or not holds_data(group.api, place):
         return
-    members = Members(place.namespace, place.instance, len(group.spec.members) - 1, desired.port)
+    members = GroupMembers(place.namespace, place.instance, len(group.spec.members) - 1, desired.port)
     with _under_lease(group.api, place, engine, show_progress) as context, ExitStack() as stack:
         published = read_desired_state(group.api, place.namespace, place.instance)
-        if published is not None and published.replication is not None and published.watch is not None:
-            remaining = replace(published.replication, sentinel=watch)
+        if published is not None and published.replication is not None and published.sentinel_config is not None:
+            remaining = replace(published.replication, sentinel=sentinels)
             write_desired_state(
                 group.api, place.namespace, replace(published, owner=place.owner, replication=remaining)
             )
-        side = side_of(watch, members, group.api, place.transport, group.credentials)
-        mode = replace(group, side=side).authority(stack)
+        side = sentinel_access_of(sentinels, members, group.api, place.transport, group.credentials)
+        mode = replace(group, sentinels=side).failover_mode(stack)
         if isinstance(mode, SentinelMode):
-            agree(mode, _switchover_context(group, mode, context))
+            reconcile_sentinels(mode, _switchover_context(group, mode, context))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -349,19 +369,19 @@ class ShardScaleIn:
     credentials: Mapping[str, str | None] | None = None
 
 
-def refuse_too_few(place: Place, desired: ShardScaleIn, engine: Engine, *, patience_s: float) -> None:
-    """Raise Blocked if the slots of the shards being removed do not fit into the remaining shards. Read-only.
+def require_shard_capacity(place: InstanceRef, desired: ShardScaleIn, engine: Engine, *, api_retry_s: float) -> None:
+    """Raise BlockedError if the slots of the shards being removed do not fit into the remaining shards. Read-only.
 
     A return to the shard count of the last successful update is always allowed, so that an unfinished update can be
-    reverted. Also raises SecretMissing or another KubeError.
+    reverted. Also raises SecretMissingError or another KubeError.
     """
-    api = api_of(place, patience_s=patience_s)
-    leaving = Directory(api, place.namespace, place.instance, desired.port).beyond(desired.shards)
+    api = kube_client(place, retry_s=api_retry_s)
+    leaving = MemberDiscovery(api, place.namespace, place.instance, desired.port).members_from_shard(desired.shards)
     status = read_status(api, place.namespace, place.instance) if leaving else None
     # The count is 0 if no `up` has finished since the status was created; `SlotAssignment` then checks the capacity.
     if status is None or not status.formed or status.shards in (0, desired.shards):
         return
-    cluster = present(place, port=desired.port, credentials=desired.credentials, patience_s=patience_s)
+    cluster = find_cluster(place, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
     if cluster is None:
         return
     spec = Spec(
@@ -374,24 +394,24 @@ def refuse_too_few(place: Place, desired: ShardScaleIn, engine: Engine, *, patie
         leaving=leaving,
     )
     try:
-        CapacityCheck(cluster.dialer, desired.settings, engine.warn).survey(
+        CapacityCheck(cluster.dialer, desired.settings, engine.warn).needs_more_memory(
             spec, observe(spec, cluster.directory(), cluster.dialer)
         )
-    except Blocked as error:
-        raise Blocked(
+    except BlockedError as error:
+        raise BlockedError(
             "cannot scale in, so no shard was removed", where=place.instance, cause=error.problem, remedy=error.remedy
         ) from error
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The deletion guard of a shard's StatefulSet. `deletion_blocker` decides, and `require_release` enforces it.
+# The deletion guard of a shard's StatefulSet. `deletion_blocker` decides, and `require_shard_drained` enforces it.
 
-RELEASE_TIMEOUT_S = 30.0
+DELETION_CHECK_TIMEOUT_S = 30.0
 """Seconds to retry while only unreachable members block a deletion. A server may be busy or restarting."""
 _RETRY_INTERVAL_S = 0.5
 
 
-class ShardStillNeeded(ValkeyctlError):  # noqa: N818 - named after the event
+class ShardStillNeededError(ValkeyctlError):
     """A shard cannot be deleted, because it holds data, is receiving data, or cannot be shown to be empty."""
 
 
@@ -477,7 +497,7 @@ def _describe_data(state: ShardState) -> str:
     if owned := ", ".join(f"{member} owns {len(node.slots)} slots" for member, node in nodes if node.slots):
         return owned
     if state.migrating_slots:
-        return f"it is importing {counted(state.migrating_slots)}"
+        return f"it is importing {format_slots(state.migrating_slots)}"
     primaries = [(member, node) for member, node in nodes if node.role is Role.PRIMARY]
     return ", ".join(f"{member} holds {node.keys} keys" for member, node in primaries if node.keys)
 
@@ -489,21 +509,21 @@ def _migrating_slots(node: NodeView) -> Mapping[str, SlotSet]:
     return {peer_id: union(slots for other, slots in transfers if other == peer_id) for peer_id, _ in transfers}
 
 
-def require_release(
-    place: Place,
+def require_shard_drained(
+    place: InstanceRef,
     shard: int,
     credentials: Mapping[str, str | None] | None,
     *,
-    waiting: Callable[[str], None],
-    patience_s: float = RELEASE_TIMEOUT_S,
+    on_retry: Callable[[str], None],
+    timeout_s: float = DELETION_CHECK_TIMEOUT_S,
 ) -> None:
     """Return only if the shard can be deleted safely. Read-only.
 
-    An inconclusive result is retried for `patience_s` seconds, and `waiting` receives the reason each time. Kubernetes
-    requests are retried for at most `WRITE_PATIENCE_S` seconds. Raises ShardStillNeeded, KubeError, or the errors of
-    `waiting`.
+    An inconclusive result is retried for `timeout_s` seconds, and `on_retry` receives the reason each time. Kubernetes
+    requests are retried for at most `WRITE_RETRY_S` seconds. Raises ShardStillNeededError, KubeError, or the errors of
+    `on_retry`.
     """
-    api, until = api_of(place, patience_s=min(patience_s, WRITE_PATIENCE_S)), time.monotonic() + patience_s
+    api, until = kube_client(place, retry_s=min(timeout_s, WRITE_RETRY_S)), time.monotonic() + timeout_s
     while not status_permits_deletion(status := read_status(api, place.namespace, place.instance)):
         state = _observe_shard(api, place, shard, credentials, status)
         reason = deletion_blocker(shard, state)
@@ -511,14 +531,18 @@ def require_release(
             return
         if not state.inconclusive or time.monotonic() >= until:
             raise _refusal(place, shard, reason)
-        waiting(f"{reason}; retrying for up to {patience_s:g} s")
+        on_retry(f"{reason}; retrying for up to {timeout_s:g} s")
         time.sleep(_RETRY_INTERVAL_S)
 
 
 def _observe_shard(
-    api: Api, place: Place, shard: int, credentials: Mapping[str, str | None] | None, status: InstanceStatus | None
+    api: Api,
+    place: InstanceRef,
+    shard: int,
+    credentials: Mapping[str, str | None] | None,
+    status: InstanceStatus | None,
 ) -> ShardState:
-    directory = Directory(api, place.namespace, place.instance, _port(status))
+    directory = MemberDiscovery(api, place.namespace, place.instance, _port(status))
     replica_counts = {
         str(workload["metadata"]["name"]): int(workload["spec"].get("replicas") or 0)
         for workload in directory.workloads()
@@ -539,11 +563,11 @@ def _observe_shard(
     if not state.is_drained:
         # Also query the other shards for the slots that they own and migrate.
         state = shard_state_of(shard, shard_members, observe(spec, endpoints, dialer))
-    return replace(state, paused=bool(status and status.declared and status.declared.paused))
+    return replace(state, paused=bool(status and status.desired and status.desired.paused))
 
 
-def _refusal(place: Place, shard: int, reason: str) -> ShardStillNeeded:
-    return ShardStillNeeded(
+def _refusal(place: InstanceRef, shard: int, reason: str) -> ShardStillNeededError:
+    return ShardStillNeededError(
         "refusing to delete the StatefulSet",
         cause=reason,
         where=f"{place.namespace}/{workload_name(place.instance, shard)}",
@@ -605,4 +629,4 @@ def _observation_spec(instance: str, members: Collection[Member]) -> Spec:
 
 
 def _port(status: InstanceStatus | None) -> int:
-    return status.declared.port if status and status.declared else 6379
+    return status.desired.port if status and status.desired else 6379

@@ -10,8 +10,8 @@ from typing import Any, Self
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials, Dialer, Session
-from valkeyctl.dataplane.errors import AuthFailed, DeadlineExceeded, ValkeyctlError
-from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, where
+from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
+from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import (
@@ -24,18 +24,26 @@ from valkeyctl.dataplane.sentinel.model import (
     sentinel,
 )
 from valkeyctl.kube.client import Object, path_of, terminating
-from valkeyctl.kube.discovery import SentinelDirectory, endpoint_of, server_runs
+from valkeyctl.kube.discovery import SentinelDiscovery, endpoint_of, is_server_running
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL
-from valkeyctl.kube.pod_diagnosis import advice, trouble, with_pods
-from valkeyctl.kube.pods import PodFacts, pod_facts
+from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes, with_pod_problems
+from valkeyctl.kube.pods import PodState, read_pod_states
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import read_credentials
-from valkeyctl.operations.pod_wait import PodStartDeadline, put_back_labels
-from valkeyctl.operations.progress import MORE_TIME, Engine
-from valkeyctl.operations.props import Place, Props, place_of
+from valkeyctl.operations.pod_wait import PodStartDeadline, restore_selector_labels
+from valkeyctl.operations.progress import TIMEOUT_REMEDY, Engine
+from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
 from valkeyctl.operations.rollout import Evictor, describe_replacement, is_observed
-from valkeyctl.operations.rollout_plan import Await, Finished, Pods, Replace, RolloutPod, outdated_and_stopped, states
-from valkeyctl.operations.session import api_of
+from valkeyctl.operations.rollout_plan import (
+    Await,
+    Finished,
+    Pods,
+    Replace,
+    RolloutPod,
+    outdated_and_stopped,
+    rollout_pods,
+)
+from valkeyctl.operations.session import kube_client
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The primaries that a Sentinel set monitors, across all instances. Checked before a Sentinel is stopped.
@@ -68,16 +76,16 @@ Monitored = Mapping[str, PrimaryStatus]
 
 def _query_monitored(session: Session) -> Monitored:
     """Run `SENTINEL MASTERS`, and `SENTINEL CKQUORUM` for each name."""
-    names_reply = session.ask([observe.NAMES])[0]
+    names_reply = session.execute([observe.INFO_SENTINEL])[0]
     if isinstance(names_reply, errors.ValkeyctlError):
         raise names_reply
     try:
-        monitored = observe.names(names_reply)
+        monitored = observe.parse_monitored_names(names_reply)
     except (ValueError, LookupError) as e:
-        raise errors.NotUnderstood("the server is not a Sentinel", where=where(session.endpoint)) from e
-    replies = session.ask([observe.quorum_question(name) for name in monitored]) if monitored else []
+        raise errors.InvalidReplyError("the server is not a Sentinel", where=describe_endpoint(session.endpoint)) from e
+    replies = session.execute([observe.ckquorum_command(name) for name in monitored]) if monitored else []
     return {
-        name: PrimaryStatus(voters, not is_up, reply.problem if isinstance(reply, errors.ErrorReply) else "")
+        name: PrimaryStatus(voters, not is_up, reply.problem if isinstance(reply, errors.ReplyError) else "")
         for (name, (is_up, voters)), reply in zip(monitored.items(), replies, strict=True)
     }
 
@@ -95,8 +103,8 @@ Reference = Mapping[str, str | None]
 class SentinelAuthCheck:
     """A context manager with connections to a Sentinel set, authenticated both as the operator and as a client."""
 
-    def __init__(self, directory: SentinelDirectory, transport: str, reference: Reference | None) -> None:
-        """Read the credentials. Raises SecretMissing or another KubeError.
+    def __init__(self, directory: SentinelDiscovery, transport: str, reference: Reference | None) -> None:
+        """Read the credentials. Raises SecretMissingError or another KubeError.
 
         `reference` locates the operator's credentials, as `{"user": ..., "secretName": ..., "key": ...}`.
         """
@@ -114,12 +122,12 @@ class SentinelAuthCheck:
         """
         endpoints = self._directory()
         replies = self._operator_pool.each(endpoints, _query_monitored)
-        pings = self._client_pool.each(endpoints, lambda session: session.ask([PING])[0])
+        pings = self._client_pool.each(endpoints, lambda session: session.execute([PING])[0])
         rejecting = frozenset(
             pod_member
             for results in (replies, pings)
             for pod_member, result in results.items()
-            if isinstance(result, AuthFailed)
+            if isinstance(result, AuthFailedError)
         )
         reports = {member: reply for member, reply in replies.items() if not isinstance(reply, ValkeyctlError)}
         return reports, rejecting
@@ -127,15 +135,15 @@ class SentinelAuthCheck:
     def servers_rejecting_password(self) -> list[str]:
         """Return the Pods whose servers reject the password that a newly started Sentinel would use.
 
-        A set serves instances in its own namespace, whose Pods mount its Secret. Raises SecretMissing or another
+        A set serves instances in its own namespace, whose Pods mount its Secret. Raises SecretMissingError or another
         KubeError.
         """
         api, namespace = self._directory.api, self._directory.namespace
         pods = api.items(path_of("v1", "pods", namespace), {"labelSelector": f"{NAME_LABEL}=valkey"})
         endpoints = monitored_servers(self._directory.set_name, pods)
         with self._new_pool(self._reference_for(SENTINEL, OPERATOR_KEY), keep=False) as pool:
-            pings = pool.each(endpoints, lambda session: session.ask([PING])[0])
-        return sorted(endpoints[member].pod for member, result in pings.items() if isinstance(result, AuthFailed))
+            pings = pool.each(endpoints, lambda session: session.execute([PING])[0])
+        return sorted(endpoints[member].pod for member, result in pings.items() if isinstance(result, AuthFailedError))
 
     def __enter__(self) -> Self:
         return self
@@ -160,7 +168,9 @@ def monitored_servers(set_name: str, pods: Iterable[Object]) -> Mapping[Member, 
     The servers may belong to several instances, so the keys are placeholder members, which the connection pool needs.
     """
     running = [
-        pod for pod in pods if _mounts_secret(pod, set_name) and server_runs(pod["status"]) and not terminating(pod)
+        pod
+        for pod in pods
+        if _mounts_secret(pod, set_name) and is_server_running(pod["status"]) and not terminating(pod)
     ]
     endpoints = [endpoint for pod in running if (endpoint := _endpoint(pod)) is not None]
     return {Member(0, number): replace(endpoint, member=Member(0, number)) for number, endpoint in enumerate(endpoints)}
@@ -285,8 +295,8 @@ _POLL_S = 0.3
 class SentinelSet:
     """The desired state of a `SentinelMonitor`. `credentials` locates the operator's password for the Sentinels."""
 
-    place: Place
-    directory: SentinelDirectory
+    place: InstanceRef
+    directory: SentinelDiscovery
     credentials: Mapping[str, str | None] | None
     replicas: int
     timeout_s: float
@@ -297,29 +307,29 @@ class SentinelSet:
         return tuple(sentinel(ordinal) for ordinal in range(self.replicas))
 
     def connect(self) -> SentinelAuthCheck:
-        """Return connections to the Sentinels. Raises SecretMissing or another KubeError."""
+        """Return connections to the Sentinels. Raises SecretMissingError or another KubeError."""
         return SentinelAuthCheck(self.directory, self.place.transport, self.credentials)
 
-    def pods(self) -> list[PodFacts]:
+    def pods(self) -> list[PodState]:
         """Return the state of the desired Sentinels' Pods. Raises KubeError."""
-        return pod_facts(self.directory, self.desired)
+        return read_pod_states(self.directory, self.desired)
 
 
 def sentinel_set_of(props: Props) -> SentinelSet:
     """Return the Sentinel set that a resource's properties describe."""
-    place = place_of(props)
-    api = api_of(place, patience_s=_API_RETRY_S)
+    place = instance_ref_of(props)
+    api = kube_client(place, retry_s=_API_RETRY_S)
     port = int(props.get("port") or SENTINEL_PORT)
     return SentinelSet(
         place=place,
-        directory=SentinelDirectory(api, place.namespace, str(props["set_name"]), port),
+        directory=SentinelDiscovery(api, place.namespace, str(props["set_name"]), port),
         credentials=props.get("credentials"),
         replicas=int(props["replicas"]),
         timeout_s=float(props.get("timeout_s") or 600),
     )
 
 
-def to_do(props: Props) -> list[str]:
+def preview_sentinel_rollout(props: Props) -> list[str]:
     """Return preview lines for the Sentinel Pods to relabel or replace, as far as they can be observed."""
     if props.get("paused"):
         return []
@@ -327,8 +337,12 @@ def to_do(props: Props) -> list[str]:
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
         sentinels = sentinel_set_of(props)
         pods = sentinels.pods()
-        lines += [f"restore selector labels of Pod {pod.pod}: {' '.join(pod.lacks)}" for pod in pods if pod.lacks]
-        planned = states(pods, revision=str(props.get("workload_revision") or ""))
+        lines += [
+            f"restore selector labels of Pod {pod.pod}: {' '.join(pod.missing_labels)}"
+            for pod in pods
+            if pod.missing_labels
+        ]
+        planned = rollout_pods(pods, revision=str(props.get("workload_revision") or ""))
         if outdated := [member for member, pod in planned.items() if pod.outdated]:
             return [*lines, f"replace Sentinels: {_describe_order(outdated)}"]
         with sentinels.connect() as connections:
@@ -342,21 +356,23 @@ def _describe_order(members: Iterable[Member]) -> str:
     return ", then ".join(map(str, sorted(members, reverse=True)))
 
 
-def roll(props: Props, engine: Engine, tell: Callable[[str], None]) -> None:
+def roll_out_sentinels(props: Props, engine: Engine, show_progress: Callable[[str], None]) -> None:
     """Replace Sentinel Pods until all are reachable and up to date. Idempotent and resumable.
 
-    Does nothing if the set is paused. Raises Blocked, DeadlineExceeded, Interrupted, SecretMissing or another
-    KubeError.
+    Does nothing if the set is paused. Raises BlockedError, DeadlineExceededError, ReconcileInterruptedError,
+    SecretMissingError or another KubeError.
     """
     if props.get("paused"):
         return
     sentinels = sentinel_set_of(props)
     directory = sentinels.directory
-    for step in put_back_labels(directory.api, sentinels.pods()):
+    for step in restore_selector_labels(directory.api, sentinels.pods()):
         engine.info(step.message)
     evictor = Evictor(directory.api, directory.namespace, directory.set_name)
     with sentinels.connect() as connections:
-        _SentinelRollout(sentinels, connections, evictor, engine, tell, time.monotonic() + sentinels.timeout_s).run()
+        _SentinelRollout(
+            sentinels, connections, evictor, engine, show_progress, time.monotonic() + sentinels.timeout_s
+        ).run()
 
 
 @dataclass
@@ -379,7 +395,7 @@ class _SentinelRollout:
             self.engine.require()
             pods = self.sentinels.pods()
             reports, stale_password = self.connections.query()
-            self._start_deadline.answered(reports)
+            self._start_deadline.reset_responding(reports)
             self._start_deadline.check([pod for pod in pods if pod.member not in reports])
             self._update_ignored_names(reports)
             step = plan_sentinel_rollout(
@@ -409,7 +425,7 @@ class _SentinelRollout:
             )
         self._ignored_names = frozenset(expired)
 
-    def _replace(self, step: Replace, pods: list[PodFacts]) -> None:
+    def _replace(self, step: Replace, pods: list[PodState]) -> None:
         by_member = {pod.member: pod for pod in pods}
         for member in step.members:
             if refusal := self.evictor.remove(by_member[member], step, deadline=self.deadline):
@@ -417,16 +433,18 @@ class _SentinelRollout:
                 self._wait(refusal.message, pods)
                 return
             self.engine.info(describe_replacement(by_member[member], step))
-        self._start_deadline.forget(step.members)
+        self._start_deadline.reset_replaced(step.members)
 
-    def _wait(self, reason: str, pods: list[PodFacts]) -> None:
-        line = with_pods(reason, trouble(pods))
+    def _wait(self, reason: str, pods: list[PodState]) -> None:
+        line = with_pod_problems(reason, describe_pod_problems(pods))
         if time.monotonic() >= self.deadline:
-            raise DeadlineExceeded(
+            raise DeadlineExceededError(
                 "the Sentinel rollout timed out",
                 where=self.sentinels.directory.set_name,
                 cause=line,
-                remedy=f"{fix[0].upper()}{fix[1:]}. {MORE_TIME}" if (fix := "; ".join(advice(pods))) else MORE_TIME,
+                remedy=f"{fix[0].upper()}{fix[1:]}. {TIMEOUT_REMEDY}"
+                if (fix := "; ".join(suggest_fixes(pods)))
+                else TIMEOUT_REMEDY,
             )
         if line != self._last_line:
             self._last_line = line
@@ -434,7 +452,7 @@ class _SentinelRollout:
         time.sleep(_POLL_S)
 
 
-def _rollout_pods(pods: Iterable[PodFacts]) -> Pods:
+def _rollout_pods(pods: Iterable[PodState]) -> Pods:
     """Return the planner's input for the existing Sentinel Pods, which run no server container."""
     return {
         pod.member: RolloutPod(pod.member, outdated=pod.outdated, running=pod.started, terminating=pod.terminating)

@@ -12,17 +12,17 @@ from typing import Generic, TypeVar
 import valkey
 
 from valkeyctl.dataplane.client import Credentials, Dialer
-from valkeyctl.dataplane.errors import AuthFailed
+from valkeyctl.dataplane.errors import AuthFailedError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.lock import Lease, hold
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import Declaration, Place
+from valkeyctl.operations.props import AssignmentInputs, InstanceRef
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Authentication across password rotation.
@@ -64,13 +64,13 @@ class SecretDialer:
     def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
         """Connect and authenticate. Reread the Secret only if the server rejects all cached credentials.
 
-        Raises AuthFailed if the server rejects the reread credentials too.
+        Raises AuthFailedError if the server rejects the reread credentials too.
         """
-        auth_error: AuthFailed | None = None
+        auth_error: AuthFailedError | None = None
         for dialer in self._candidate_dialers():
             try:
                 return dialer.dial(endpoint, timeout_s)
-            except AuthFailed as error:
+            except AuthFailedError as error:
                 auth_error = auth_error or error
         assert auth_error is not None  # noqa: S101 - there is always at least one dialer
         raise auth_error
@@ -95,21 +95,23 @@ def _connected(kubeconfig: str | None, context: str | None) -> Api:
     return connect(kubeconfig, context)
 
 
-def api_of(place: Place, *, patience_s: float = 0.0) -> Api:
+def kube_client(place: InstanceRef, *, retry_s: float = 0.0) -> Api:
     """Return the Kubernetes client for `place`, without sending a request.
 
     The client is cached for the life of the process, which is one `pulumi up`. All provider calls therefore share its
-    connections and its credential plugin token, which can take a second to obtain. `patience_s` is the number of
+    connections and its credential plugin token, which can take a second to obtain. `retry_s` is the number of
     seconds for which requests are retried while the API server is unavailable.
     """
     shared = _connected(place.kubeconfig, place.context)
-    return shared.patient(patience_s) if patience_s else shared
+    return shared.with_retries(retry_s) if retry_s else shared
 
 
-def hold_for_up(api: Api, place: Place, engine: Engine, tell: Callable[[str], None]) -> AbstractContextManager[Lease]:
+def hold_update_lease(
+    api: Api, place: InstanceRef, engine: Engine, show_progress: Callable[[str], None]
+) -> AbstractContextManager[Lease]:
     """Return a context manager that holds the instance's Lease on behalf of `pulumi up`.
 
-    The callback shows progress while another holder has the Lease. Entering the context raises LeaseHeld if the
+    The callback shows progress while another holder has the Lease. Entering the context raises LeaseHeldError if the
     Lease cannot be acquired, and Interrupted if the Pulumi CLI exits.
     """
     return hold(
@@ -118,8 +120,8 @@ def hold_for_up(api: Api, place: Place, engine: Engine, tell: Callable[[str], No
         place.instance,
         owner=place.owner,
         purpose=f"up of {place.owner}",
-        progress=tell,
-        may_go_on=engine.require,
+        progress=show_progress,
+        check_interrupted=engine.require,
     )
 
 
@@ -130,16 +132,16 @@ SpecT = TypeVar("SpecT", Spec, ReplicationSpec)
 class Session(Generic[SpecT]):
     """The desired state of an instance, its spec for the planners, and the clients that reach its Pods."""
 
-    declaration: Declaration
+    desired: AssignmentInputs
     api: Api
     dialer: Dialer
-    directory: Directory
+    directory: MemberDiscovery
     spec: SpecT
 
     @property
-    def place(self) -> Place:
+    def place(self) -> InstanceRef:
         """Return the instance's location."""
-        return self.declaration.place
+        return self.desired.ref
 
     @property
     def members(self) -> Sequence[Member]:
@@ -149,7 +151,7 @@ class Session(Generic[SpecT]):
     @property
     def live_settings(self) -> Mapping[str, str]:
         """Return the directives that every running server must have, in the form that `CONFIG GET` returns."""
-        return self.declaration.live_settings
+        return self.desired.live_settings
 
 
 ClusterSession = Session[Spec]
@@ -157,12 +159,12 @@ ReplicationSession = Session[ReplicationSpec]
 AnySession = ClusterSession | ReplicationSession
 
 
-def open_session(desired: Declaration, api: Api, spec_of: Callable[[Directory], SpecT]) -> Session[SpecT]:
+def open_session(desired: AssignmentInputs, api: Api, spec_of: Callable[[MemberDiscovery], SpecT]) -> Session[SpecT]:
     """Read the credentials and create the clients. `spec_of` builds the spec, which depends on the existing members.
 
-    Raises SecretMissing or another KubeError.
+    Raises SecretMissingError or another KubeError.
     """
-    place = desired.place
-    directory = Directory(api, place.namespace, place.instance, desired.port)
+    place = desired.ref
+    directory = MemberDiscovery(api, place.namespace, place.instance, desired.port)
     dialer = dialer_by_secret(place.transport, api, place.namespace, desired.credentials, instance=place.instance)
     return Session(desired, api, dialer, directory, spec_of(directory))

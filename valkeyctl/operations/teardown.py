@@ -7,24 +7,24 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from valkeyctl.dataplane.client import Credentials, Session
-from valkeyctl.dataplane.errors import ErrorReply, ValkeyctlError
+from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import pod_name
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.client import Api, path_of
 from valkeyctl.kube.desired_state import SentinelConfig
-from valkeyctl.kube.endpointslices import members_in, slice_path
-from valkeyctl.kube.errors import ApiNotFound
+from valkeyctl.kube.endpointslices import pods_in, slice_path
+from valkeyctl.kube.errors import ApiNotFoundError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, primary_service_name, status_name
-from valkeyctl.kube.ownership import Wanted, find
-from valkeyctl.kube.primary_lease import read_primacy
-from valkeyctl.kube.replication import former_side_of, watch_in_status
+from valkeyctl.kube.ownership import ObjectRef, find_objects
+from valkeyctl.kube.primary_lease import read_primary_lease
+from valkeyctl.kube.replication import previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, mark_destroying
-from valkeyctl.operations.preflight.immutable import ChangeRefused
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import Declaration, Place, Props, declaration_of, place_of
-from valkeyctl.operations.session import api_of
+from valkeyctl.operations.props import AssignmentInputs, InstanceRef, Props, instance_ref_of, parse_inputs
+from valkeyctl.operations.session import kube_client
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The first step of a deletion: marking the instance, if this stack still owns it.
@@ -35,28 +35,28 @@ def begin_deletion(props: Props, engine: Engine, urn: str) -> None:
 
     `props` and `urn` belong to the resource that Pulumi is deleting. Raises the errors of `_mark_deleting`.
     """
-    place = place_of(props)
+    place = instance_ref_of(props)
     _mark_deleting(place, urn)
     if props.get("sentinel"):
-        desired = declaration_of(props)
+        desired = parse_inputs(props)
         try:
-            leave_shared_sentinels(desired.watch, desired, api_of(place))
+            leave_shared_sentinels(desired.sentinel_config, desired, kube_client(place))
         except ValkeyctlError as error:
             engine.warn(f"the Sentinels still monitor {place.instance}, which is being deleted: {error}")
 
 
-def _mark_deleting(place: Place, urn: str) -> None:
+def _mark_deleting(place: InstanceRef, urn: str) -> None:
     """Mark the instance as being deleted in its status.
 
-    Raises ChangeRefused if another stack now owns the instance, because Pulumi deletes objects by name regardless of
-    their owner. Raises KubeError if a request fails.
+    Raises ChangeRefusedError if another stack now owns the instance, because Pulumi deletes objects by name regardless
+    of their owner. Raises KubeError if a request fails.
     """
-    api, other_owner = api_of(place), ""
+    api, other_owner = kube_client(place), ""
     for owner in dict.fromkeys((place.owner, _current_owner(place.owner, urn))):
         other_owner = mark_destroying(api, place.namespace, place.instance, owner)
         if not other_owner:
             return
-    raise ChangeRefused(
+    raise ChangeRefusedError(
         "refusing to delete the instance and its data",
         where=place.instance,
         cause=f"it belongs to {other_owner} now",
@@ -78,46 +78,48 @@ def _current_owner(owner: str, urn: str) -> str:
 _UNKNOWN_NAME_ERROR = "No such master"
 
 
-class SentinelRemoveFailed(ValkeyctlError):  # noqa: N818 - named after the event
+class SentinelRemoveFailedError(ValkeyctlError):
     """`SENTINEL REMOVE` did not reach a Sentinel, which could therefore still fail the replication group over."""
 
 
-def recorded_sentinels(status: InstanceStatus | None, place: Place) -> SentinelConfig | None:
-    """Return the Sentinels that monitor the instance according to its status. Raises StatusNotBelieved."""
-    spec = status.declared if status else None
-    return watch_in_status(spec.watch if spec else None, place.namespace, place.instance)
+def recorded_sentinels(status: InstanceStatus | None, place: InstanceRef) -> SentinelConfig | None:
+    """Return the Sentinels that monitor the instance according to its status. Raises UntrustedStatusError."""
+    spec = status.desired if status else None
+    return trusted_sentinel_config(spec.sentinel_config if spec else None, place.namespace, place.instance)
 
 
-def leave_shared_sentinels(config: SentinelConfig | None, desired: Declaration, api: Api) -> None:
+def leave_shared_sentinels(config: SentinelConfig | None, desired: AssignmentInputs, api: Api) -> None:
     """Remove a paused or deleted group from its Sentinels, unless they are its own and stop with it. Idempotent.
 
-    Raises SentinelRemoveFailed or KubeError.
+    Raises SentinelRemoveFailedError or KubeError.
     """
     if config is not None and not config.own:
-        place = desired.place
+        place = desired.ref
         credentials = read_credentials(api, place.namespace, desired.credentials, instance=place.instance)
         _remove_from_sentinels(config, desired, api, credentials)
 
 
 def leave_previous_sentinels(
-    desired: Declaration, previous: InstanceStatus | None, api: Api, credentials: Credentials
+    desired: AssignmentInputs, previous: InstanceStatus | None, api: Api, credentials: Credentials
 ) -> list[CompletedStep]:
     """Remove the group from its previous Sentinels if the set changes, and return one step per set.
 
     The previous set is taken from the status as well as from Pulumi's state, which misses a killed update. The new set
     is cleared too, because it may have stale state, as when a change is reverted. With that state it could fail over a
-    healthy primary that accepts its credentials later than the replicas do. Raises StatusNotBelieved,
-    SentinelRemoveFailed or KubeError.
+    healthy primary that accepts its credentials later than the replicas do. Raises UntrustedStatusError,
+    SentinelRemoveFailedError or KubeError.
     """
-    recorded, new = recorded_sentinels(previous, desired.place), desired.watch
+    recorded, new = recorded_sentinels(previous, desired.ref), desired.sentinel_config
     former = [
-        config for config in (desired.former_watch, recorded) if config is not None and not config.is_same_set(new)
+        config
+        for config in (desired.previous_sentinel_config, recorded)
+        if config is not None and not config.is_same_set(new)
     ]
     if len(former) > 1 and former[0].is_same_set(former[1]):
         former.pop()
     steps: list[CompletedStep] = []
     # Clear the new set first. If that fails, the previous set still monitors the group.
-    if previous is not None and previous.declared is not None and new is not None and not new.is_same_set(recorded):
+    if previous is not None and previous.desired is not None and new is not None and not new.is_same_set(recorded):
         steps += _remove_from_sentinels(new, desired, api, credentials, require_all=True)
     for config in former:
         steps += _remove_from_sentinels(config, desired, api, credentials)
@@ -125,7 +127,7 @@ def leave_previous_sentinels(
 
 
 def _remove_from_sentinels(
-    config: SentinelConfig, desired: Declaration, api: Api, credentials: Credentials, *, require_all: bool = False
+    config: SentinelConfig, desired: AssignmentInputs, api: Api, credentials: Credentials, *, require_all: bool = False
 ) -> list[CompletedStep]:
     """Send `SENTINEL REMOVE` to each Sentinel of the set, and return a step if any monitored the group. Idempotent.
 
@@ -134,13 +136,13 @@ def _remove_from_sentinels(
         require_all: Whether every desired Sentinel must run and succeed. Otherwise only the running Sentinels of a
             shared set must, because the instance's own Sentinels are deleted anyway.
     """
-    sentinels = former_side_of(config, desired.group, api, desired.place.transport, credentials)
+    sentinels = previous_sentinel_access_of(config, desired.group, api, desired.ref.transport, credentials)
     if sentinels is None:
         return []
 
     def remove(session: Session) -> bool:
-        reply = session.ask([("SENTINEL", "REMOVE", config.name)])[0]
-        if isinstance(reply, ErrorReply) and _UNKNOWN_NAME_ERROR in reply.problem:
+        reply = session.execute([("SENTINEL", "REMOVE", config.name)])[0]
+        if isinstance(reply, ReplyError) and _UNKNOWN_NAME_ERROR in reply.problem:
             return False
         if isinstance(reply, ValkeyctlError):
             raise reply
@@ -150,12 +152,12 @@ def _remove_from_sentinels(
         outcomes = pool.each(sentinels.directory(), remove)
     failed = {member: outcome.problem for member, outcome in outcomes.items() if isinstance(outcome, ValkeyctlError)}
     if require_all:
-        failed |= {member: "its Pod is not running" for member in sentinels.spec.declared if member not in outcomes}
+        failed |= {member: "its Pod is not running" for member in sentinels.spec.members if member not in outcomes}
     if failed and (require_all or not config.own):
         member, cause = min(failed.items())
-        raise SentinelRemoveFailed(
+        raise SentinelRemoveFailedError(
             f"SENTINEL REMOVE {config.name} failed on {member}",
-            where=desired.place.instance,
+            where=desired.ref.instance,
             cause=cause,
             remedy="Make sure that all Sentinels are running and reachable, then run Pulumi again.",
         )
@@ -173,12 +175,12 @@ def _remove_from_sentinels(
 # this, because an AOF records no replication offset. The status, the Lease and the EndpointSlice identify the primary,
 # but are all deleted with the instance.
 
-REMEMBERED_ANNOTATION = "valkeyctl/remembered"
+RETAINED_STATE_ANNOTATION = "valkeyctl/remembered"
 #: The keys of the status ConfigMap that a recreated instance needs.
 _RETAINED_STATUS_KEYS = ("formed", "empty", "handedOver", "layout", "primaries")
 
 
-def remember(api: Api, namespace: str, instance: str, owner: str, claims: Sequence[str]) -> None:
+def save_retained_state(api: Api, namespace: str, instance: str, owner: str, claims: Sequence[str]) -> None:
     """Annotate the retained PVCs among `claims` with the instance's status and last primary. Idempotent.
 
     Call this after all Pods have stopped and before any other object of the instance is deleted. No state is saved if
@@ -195,21 +197,21 @@ def remember(api: Api, namespace: str, instance: str, owner: str, claims: Sequen
     if "formed" in retained:
         if primary := last_primary(api, namespace, instance):
             retained["primaries"] = json.dumps({"s0": primary})
-        saved = {REMEMBERED_ANNOTATION: json.dumps(retained, sort_keys=True)}
+        saved = {RETAINED_STATE_ANNOTATION: json.dumps(retained, sort_keys=True)}
     for name, claim_annotations in _existing_claims(api, namespace, claims):
         recreated = not {OWNER_ANNOTATION, RECLAIM_ANNOTATION} & set(claim_annotations)
         patch = {**saved, **({OWNER_ANNOTATION: owner, RECLAIM_ANNOTATION: "Retain"} if recreated else {})}
         if patch and (recreated or claim_annotations.get(RECLAIM_ANNOTATION) == "Retain"):
-            with suppress(ApiNotFound):
+            with suppress(ApiNotFoundError):
                 path = path_of("v1", "persistentvolumeclaims", namespace, name)
                 api.merge(path, {"metadata": {"annotations": patch}})
 
 
-def recall(api: Api, namespace: str, claims: Sequence[str]) -> Mapping[str, str]:
+def read_retained_state(api: Api, namespace: str, claims: Sequence[str]) -> Mapping[str, str]:
     """Return the status data saved on the first annotated PVC, or an empty map. Raises KubeError."""
     for _, claim_annotations in _existing_claims(api, namespace, claims):
         with suppress(KeyError, ValueError):
-            return {key: str(value) for key, value in json.loads(claim_annotations[REMEMBERED_ANNOTATION]).items()}
+            return {key: str(value) for key, value in json.loads(claim_annotations[RETAINED_STATE_ANNOTATION]).items()}
     return {}
 
 
@@ -219,16 +221,16 @@ def last_primary(api: Api, namespace: str, instance: str) -> str:
     The primary Lease is used first. During a role change it names the successor before its promotion, so in that case,
     or without a Lease, the primary Service's EndpointSlice decides. Agents update it as soon as the role moves.
     """
-    lease = read_primacy(api, namespace, instance)
+    lease = read_primary_lease(api, namespace, instance)
     holder = lease.holder if lease is not None else None
-    if lease is not None and holder and not lease.yielding and lease.served_by in (None, holder.member):
+    if lease is not None and holder and not lease.previous_holder and lease.last_primary in (None, holder.member):
         return pod_name(instance, holder.member)
     endpoint_slice = api.find(slice_path(namespace, primary_service_name(instance)))
-    return next(iter(members_in(endpoint_slice)), "") if endpoint_slice else ""
+    return next(iter(pods_in(endpoint_slice)), "") if endpoint_slice else ""
 
 
 def _existing_claims(api: Api, namespace: str, claims: Sequence[str]) -> Iterator[tuple[str, Mapping[str, str]]]:
     """Return (name, annotations) for each of the PVCs that exists, in the given order."""
-    wanted = [Wanted("v1", "PersistentVolumeClaim", name) for name in claims]
-    existing = find(api, namespace, wanted)
+    wanted = [ObjectRef("v1", "PersistentVolumeClaim", name) for name in claims]
+    existing = find_objects(api, namespace, wanted)
     return ((claim.name, existing[claim]["metadata"].get("annotations") or {}) for claim in wanted if claim in existing)

@@ -9,22 +9,22 @@ from dataclasses import replace
 from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import so_many
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile import Deadline
-from valkeyctl.dataplane.view import DISKS, Phase, Status
+from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status
 from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.desired_state import write_desired_state
-from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import KubeError
-from valkeyctl.kube.ownership import drop_former_fields
-from valkeyctl.kube.pod_diagnosis import paused_condition, trouble
-from valkeyctl.kube.pods import TERMINATING, pod_facts
-from valkeyctl.kube.status import FailureDetails, InstanceStatus, Recorder, read_status, write_status
-from valkeyctl.operations.config_check import await_settings
-from valkeyctl.operations.pod_wait import put_back_labels, put_back_sizes
-from valkeyctl.operations.progress import Engine, ProgressReporter, UpdateFailed
-from valkeyctl.operations.props import Declaration, place_outputs
-from valkeyctl.operations.session import api_of, hold_for_up
+from valkeyctl.kube.ownership import prune_stale_managed_fields
+from valkeyctl.kube.pod_diagnosis import describe_pod_problems, paused_condition
+from valkeyctl.kube.pods import TERMINATING, read_pod_states
+from valkeyctl.kube.status import EventRecorder, FailureDetails, InstanceStatus, read_status, write_status
+from valkeyctl.operations.config_check import verify_config
+from valkeyctl.operations.pod_wait import restore_replica_counts, restore_selector_labels
+from valkeyctl.operations.progress import Engine, ProgressReporter, UpdateFailedError
+from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
+from valkeyctl.operations.session import hold_update_lease, kube_client
 from valkeyctl.operations.topology.base import Reconciler, Topology, UpdateContext, health_outputs
 
 #: Seconds for which requests are retried when the API server stops responding during an update.
@@ -41,20 +41,20 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
             but may have been deleted. The output `formed` has the new value.
 
     Raises:
-        LeaseHeld: Another process holds the instance's Lease.
-        UpdateFailed: The desired state was not reached.
+        LeaseHeldError: Another process holds the instance's Lease.
+        UpdateFailedError: The desired state was not reached.
         KubeError: A Kubernetes request failed.
     """
-    desired, place = topology.desired, topology.desired.place
+    desired, place = topology.desired, topology.desired.ref
     deadline = Deadline(time.monotonic() + desired.timeout_s, desired.timeout_s)
     engine.require()
-    api = api_of(place, patience_s=API_RETRY_S)
-    directory = Directory(api, place.namespace, place.instance, desired.port)
+    api = kube_client(place, retry_s=API_RETRY_S)
+    directory = MemberDiscovery(api, place.namespace, place.instance, desired.port)
     with ExitStack() as cleanup:
-        lease = cleanup.enter_context(hold_for_up(api, place, engine, engine.progress))
+        lease = cleanup.enter_context(hold_update_lease(api, place, engine, engine.progress))
         # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
         previous = read_status(api, place.namespace, place.instance)
-        recorder = Recorder(api, place.namespace, place.instance, directory.workloads())
+        recorder = EventRecorder(api, place.namespace, place.instance, directory.workloads())
         context = UpdateContext(
             api,
             engine,
@@ -68,12 +68,12 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         return _pause(topology, context, directory) if desired.paused else _reconcile(topology, context)
 
 
-def _publish(desired: Declaration, api: Api, *, formed: bool) -> None:
+def _publish(desired: AssignmentInputs, api: Api, *, formed: bool) -> None:
     """Publish the desired state to the agents, which continue toward it if this update does not finish.
 
     Raises KubeError: the update must not continue while the agents have a different spec.
     """
-    write_desired_state(api, desired.place.namespace, desired.published(formed=formed))
+    write_desired_state(api, desired.ref.namespace, desired.published(formed=formed))
 
 
 def _has_finished(status: InstanceStatus | None) -> bool:
@@ -90,26 +90,31 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
     session, previous, spec = reconciler.session, context.previous, topology.desired.published(formed=False)
     # Keep the previous spec in the status until `prepare` has passed: a cluster's capacity check may refuse the change,
     # and a replication group must first leave the Sentinels that this spec names.
-    previous_spec = previous.declared if previous else None
+    previous_spec = previous.desired if previous else None
     reporter.begin(previous, previous_spec or spec, formed=context.formed, finished=context.finished)
     try:
         reconciler.prepare()
-        if reporter.status.declared != spec:
-            reporter.write(replace(reporter.status, declared=spec))
+        if reporter.status.desired != spec:
+            reporter.write(replace(reporter.status, desired=spec))
         _publish(topology.desired, context.api, formed=context.formed)
-        drop_former_fields(context.api, session.place.namespace, session.directory.workloads())
-        reporter.record_steps(put_back_sizes(session.directory, session.spec.members))
-        reporter.record_steps(put_back_labels(context.api, pod_facts(session.directory, session.spec.everybody)))
+        prune_stale_managed_fields(context.api, session.place.namespace, session.directory.workloads())
+        reporter.record_steps(restore_replica_counts(session.directory, session.spec.members))
+        reporter.record_steps(
+            restore_selector_labels(context.api, read_pod_states(session.directory, session.spec.all_members))
+        )
         reconciler.reconcile()
-        for warning in await_settings(
-            session, deadline=reporter.deadline.at, tell=engine.progress, may_go_on=reconciler.check_continue
+        for warning in verify_config(
+            session,
+            deadline=reporter.deadline.at,
+            show_progress=engine.progress,
+            check_interrupted=reconciler.check_continue,
         ):
             engine.warn(warning)
         result = reconciler.finish()
     except ValkeyctlError as error:
         raise _report_failure(error, reconciler, reporter) from error
     for condition in result.health.conditions:
-        if condition.type == DISKS and condition.status is Status.FALSE:
+        if condition.type == PERSISTENCE_HEALTHY and condition.status is Status.FALSE:
             engine.warn(condition.message)
     reporter.succeed(result.health, result.summary)
     if not context.formed:
@@ -119,7 +124,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
 
 def _report_failure(error: ValkeyctlError, reconciler: Reconciler, reporter: ProgressReporter) -> ValkeyctlError:
     """Record the failure in the status, and return the error to show to the user."""
-    pods = reconciler.watch.facts(reconciler.session.spec.everybody)
+    pods = reconciler.watch.read_pods(reconciler.session.spec.all_members)
     try:
         health, risk = reconciler.diagnose(error)
     except ValkeyctlError:
@@ -132,24 +137,24 @@ def _report_failure(error: ValkeyctlError, reconciler: Reconciler, reporter: Pro
 # A paused instance. `Preflight` has quiesced the servers, and Pulumi has scaled the StatefulSets to zero.
 
 
-def _pause(topology: Topology, context: UpdateContext, directory: Directory) -> dict[str, Any]:
+def _pause(topology: Topology, context: UpdateContext, directory: MemberDiscovery) -> dict[str, Any]:
     """Publish the paused spec, wait until all Pods are gone, and return the outputs."""
-    api, previous, place = context.api, context.previous, topology.desired.place
+    api, previous, place = context.api, context.previous, topology.desired.ref
     recorder, spec = context.reporter.recorder, topology.desired.published(formed=False)
 
     def write(status: InstanceStatus) -> None:
         write_status(api, place.namespace, place.instance, place.owner, status)
 
-    if previous is not None and previous.declared is not None and spec.replication is not None:
+    if previous is not None and previous.desired is not None and spec.replication is not None:
         # Keep the previous Sentinel settings: on resume, those Sentinels must be updated if others take over.
-        spec = replace(spec, replication=replace(spec.replication, sentinel=previous.declared.watch))
+        spec = replace(spec, replication=replace(spec.replication, sentinel=previous.desired.sentinel_config))
     status = replace(
         previous or InstanceStatus(str(Phase.INITIALIZING)),
         formed=context.formed,
         finished=_has_finished(previous),
         destroying=False,
-        declared=spec,
-        done=(),
+        desired=spec,
+        applied_steps=(),
         failure="",
         failure_details=FailureDetails(),
         observer=context.reporter.observer,
@@ -158,40 +163,42 @@ def _pause(topology: Topology, context: UpdateContext, directory: Directory) -> 
     _publish(topology.desired, api, formed=context.formed)
     try:
         _await_pods_gone(context, directory, spec.shards)
-    except UpdateFailed as error:
+    except UpdateFailedError as error:
         with suppress(KubeError):  # A failed status write must not hide the original error.
-            write(replace(status, phase=str(Phase.DEGRADED), failure=error.problem, failure_of=status.observer))
-        recorder.phase(str(Phase.DEGRADED), error.problem, bad=True)
+            write(replace(status, phase=str(Phase.DEGRADED), failure=error.problem, failed_process=status.observer))
+        recorder.phase(str(Phase.DEGRADED), error.problem, warning=True)
         raise
     status, condition = topology.finish_pause(api, status, context.engine), paused_condition(())
     write(replace(status, phase=str(Phase.PAUSED), conditions=(condition,), finished=True, observed_at=""))
-    recorder.phase(str(Phase.PAUSED), condition.message, bad=False)
+    recorder.phase(str(Phase.PAUSED), condition.message, warning=False)
     context.engine.info(f"{Phase.PAUSED}: all Pods have stopped")
     return {
         **health_outputs(Phase.PAUSED, (condition,), status.server_version),
-        **place_outputs(topology.desired),
+        **endpoint_outputs(topology.desired),
         **topology.paused_outputs(status),
         "formed": status.formed,
     }
 
 
-def _await_pods_gone(context: UpdateContext, directory: Directory, shards: int) -> None:
+def _await_pods_gone(context: UpdateContext, directory: MemberDiscovery, shards: int) -> None:
     """Wait for the Pods of the desired shards. Pulumi deletes leftover Pods of removed shards only after this step."""
     while pods := [pod for pod in directory.pods() if (member := directory.member_of(pod)) and member.shard < shards]:
         context.check_interrupted()
         if time.monotonic() >= context.reporter.deadline.at:
             raise _pause_timed_out(directory, pods)
         # No total is shown, because some Pods may have stopped before the first poll.
-        context.engine.waiting(f"{so_many(len(pods), 'Pod')} still stopping")
+        context.engine.waiting(f"{pluralize(len(pods), 'Pod')} still stopping")
         time.sleep(_POLL_INTERVAL_S)
 
 
-def _pause_timed_out(directory: Directory, pods: Sequence[Object]) -> UpdateFailed:
+def _pause_timed_out(directory: MemberDiscovery, pods: Sequence[Object]) -> UpdateFailedError:
     names = sorted(str(pod["metadata"]["name"]) for pod in pods)
     members = [member for pod in pods if (member := directory.member_of(pod)) is not None]
-    problems = trouble([fact for fact in pod_facts(directory, sorted(members)) if fact.reason != TERMINATING])
+    problems = describe_pod_problems(
+        [fact for fact in read_pod_states(directory, sorted(members)) if fact.reason != TERMINATING]
+    )
     more = f" and {len(names) - _MAX_LISTED_PODS} more" if len(names) > _MAX_LISTED_PODS else ""
-    return UpdateFailed(
+    return UpdateFailedError(
         f"{directory.instance} is not paused",
         cause="; ".join((f"{', '.join(names[:_MAX_LISTED_PODS])}{more} did not stop in time", *problems)),
         remedy=f"Find the cause with `kubectl -n {directory.namespace} describe pod {names[0]}`, then run `pulumi up` "

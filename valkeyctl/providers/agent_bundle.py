@@ -25,8 +25,8 @@ from pulumi import dynamic
 from valkeyctl.agent.bootstrap import MODULES_ENTRY
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.operations.preflight.immutable import owners
-from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_PATIENCE_S, changed, place_of
-from valkeyctl.providers.base import Connection, Props, Provider, options
+from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of
+from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import engine
 
 if TYPE_CHECKING:
@@ -256,7 +256,7 @@ class AgentCodeProvider(Provider):
     whether the last refresh found other bytes in the ConfigMap.
     """
 
-    def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed or the ConfigMap has drifted. Only warns if the API request fails."""
         replaces = changed(olds, news, ("namespace", "config_map"))
         if replaces or changed(olds, news, ("digest", "owner", "labels", *CONNECTION_KEYS)):
@@ -268,11 +268,11 @@ class AgentCodeProvider(Provider):
             drifted = bool(olds.get("drifted"))
         return dynamic.DiffResult(changes=drifted, replaces=[])
 
-    def create_it(self, props: Props) -> dynamic.CreateResult:
+    def on_create(self, props: Props) -> dynamic.CreateResult:
         """Write the ConfigMap, adopting an existing one that has the same owner."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['config_map']}", self.update_it({}, props))
+        return dynamic.CreateResult(f"{props['namespace']}/{props['config_map']}", self.on_update({}, props))
 
-    def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
+    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Record whether the ConfigMap has drifted or was deleted. Keeps the state if the API request fails."""
         try:
             config_map = _read_config_map(props)
@@ -283,12 +283,12 @@ class AgentCodeProvider(Provider):
             return dynamic.ReadResult(None, props)
         return dynamic.ReadResult(id_, {**props, "drifted": _has_drifted(config_map, props)})
 
-    def update_it(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props) -> Props:
         """Build the bundle and write it. Idempotent. Raises ValkeyctlError if its digest is not the requested one."""
-        from valkeyctl.kube.ownership import write_code
-        from valkeyctl.operations.session import api_of
+        from valkeyctl.kube.ownership import write_bundle
+        from valkeyctl.operations.session import kube_client
 
-        place, bundle = place_of(news), agent_bundle()
+        place, bundle = instance_ref_of(news), agent_bundle()
         if bundle.digest != news["digest"]:
             raise ValkeyctlError(
                 "cannot write the agent bundle",
@@ -296,8 +296,8 @@ class AgentCodeProvider(Provider):
                 f"{bundle.digest})",
                 remedy="Run `pulumi up` again.",
             )
-        write_code(
-            api_of(place, patience_s=WRITE_PATIENCE_S),
+        write_bundle(
+            kube_client(place, retry_s=WRITE_RETRY_S),
             place.namespace,
             str(news["config_map"]),
             files={BUNDLE_FILE: bundle.base64},
@@ -306,25 +306,25 @@ class AgentCodeProvider(Provider):
         )
         return {**news, "sha256": sha256(bundle.content).hexdigest(), "drifted": False}
 
-    def delete_it(self, props: Props) -> None:
+    def on_delete(self, props: Props) -> None:
         """Delete the ConfigMap unless it has another owner. Idempotent."""
         from valkeyctl.kube.client import path_of
         from valkeyctl.kube.ownership import owner_of
-        from valkeyctl.operations.session import api_of
+        from valkeyctl.operations.session import kube_client
 
-        place = place_of(props)
+        place = instance_ref_of(props)
         config_map = _read_config_map(props)
         if config_map is not None and owner_of(config_map) == place.owner:
             path = path_of("v1", "configmaps", place.namespace, str(props["config_map"]))
-            api_of(place).delete(path, uid=str(config_map["metadata"]["uid"]))
+            kube_client(place).delete(path, uid=str(config_map["metadata"]["uid"]))
 
 
 def _read_config_map(props: Props) -> Object | None:
-    from valkeyctl.kube.ownership import read_code
-    from valkeyctl.operations.session import api_of
+    from valkeyctl.kube.ownership import read_bundle
+    from valkeyctl.operations.session import kube_client
 
-    place = place_of(props)
-    return read_code(api_of(place), place.namespace, str(props["config_map"]))
+    place = instance_ref_of(props)
+    return read_bundle(kube_client(place), place.namespace, str(props["config_map"]))
 
 
 def _has_drifted(config_map: Object | None, outputs: Props) -> bool:
@@ -362,4 +362,4 @@ class AgentCode(dynamic.Resource, module="valkey", name="AgentCode"):
             "owner": owner,
             "labels": dict(labels or {}),
         }
-        super().__init__(AgentCodeProvider(), name, props, options(opts))
+        super().__init__(AgentCodeProvider(), name, props, with_secret_outputs(opts))

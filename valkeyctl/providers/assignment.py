@@ -20,17 +20,17 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.operations import preview
-from valkeyctl.operations.preflight.immutable import ROLLING_KEYS, planned_inputs, refuse_nobody
+from valkeyctl.operations.preflight.immutable import ROLLOUT_KEYS, planned_inputs, refuse_invalid_primary
 from valkeyctl.operations.props import (
     CONNECTION_KEYS,
     changed,
     checked_inputs,
-    declaration_of,
     input_keys,
+    instance_ref_of,
     is_unknown,
-    place_of,
+    parse_inputs,
 )
-from valkeyctl.providers.base import Connection, Props, Provider, options
+from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
 
 if TYPE_CHECKING:
@@ -64,9 +64,9 @@ class AssignmentProvider(Provider):
     def log_plan(self, olds: Props, news: Props, observed: Observation, steps: Iterable[str]) -> None:  # noqa: ARG002
         """Log the repair and rollout `steps` of a preview."""
         for line in steps:
-            engine().to_do(line)
+            engine().log_planned(line)
 
-    def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed or the instance has drifted, and log the planned steps.
 
         Only a new namespace or instance name is a replacement. A change between `replica` and `failover` is an update.
@@ -78,7 +78,7 @@ class AssignmentProvider(Provider):
         if replaces or is_unknown([news.get(key) for key in input_keys()]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         for line in (*preview.describe_config_changes(olds, news), *preview.describe_sentinel_changes(olds, news)):
-            engine().to_do(line)
+            engine().log_planned(line)
         spec_changed = bool(changed(olds, news, input_keys()))
         allow_data_loss = bool(news.get("allow_data_loss"))
         moving = self.moving_slots(olds, news) if spec_changed else EMPTY
@@ -92,18 +92,18 @@ class AssignmentProvider(Provider):
         if observed.problem:
             engine().progress(observed.problem)  # Only as progress: Preflight reports it where it matters.
         if loss := observed.describe_data_loss(allowed=allow_data_loss):
-            engine().to_do(loss, warn=True)
+            engine().log_planned(loss, warn=True)
         # The observed repair steps are irrelevant if the spec is about to change.
         self.log_plan(olds, news, observed, (*(() if spec_changed else observed.steps), *observed.rollout))
         if not (observed.published or observed.problem or spec_changed):
-            engine().to_do("publish the desired state to the agents")
+            engine().log_planned("publish the desired state to the agents")
         return dynamic.DiffResult(changes=spec_changed or observed.needs_update(olds), replaces=replaces)
 
-    def create_it(self, props: Props) -> dynamic.CreateResult:
+    def on_create(self, props: Props) -> dynamic.CreateResult:
         """Reconcile the instance. Idempotent: it adopts an existing instance, and completes a partly formed one."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", self.update_it({}, props))
+        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", self.on_update({}, props))
 
-    def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
+    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Return the observed state. If no server responds, keep the resource with the phase Unreachable."""
         from valkeyctl.operations.drift import read_drift
         from valkeyctl.operations.topology.base import DriftQuery
@@ -112,18 +112,18 @@ class AssignmentProvider(Provider):
         observed = read_drift(self.topology(props, props), query, was_ready=_is_ready(props))
         return dynamic.ReadResult(id_, {**props, **observed.outputs})
 
-    def update_it(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props) -> Props:
         """Reconcile the instance, keeping the last known primary and server version if none is reported."""
         from valkeyctl.operations.update import update
 
         retained = {key: olds[key] for key in _RETAINED_OUTPUTS if key in olds}
         return {**retained, **news, **update(self.topology(olds, news), engine(), formed=_is_formed(olds))}
 
-    def delete_it(self, props: Props) -> None:
+    def on_delete(self, props: Props) -> None:
         """Mark the instance as being deleted, which releases its shard guards, and leave any shared Sentinels.
 
-        Requires only the API server; unreachable Sentinels cause a warning. Raises ChangeRefused if another stack now
-        owns the instance.
+        Requires only the API server; unreachable Sentinels cause a warning. Raises ChangeRefusedError if another stack
+        now owns the instance.
         """
         from valkeyctl.operations.teardown import begin_deletion
 
@@ -149,19 +149,19 @@ def _revision(props: Props) -> str:
 class SlotAssignmentProvider(AssignmentProvider):
     """The provider of SlotAssignment."""
 
-    rollout_keys = ROLLING_KEYS
+    rollout_keys = ROLLOUT_KEYS
 
-    def check_it(self, olds: Props, news: Props) -> Props:
+    def on_check(self, olds: Props, news: Props) -> Props:
         """Add the planned slot layout to the inputs, so that the preview shows it."""
         from valkeyctl.kube.status import read_status
-        from valkeyctl.operations.session import api_of
+        from valkeyctl.operations.session import kube_client
 
         live = None
-        place = place_of(news)
+        place = instance_ref_of(news)
         if not olds.get("layout") and not is_unknown([place.namespace, place.context, place.kubeconfig]):
             # Preflight reports an unreachable API server, so that the error appears only once.
             with contextlib.suppress(ValkeyctlError):
-                live = read_status(api_of(place), place.namespace, place.instance)
+                live = read_status(kube_client(place), place.namespace, place.instance)
         return planned_inputs(olds, news, live)
 
     def topology(self, olds: Props, news: Props) -> Topology:
@@ -170,7 +170,7 @@ class SlotAssignmentProvider(AssignmentProvider):
 
         new_layout, more_memory = bool(self.moving_slots(olds, news)), preview.has_more_memory(olds, news)
         return ClusterTopology(
-            replace(declaration_of(_as_planned(news)), new_layout=new_layout, more_memory=more_memory)
+            replace(parse_inputs(_as_planned(news)), layout_changed=new_layout, maxmemory_raised=more_memory)
         )
 
     def moving_slots(self, olds: Props, news: Props) -> SlotSet:
@@ -192,9 +192,9 @@ class SlotAssignmentProvider(AssignmentProvider):
         if layout_changes and migration.capacity_problem:
             engine().warn(migration.capacity_problem)
 
-    def update_it(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props) -> Props:
         """Reconcile the cluster, and keep its planned layout. A cluster that was created paused has none yet."""
-        outputs = super().update_it(olds, news)
+        outputs = super().on_update(olds, news)
         return {**outputs, _PLANNED_LAYOUT: news["layout"]} if _is_formed(outputs) else outputs
 
 
@@ -217,7 +217,7 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
     def __init__(
         self, name: str, *, connection: Connection, opts: pulumi.ResourceOptions | None = None, **inputs: Any
     ) -> None:
-        """Declare the desired state. `inputs` are the fields of `Declaration` and of its topology's section."""
+        """Declare the desired state. `inputs` are the fields of `AssignmentInputs` and of its topology's section."""
         props: dict[str, Any] = {
             **connection.props(),
             **checked_inputs(inputs),
@@ -230,7 +230,7 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
             "server_version": None,
             "secret_name": None,
         }
-        super().__init__(SlotAssignmentProvider(), name, props, options(opts))
+        super().__init__(SlotAssignmentProvider(), name, props, with_secret_outputs(opts))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -242,16 +242,16 @@ class PrimaryAssignmentProvider(AssignmentProvider):
 
     rollout_keys = ("architecture", "replicas", "workload_revision", "primary_ordinal", "handover")
 
-    def check_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Reject a `primary` or switchover target that is not a member. `Preflight` checks the running instance."""
-        refuse_nobody(news)
+        refuse_invalid_primary(news)
         return news
 
     def topology(self, olds: Props, news: Props) -> Topology:
         """Return the desired replication group, with the Sentinels that monitored it before."""
         from valkeyctl.operations.topology.replication import ReplicationTopology
 
-        return ReplicationTopology(declaration_of(news, olds))
+        return ReplicationTopology(parse_inputs(news, olds))
 
 
 class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignment"):
@@ -270,7 +270,7 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
     def __init__(
         self, name: str, *, connection: Connection, opts: pulumi.ResourceOptions | None = None, **inputs: Any
     ) -> None:
-        """Declare the desired state. `inputs` are the fields of `Declaration` and of its topology's section."""
+        """Declare the desired state. `inputs` are the fields of `AssignmentInputs` and of its topology's section."""
         props: dict[str, Any] = {
             **connection.props(),
             **checked_inputs(inputs),
@@ -283,32 +283,32 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
             "server_version": None,
             "secret_name": None,
         }
-        super().__init__(PrimaryAssignmentProvider(), name, props, options(opts))
+        super().__init__(PrimaryAssignmentProvider(), name, props, with_secret_outputs(opts))
 
 
 class ShardGuardProvider(Provider):
     """The provider of ShardGuard. Pulumi pickles it by reference, so its import path must not change."""
 
-    def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Replace the guard if it is for another shard. Update it if the credentials or the connection changed."""
         replaces = changed(olds, news, ("namespace", "instance", "shard"))
         differs = changed(olds, news, ("credentials", *CONNECTION_KEYS))
         return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
 
-    def create_it(self, props: Props) -> dynamic.CreateResult:
+    def on_create(self, props: Props) -> dynamic.CreateResult:
         """Record the inputs. The guard creates no Kubernetes object."""
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}/s{int(props['shard'])}", dict(props))
 
-    def update_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Record the new inputs."""
         return dict(news)
 
-    def delete_it(self, props: Props) -> None:
-        """Return if the shard can be deleted safely, and otherwise raise ShardStillNeeded. Read-only."""
-        from valkeyctl.operations.scale_in import require_release
+    def on_delete(self, props: Props) -> None:
+        """Return if the shard can be deleted safely, and otherwise raise ShardStillNeededError. Read-only."""
+        from valkeyctl.operations.scale_in import require_shard_drained
 
         credentials = props.get("credentials")
-        require_release(place_of(props), int(props["shard"]), credentials, waiting=engine().waiting)
+        require_shard_drained(instance_ref_of(props), int(props["shard"]), credentials, on_retry=engine().waiting)
 
 
 class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):
@@ -337,4 +337,4 @@ class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):
             "shard": shard,
             "credentials": dict(credentials) if credentials is not None else None,
         }
-        super().__init__(ShardGuardProvider(), name, props, options(opts))
+        super().__init__(ShardGuardProvider(), name, props, with_secret_outputs(opts))

@@ -48,7 +48,7 @@ class Connection:
         return {"context": self.context, "kubeconfig": secret, "transport": self.transport}
 
 
-def options(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceOptions:
+def with_secret_outputs(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceOptions:
     """Return `opts` with `SECRET_OUTPUTS` added to its secret outputs, and all other options unchanged."""
     own = pulumi.ResourceOptions(additional_secret_outputs=SECRET_OUTPUTS)
     return pulumi.ResourceOptions.merge(own, opts) if opts is not None else own
@@ -77,27 +77,27 @@ class Provider(dynamic.ResourceProvider):
 
     # --- Implemented by subclasses -----------------------------------------------------------------------------------
 
-    def check_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Validate the inputs and return those to use. Also runs in a preview. A ValkeyctlError fails the check."""
         return news
 
-    def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Return whether the resource needs an update or a replacement."""
         raise NotImplementedError
 
-    def create_it(self, props: Props) -> dynamic.CreateResult:
+    def on_create(self, props: Props) -> dynamic.CreateResult:
         """Create the resource, adopting objects that already exist."""
         raise NotImplementedError
 
-    def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
+    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Return the observed state. Must not raise if it is unreachable, because that would make `destroy` fail."""
         return dynamic.ReadResult(id_, props)
 
-    def update_it(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props) -> Props:
         """Update the resource and return its outputs."""
         raise NotImplementedError
 
-    def delete_it(self, props: Props) -> None:
+    def on_delete(self, props: Props) -> None:
         """Delete the resource. Must succeed if it is already gone."""
 
     # --- Called by Pulumi --------------------------------------------------------------------------------------------
@@ -110,46 +110,47 @@ class Provider(dynamic.ResourceProvider):
         start_provider_process()
 
     def check(self, _olds: Props, news: Props) -> dynamic.CheckResult:
-        """Record that the program declares the resource, then call `check_it`."""
-        with engine().working():
-            engine().declared()
+        """Record that the program declares the resource, then call `on_check`."""
+        with engine().request_scope():
+            engine().record_check()
             olds, news = plain_props(_olds), plain_props(news)
             try:
                 connections.record_declared(olds, news)
                 urns.record_declared(type(self).__name__, requested_urn(), olds, news)
-                return dynamic.CheckResult(self.check_it(olds, news), [])
+                return dynamic.CheckResult(self.on_check(olds, news), [])
             except ValkeyctlError as error:
                 return dynamic.CheckResult(news, [dynamic.CheckFailure("", error.render())])
 
     def diff(self, _id: str, _olds: Props, _news: Props) -> dynamic.DiffResult:
-        """Call `diff_it`."""
-        with engine().working(), engine().comparing():
-            return self.diff_it(plain_props(_olds), plain_props(_news))
+        """Call `on_diff`."""
+        with engine().request_scope(), engine().diff_scope():
+            return self.on_diff(plain_props(_olds), plain_props(_news))
 
     def create(self, props: Props) -> dynamic.CreateResult:
-        """Call `create_it`."""
-        with engine().working():
-            return self.create_it(plain_props(props))
+        """Call `on_create`."""
+        with engine().request_scope():
+            return self.on_create(plain_props(props))
 
     def read(self, id_: str, props: Props) -> dynamic.ReadResult:
-        """Record that the resource is in Pulumi's state, then call `read_it`."""
-        with engine().working():
-            engine().refreshed()
+        """Record that the resource is in Pulumi's state, then call `on_read`."""
+        with engine().request_scope():
+            engine().record_read()
             if self.one_per_instance:
                 urns.record_read(type(self).__name__, requested_urn(), props)
-            return self.read_it(id_, plain_props(props))
+            return self.on_read(id_, plain_props(props))
 
     def update(self, _id: str, _olds: Props, _news: Props) -> dynamic.UpdateResult:
-        """Call `update_it`."""
-        with engine().working():
-            return dynamic.UpdateResult(self.update_it(plain_props(_olds), plain_props(_news)))
+        """Call `on_update`."""
+        with engine().request_scope():
+            return dynamic.UpdateResult(self.on_update(plain_props(_olds), plain_props(_news)))
 
     def delete(self, _id: str, _props: Props) -> None:
-        """Call `delete_it`, unless a replacement of the resource has adopted the same objects (ADR 0007).
+        """Call `on_delete`, unless a replacement of the resource has adopted the same objects (ADR 0007).
 
-        Raises PulumiCompatError if the URN is unknown, and ChangeRefused if the program may still declare the objects.
+        Raises PulumiCompatError if the URN is unknown, and ChangeRefusedError if the program may still declare the
+        objects.
         """
-        with engine().working():
+        with engine().request_scope():
             kind, urn = type(self).__name__, requested_urn()
             if not urn:
                 raise PulumiCompatError(
@@ -162,4 +163,4 @@ class Provider(dynamic.ResourceProvider):
             urns.refuse_ambiguous_replacement(kind, urn, props)
             if self.one_per_instance:
                 urns.refuse_deletion(kind, urn, props)
-            self.delete_it(props)
+            self.on_delete(props)

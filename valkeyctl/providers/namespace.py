@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_PATIENCE_S, changed, is_unknown, place_of
-from valkeyctl.providers.base import Connection, Props, Provider, options
+from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, is_unknown
+from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import engine
 
 if TYPE_CHECKING:
@@ -19,32 +19,32 @@ if TYPE_CHECKING:
 class NamespaceProvider(Provider):
     """The provider of Namespace. Pulumi pickles it by reference, so its import path must not change."""
 
-    def check_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Reject a reference to Sentinels that do not exist, or that this run would delete with their owner.
 
-        The referencing instance would have no failover. Raises Blocked.
+        The referencing instance would have no failover. Raises BlockedError.
         """
-        from valkeyctl.dataplane.errors import Blocked  # noqa: PLC0415
+        from valkeyctl.dataplane.errors import BlockedError  # noqa: PLC0415
 
         sentinel_owners = {} if is_unknown(news.get("sentinel_owners")) else news.get("sentinel_owners") or {}
         removed = {instance.instance for instance in _removed_instances(news)} if sentinel_owners else set[str]()
         for name, owner in sorted(sentinel_owners.items()):
             if owner in removed:
-                raise Blocked(
+                raise BlockedError(
                     f"{name} references the Sentinels of {owner}, which this update would delete",
                     cause=f"{owner} is no longer in the stack",
                     where=f"valkey:instances.{name}.sentinel.reference.name",
                     remedy=f"Keep {owner}, or first remove the reference, so that {name} gets its own Sentinels.",
                 )
             if owner not in (news.get("instances") or ()) and _lacks_sentinels(news, owner):
-                raise Blocked(
+                raise BlockedError(
                     f"namespace {news['namespace']} has no Sentinels that belong to {owner}",
                     where=f"valkey:instances.{name}.sentinel.reference.name",
                     remedy=f"Correct the name, or deploy {owner} first.",
                 )
         return news
 
-    def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Replace the resource if the name changed. Otherwise warn about instances that the run will delete."""
         replaces = changed(olds, news, ("namespace",))
         differs = changed(olds, news, ("owner", *CONNECTION_KEYS))
@@ -52,43 +52,43 @@ class NamespaceProvider(Provider):
             _warn_of_deleted_instances(news)
         return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
 
-    def create_it(self, props: Props) -> dynamic.CreateResult:
+    def on_create(self, props: Props) -> dynamic.CreateResult:
         """Create the namespace, or use the existing one. Idempotent."""
-        return dynamic.CreateResult(str(props["namespace"]), self.update_it({}, props))
+        return dynamic.CreateResult(str(props["namespace"]), self.on_update({}, props))
 
-    def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
+    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
         from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
         from valkeyctl.kube.client import path_of  # noqa: PLC0415
-        from valkeyctl.operations.session import api_of  # noqa: PLC0415
+        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-        place = place_of(props)
+        place = instance_ref_of(props)
         try:
-            existing = api_of(place).find(path_of("v1", "namespaces", None, place.namespace))
+            existing = kube_client(place).find(path_of("v1", "namespaces", None, place.namespace))
         except ValkeyctlError as error:
             engine().warn(str(error))
             return dynamic.ReadResult(id_, props)
         return dynamic.ReadResult(id_ if existing is not None else None, props)
 
-    def update_it(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props) -> Props:
         """Create the namespace if it is missing, and update its owner if the stack was renamed. Idempotent."""
         from valkeyctl.operations.namespaces import ensure_namespace  # noqa: PLC0415
-        from valkeyctl.operations.session import api_of  # noqa: PLC0415
+        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-        place = place_of(news)
+        place = instance_ref_of(news)
         former = [str(olds["owner"])] if olds.get("owner") else []
         ensure_namespace(
-            api_of(place, patience_s=WRITE_PATIENCE_S), place.namespace, place.owner, engine().progress, former=former
+            kube_client(place, retry_s=WRITE_RETRY_S), place.namespace, place.owner, engine().progress, former=former
         )
         return dict(news)
 
-    def delete_it(self, props: Props) -> None:
+    def on_delete(self, props: Props) -> None:
         """Delete the namespace if this stack owns it and nothing in it must be kept. Otherwise log the reason."""
         from valkeyctl.operations.namespaces import delete_namespace  # noqa: PLC0415
-        from valkeyctl.operations.session import api_of  # noqa: PLC0415
+        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-        place = place_of(props)
-        message = delete_namespace(api_of(place), place.namespace, place.owner, engine().progress)
+        place = instance_ref_of(props)
+        message = delete_namespace(kube_client(place), place.namespace, place.owner, engine().progress)
         if message:
             engine().info(message)
 
@@ -99,21 +99,21 @@ def _warn_of_deleted_instances(props: Props) -> None:
     This resource does so because a preview calls no provider for a deletion, and Pulumi's output does not mention data.
     """
     for instance in _removed_instances(props):
-        engine().to_do(instance.describe(), warn=True)
+        engine().log_planned(instance.describe(), warn=True)
 
 
 def _lacks_sentinels(props: Props, owner: str) -> bool:
     """Return whether the Sentinel StatefulSet of `owner` is missing. False if that cannot be determined."""
     from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-    from valkeyctl.kube.discovery import SentinelDirectory  # noqa: PLC0415
+    from valkeyctl.kube.discovery import SentinelDiscovery  # noqa: PLC0415
     from valkeyctl.kube.labels import sentinel_set_name  # noqa: PLC0415
-    from valkeyctl.operations.session import api_of  # noqa: PLC0415
+    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-    place = place_of(props)
+    place = instance_ref_of(props)
     if is_unknown([place.namespace, place.context, place.kubeconfig]):
         return False
     try:
-        return SentinelDirectory(api_of(place), place.namespace, sentinel_set_name(owner)).workload() is None
+        return SentinelDiscovery(kube_client(place), place.namespace, sentinel_set_name(owner)).workload() is None
     except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return False
 
@@ -122,13 +122,13 @@ def _removed_instances(props: Props) -> list[RemovedInstance]:
     """Return the stack's instances that exist but are no longer declared. Empty if that cannot be determined."""
     from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
     from valkeyctl.operations.namespaces import removed_instances  # noqa: PLC0415
-    from valkeyctl.operations.session import api_of  # noqa: PLC0415
+    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-    declared, place = props.get("instances"), place_of(props)
+    declared, place = props.get("instances"), instance_ref_of(props)
     if declared is None or is_unknown([declared, place.namespace, place.context, place.kubeconfig]):
         return []
     try:
-        return removed_instances(api_of(place), place.namespace, place.owner, declared)
+        return removed_instances(kube_client(place), place.namespace, place.owner, declared)
     except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return []
 
@@ -174,4 +174,4 @@ class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
             props["instances"] = list(instances)
         if sentinel_owners:
             props["sentinel_owners"] = dict(sentinel_owners)
-        super().__init__(NamespaceProvider(), name, props, options(opts))
+        super().__init__(NamespaceProvider(), name, props, with_secret_outputs(opts))

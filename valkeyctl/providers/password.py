@@ -9,25 +9,25 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.operations.preflight.immutable import owners
-from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_PATIENCE_S, changed, is_unknown, place_of
-from valkeyctl.providers.base import Connection, Props, Provider, options
+from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, is_unknown
+from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import engine
 
 
 class PasswordProvider(Provider):
     """The provider of Password. Pulumi pickles it by reference, so its import path must not change."""
 
-    def check_it(self, olds: Props, news: Props) -> Props:
+    def on_check(self, olds: Props, news: Props) -> Props:
         """Reject an existing Secret of another owner, as early as the preview."""
-        from valkeyctl.kube.secrets import refuse_foreign_secret  # noqa: PLC0415
+        from valkeyctl.kube.secrets import check_secret_owner  # noqa: PLC0415
 
         if not is_unknown(news):
             secret = _read_secret(news)
             if secret is not None:
-                refuse_foreign_secret(secret, *owners(olds, news))
+                check_secret_owner(secret, *owners(olds, news))
         return news
 
-    def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed or the Secret lacks the key. Only warns if the API request fails."""
         from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
         from valkeyctl.kube.secrets import has_key  # noqa: PLC0415
@@ -41,11 +41,11 @@ class PasswordProvider(Provider):
                 engine().warn(str(error))
         return dynamic.DiffResult(changes=bool(replaces) or differs, replaces=replaces)
 
-    def create_it(self, props: Props) -> dynamic.CreateResult:
-        """Generate the password unless it exists; see `update_it`."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['secret_name']}", self.update_it({}, props))
+    def on_create(self, props: Props) -> dynamic.CreateResult:
+        """Generate the password unless it exists; see `on_update`."""
+        return dynamic.CreateResult(f"{props['namespace']}/{props['secret_name']}", self.on_update({}, props))
 
-    def read_it(self, id_: str, props: Props) -> dynamic.ReadResult:
+    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
         from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
 
@@ -56,19 +56,19 @@ class PasswordProvider(Provider):
             return dynamic.ReadResult(id_, props)
         return dynamic.ReadResult(id_ if secret is not None else None, props)
 
-    def update_it(self, olds: Props, news: Props) -> Props:
+    def on_update(self, olds: Props, news: Props) -> Props:
         """Generate the password unless the Secret already has the key. Idempotent.
 
-        Raises OwnedByOthers if the Secret has another owner, and SecretMissing if running servers use a password that
-        the Secret no longer contains.
+        Raises OwnershipError if the Secret has another owner, and SecretMissingError if running servers use a password
+        that the Secret no longer contains.
         """
         from valkeyctl.kube.labels import INSTANCE_LABEL  # noqa: PLC0415
         from valkeyctl.kube.secrets import ensure_password  # noqa: PLC0415
-        from valkeyctl.operations.session import api_of  # noqa: PLC0415
+        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-        place = place_of(news)
+        place = instance_ref_of(news)
         ensure_password(
-            api_of(place, patience_s=WRITE_PATIENCE_S),
+            kube_client(place, retry_s=WRITE_RETRY_S),
             place.namespace,
             str(news["secret_name"]),
             key=str(news["key"]),
@@ -78,25 +78,25 @@ class PasswordProvider(Provider):
         )
         return dict(news)
 
-    def delete_it(self, props: Props) -> None:
+    def on_delete(self, props: Props) -> None:
         """Delete the Secret unless it has another owner. Idempotent."""
         from valkeyctl.kube.client import path_of  # noqa: PLC0415
         from valkeyctl.kube.ownership import owner_of  # noqa: PLC0415
-        from valkeyctl.operations.session import api_of  # noqa: PLC0415
+        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-        place = place_of(props)
+        place = instance_ref_of(props)
         secret = _read_secret(props)
         if secret is not None and owner_of(secret) == place.owner:
             path = path_of("v1", "secrets", place.namespace, str(props["secret_name"]))
-            api_of(place).delete(path, uid=str(secret["metadata"]["uid"]))
+            kube_client(place).delete(path, uid=str(secret["metadata"]["uid"]))
 
 
 def _read_secret(props: Props) -> dict[str, Any] | None:
     from valkeyctl.kube.client import path_of  # noqa: PLC0415
-    from valkeyctl.operations.session import api_of  # noqa: PLC0415
+    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-    place = place_of(props)
-    return api_of(place).find(path_of("v1", "secrets", place.namespace, str(props["secret_name"])))
+    place = instance_ref_of(props)
+    return kube_client(place).find(path_of("v1", "secrets", place.namespace, str(props["secret_name"])))
 
 
 class Password(dynamic.Resource, module="valkey", name="Password"):
@@ -128,4 +128,4 @@ class Password(dynamic.Resource, module="valkey", name="Password"):
             "owner": owner,
             "labels": dict(labels or {}),
         }
-        super().__init__(PasswordProvider(), name, props, options(opts))
+        super().__init__(PasswordProvider(), name, props, with_secret_outputs(opts))

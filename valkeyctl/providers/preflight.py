@@ -9,9 +9,9 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.operations.preflight.immutable import owners, refuse_move
-from valkeyctl.operations.preview import foretell
-from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown, place_of
-from valkeyctl.providers.base import Connection, Props, Provider, options, urns
+from valkeyctl.operations.preview import describe_changes
+from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
+from valkeyctl.providers.base import Connection, Props, Provider, urns, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
 from valkeyctl.providers.replace_guard import refuse_kubernetes_cluster_change, refuse_replaced_provider
 
@@ -38,7 +38,7 @@ class PreflightProvider(Provider):
 
     one_per_instance = True
 
-    def check_it(self, olds: Props, news: Props) -> Props:
+    def on_check(self, olds: Props, news: Props) -> Props:
         """Reject unsupported or unsafe changes, as early as the preview.
 
         These include a new namespace or name, storage changes, downgrades, objects of other owners, and changes that
@@ -74,7 +74,7 @@ class PreflightProvider(Provider):
             checks.warn_of_missing_classes(olds, inputs, engine())
         return inputs
 
-    def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed, or a scale-in, pause or resume is pending. Log the planned steps.
 
         A new namespace or instance name is a replacement.
@@ -85,12 +85,12 @@ class PreflightProvider(Provider):
         differs = bool(changed(olds, news, _UPDATE_KEYS))
         if not replaces and not is_unknown(news) and checks.has_servers(news):
             pending = [*steps.preview_scale_in(news), *steps.preview_pause(news)]
-            for line in (*foretell(olds, news), *pending):
-                engine().to_do(line)
+            for line in (*describe_changes(olds, news), *pending):
+                engine().log_planned(line)
             differs |= bool(pending)
         return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
 
-    def create_it(self, props: Props) -> dynamic.CreateResult:
+    def on_create(self, props: Props) -> dynamic.CreateResult:
         """Repeat the ownership and certificate checks, and prepare for the first write.
 
         Another writer may have created objects since `check`. This waits for terminating objects, and dry-runs the
@@ -111,8 +111,8 @@ class PreflightProvider(Provider):
             steps.pause_or_resume(props, engine())
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", dict(props))
 
-    def update_it(self, olds: Props, news: Props) -> Props:
-        """Repeat the checks of `create_it`, and prepare the servers for a scale-in, pause or resume.
+    def on_update(self, olds: Props, news: Props) -> Props:
+        """Repeat the checks of `on_create`, and prepare the servers for a scale-in, pause or resume.
 
         Switchovers away from members to be removed, and the preparation for a pause, must happen here: the StatefulSets
         are updated next, and they stop Pods regardless of role.
@@ -131,7 +131,7 @@ class PreflightProvider(Provider):
         steps.pause_or_resume(news, engine())
         return dict(news)
 
-    def delete_it(self, props: Props) -> None:
+    def on_delete(self, props: Props) -> None:
         """Delete what remains of the instance after all its other resources are gone. Idempotent.
 
         That includes the status and desired-state ConfigMaps, the Lease, orphaned Pods, and objects that an interrupted
@@ -140,23 +140,23 @@ class PreflightProvider(Provider):
         PVCs are never deleted here, because they may be retained. They are annotated with the state that a recreated
         instance needs, such as the last primaries.
         """
-        from valkeyctl.kube.ownership import remove_owned  # noqa: PLC0415
-        from valkeyctl.kube.status import remove_traces  # noqa: PLC0415
+        from valkeyctl.kube.ownership import delete_owned  # noqa: PLC0415
+        from valkeyctl.kube.status import delete_runtime_objects  # noqa: PLC0415
         from valkeyctl.operations.preflight import checks  # noqa: PLC0415
-        from valkeyctl.operations.session import api_of  # noqa: PLC0415
-        from valkeyctl.operations.teardown import remember  # noqa: PLC0415
+        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
+        from valkeyctl.operations.teardown import save_retained_state  # noqa: PLC0415
 
-        place = place_of(props)
-        api, owner_ids = api_of(place), owners({}, props)
+        place = instance_ref_of(props)
+        api, owner_ids = kube_client(place), owners({}, props)
         leftovers = {item for item in checks.objects_of(props) if item.kind != "PersistentVolumeClaim"}
         if checks.has_servers(props):
             leftovers |= checks.workloads_of(api, place)
-        for item in remove_owned(api, place.namespace, leftovers, owner_ids):
+        for item in delete_owned(api, place.namespace, leftovers, owner_ids):
             engine().info(f"deleted {item.kind} {item.name}, left over from an interrupted update")
         checks.delete_orphans(props, engine())
         if checks.has_servers(props):
-            remember(api, place.namespace, place.instance, place.owner, checks.claims_of(props))
-            remove_traces(api, place.namespace, place.instance, owner_ids)
+            save_retained_state(api, place.namespace, place.instance, place.owner, checks.claims_of(props))
+            delete_runtime_objects(api, place.namespace, place.instance, owner_ids)
 
 
 class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
@@ -180,7 +180,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         persistent: bool = False,
         settings: Mapping[str, str] | None = None,
         start: Mapping[str, Any] | None = None,
-        trial_placement: Mapping[str, Any] | None = None,
+        dry_run_placement: Mapping[str, Any] | None = None,
         version: str | None = None,
         replicas: pulumi.Input[int] | None = None,
         shards: pulumi.Input[int] | None = None,
@@ -210,7 +210,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             start: `{"image", "settings"}` with the settings that require a restart, or None if the spec has no
                 `config`. If it changes, or no running server can test the live settings, a temporary server tests all
                 settings.
-            trial_placement: Scheduling fields of the Pod of that temporary server.
+            dry_run_placement: Scheduling fields of the Pod of that temporary server.
             replicas: Number of replicas per primary.
             tls: `{"secretName", "members", "services"}` for `check_certificates`, or None without TLS.
             architecture: "replica" or "failover". None or "cluster" means a cluster. "sentinel" means a standalone set
@@ -231,7 +231,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "settings": dict(settings) if settings is not None else None,
             "start": dict(start) if start is not None else None,
             # Not compared in `diff`, because a change to it alone does not require another dry run.
-            "dry_run_placement": dict(trial_placement) if trial_placement is not None else None,
+            "dry_run_placement": dict(dry_run_placement) if dry_run_placement is not None else None,
             "version": version,
             "replicas": replicas,
             "shards": shards,
@@ -248,4 +248,4 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "cluster_identifier": cluster_identifier,
             "sentinel_storage": dict(sentinel_storage) if isinstance(sentinel_storage, Mapping) else sentinel_storage,
         }
-        super().__init__(PreflightProvider(), name, props, options(opts))
+        super().__init__(PreflightProvider(), name, props, with_secret_outputs(opts))

@@ -40,7 +40,7 @@ from typing import Any
 import grpc
 import pulumi
 
-from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
+from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 
 #: The versions that the table above was verified with. Error messages recommend them.
 VERIFIED_VERSIONS = {"pulumi": "3.272.0", "pulumi-kubernetes": "4.25.0"}
@@ -199,7 +199,7 @@ class Engine:
         self._refreshed: set[str] = set()
         self._last_progress: dict[str, str] = {}
 
-    def to_do(self, line: str, *, warn: bool = False) -> None:
+    def log_planned(self, line: str, *, warn: bool = False) -> None:
         """Log a planned change, as a warning if `warn` is set.
 
         A refresh compares with the previous inputs, and the preview that follows it reports the real plan. Its lines
@@ -245,24 +245,27 @@ class Engine:
             return self._alive
 
     def require(self) -> None:
-        """Raise Interrupted if the CLI has exited: the result would be lost, and another `up` may have started."""
+        """Raise ReconcileInterruptedError if the CLI has exited.
+
+        The result would be lost, and another `up` may have started.
+        """
         if not self.alive():
-            raise Interrupted(
+            raise ReconcileInterruptedError(
                 "the Pulumi CLI has exited",
                 remedy="Run `pulumi up` again; it resumes where it stopped. "
                 "If the stack is locked, run `pulumi cancel` first.",
             )
 
-    def refreshed(self) -> None:
+    def record_read(self) -> None:
         """Record a `read` of the current resource. Until its `check`, a `diff` belongs to the refresh."""
         self._refreshed.add(_URN.get())
 
-    def declared(self) -> None:
+    def record_check(self) -> None:
         """Record a `check` of the current resource, which ends its refresh."""
         self._refreshed.discard(_URN.get())
 
     @contextlib.contextmanager
-    def comparing(self) -> Generator[None, None, None]:
+    def diff_scope(self) -> Generator[None, None, None]:
         """Wrap a `diff`, so that `to_do` can distinguish a refresh from a preview."""
         token = _IN_REFRESH.set(bool(_URN.get()) and _URN.get() in self._refreshed)
         try:
@@ -271,7 +274,7 @@ class Engine:
             _IN_REFRESH.reset(token)
 
     @contextlib.contextmanager
-    def working(self) -> Generator[None, None, None]:
+    def request_scope(self) -> Generator[None, None, None]:
         """Wrap a provider method: sets `requested_urn`, and makes `exit_when_orphaned` wait for the method."""
         with self._lock:
             self._running_requests += 1

@@ -8,8 +8,8 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.errors import ApiError
-from valkeyctl.operations.preflight.immutable import ChangeRefused
-from valkeyctl.operations.props import CONNECTION_KEYS, Place, Props, is_unknown, place_of
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.props import CONNECTION_KEYS, InstanceRef, Props, instance_ref_of, is_unknown
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Connections (context, kubeconfig and transport) that the current Pulumi run declares.
@@ -60,19 +60,19 @@ def connection_key(props: Props) -> ConnectionKey:
 
 def server_of(connection: ConnectionKey) -> str:
     """Return the address of the connection's API server, or "" if the connection cannot be resolved."""
-    from valkeyctl.operations.session import api_of  # noqa: PLC0415
+    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
     with suppress(ValkeyctlError):
-        return api_of(_location(connection)).target.server
+        return kube_client(_location(connection)).target.server
     return ""
 
 
 def _credentials_rejected(connection: ConnectionKey) -> bool:
     """Return whether the connection is unusable: the API server returns 401, or a non-API error occurs."""
-    from valkeyctl.operations.session import api_of  # noqa: PLC0415
+    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
     try:
-        api_of(_location(connection)).get("/version")
+        kube_client(_location(connection)).get("/version")
     except ApiError as error:
         return error.status == UNAUTHORIZED
     except ValkeyctlError:  # For example, a credential plugin has failed.
@@ -80,8 +80,8 @@ def _credentials_rejected(connection: ConnectionKey) -> bool:
     return False
 
 
-def _location(connection: ConnectionKey) -> Place:
-    return place_of(dict(zip(CONNECTION_KEYS, connection, strict=True)))
+def _location(connection: ConnectionKey) -> InstanceRef:
+    return instance_ref_of(dict(zip(CONNECTION_KEYS, connection, strict=True)))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -115,7 +115,10 @@ class KnownUrns:
             self._read[identity] = urn
 
     def record_declared(self, kind: str, urn: str, olds: Props, news: Props) -> None:
-        """Record that the program declares the resource. Raises ChangeRefused if the state has it under another URN."""
+        """Record that the program declares the resource.
+
+        Raises ChangeRefusedError if the state has it under another URN.
+        """
         self._declared_names[kind, urn] = _names(news)
         if urn and olds:
             self._in_state.add(urn)
@@ -125,7 +128,7 @@ class KnownUrns:
         self._declared[identity] = urn
         former = self._read.get(identity, urn)
         if not olds and former != urn:
-            raise ChangeRefused(
+            raise ChangeRefusedError(
                 f"the instance is in Pulumi's state under another URN, {former}",
                 cause=f"Pulumi would create {urn} and then delete the old URN, which would delete the same objects "
                 "and their data",
@@ -147,14 +150,14 @@ class KnownUrns:
         return bool(identity) and self._declared.get(identity) == urn
 
     def refuse_ambiguous_replacement(self, kind: str, urn: str, props: Props) -> None:
-        """Raise ChangeRefused if the program declares the same URN and object names.
+        """Raise ChangeRefusedError if the program declares the same URN and object names.
 
         Call it after `is_replaced_by_itself` has returned False: the API server's address then differs or is unknown,
         but two addresses can lead to the same cluster.
         """
         names = _names(props)
         if self._declared_names.get((kind, urn)) == names:
-            raise ChangeRefused(
+            raise ChangeRefusedError(
                 "refusing to delete the replaced resource",
                 cause="its replacement has the same object names, and the API server's address has changed or is "
                 "unknown, so they may be the same objects",
@@ -164,11 +167,11 @@ class KnownUrns:
             )
 
     def refuse_deletion(self, kind: str, urn: str, props: Props) -> None:
-        """Raise ChangeRefused if the program declares the same objects under another URN."""
+        """Raise ChangeRefusedError if the program declares the same objects under another URN."""
         identity = _identity(kind, urn, props)
         declared = self._declared.get(identity, urn) if identity else urn
         if declared != urn:
-            raise ChangeRefused(
+            raise ChangeRefusedError(
                 "refusing to delete the objects and their data",
                 cause=f"the program still declares them as {declared}",
                 where=identity[-1],
@@ -197,7 +200,7 @@ def _identity(kind: str, urn: str, props: Props) -> _Identity:
 
 
 def refuse_replaced_provider(olds: Props, news: Props) -> None:
-    """Raise ChangeRefused if Pulumi would treat the Kubernetes provider as pointing to another cluster.
+    """Raise ChangeRefusedError if Pulumi would treat the Kubernetes provider as pointing to another cluster.
 
     That is the case for a new `cluster_identifier`, and in a preview for a new address or CA that replaces the
     provider. Pulumi would then replace all of the provider's resources: each create adopts the existing object, and the
@@ -205,7 +208,7 @@ def refuse_replaced_provider(olds: Props, news: Props) -> None:
     """
     old_id, new_id = olds.get("cluster_identifier"), news.get("cluster_identifier")
     if old_id and new_id and not is_unknown(new_id) and old_id != new_id:
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot change the Kubernetes provider's `cluster_identifier` from {old_id!r} to {new_id!r}",
             cause="Pulumi would treat it as another cluster, delete all Pods and recreate every object",
             where=str(news.get("instance") or ""),
@@ -216,7 +219,7 @@ def refuse_replaced_provider(olds: Props, news: Props) -> None:
         return
     before, after = _cluster(olds), _cluster(news)
     if before and after and before != after:
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             "cannot change the API server address or CA of the program's Kubernetes provider",
             cause="Pulumi would treat it as another cluster, replace the provider and delete all of its resources",
             where=str(news.get("instance") or ""),
@@ -232,22 +235,22 @@ def refuse_kubernetes_cluster_change(olds: Props, news: Props) -> None:
     Call it if the new connection finds no objects. If both connections reach the same API server, the objects were
     deleted manually, and the check passes.
     """
-    from valkeyctl.kube.ownership import find  # noqa: PLC0415
+    from valkeyctl.kube.ownership import find_objects  # noqa: PLC0415
     from valkeyctl.operations.preflight.checks import objects_of  # noqa: PLC0415
-    from valkeyctl.operations.session import api_of  # noqa: PLC0415
+    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
     before, after = connection_key(olds), connection_key(news)
     if before == after or (former := server_of(before)) == server_of(after):
         return
-    place, objects_remain = place_of(olds), True
+    place, objects_remain = instance_ref_of(olds), True
     if former:
         # If the previous cluster does not respond, assume that the objects still exist.
         with suppress(ValkeyctlError):
-            objects_remain = bool(find(api_of(place), place.namespace, objects_of(olds)))
+            objects_remain = bool(find_objects(kube_client(place), place.namespace, objects_of(olds)))
     if not objects_remain:
         return
     keys = [key for key in ("context", "kubeconfig") if olds.get(key) != news.get(key)]
-    raise ChangeRefused(
+    raise ChangeRefusedError(
         "cannot move the instance to another Kubernetes cluster",
         cause="the new connection finds none of its objects, so Pulumi would create an empty instance there and leave "
         "the existing one running unmanaged",

@@ -9,7 +9,7 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
-from valkeyctl.providers.base import Connection, Props, Provider, options
+from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import engine
 
 #: Inputs whose change requires an update.
@@ -32,31 +32,32 @@ class SentinelMonitorProvider(Provider):
 
     one_per_instance = True
 
-    def diff_it(self, olds: Props, news: Props) -> dynamic.DiffResult:
+    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed or a Pod is outdated, and log the planned steps."""
-        from valkeyctl.operations.sentinel_rollout import to_do  # noqa: PLC0415
+        from valkeyctl.operations.sentinel_rollout import preview_sentinel_rollout  # noqa: PLC0415
 
         replaces = changed(olds, news, ("namespace", "set_name"))
         if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         spec_changed = bool(changed(olds, news, DECLARED_KEYS))
-        lines = to_do(news)
+        lines = preview_sentinel_rollout(news)
         for line in lines:
-            engine().to_do(line)
+            engine().log_planned(line)
         return dynamic.DiffResult(changes=spec_changed or bool(lines), replaces=replaces)
 
-    def create_it(self, props: Props) -> dynamic.CreateResult:
-        """Wait until every Sentinel responds and runs the current template; see `update_it`."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['set_name']}", self.update_it({}, props))
+    def on_create(self, props: Props) -> dynamic.CreateResult:
+        """Wait until every Sentinel responds and runs the current template; see `on_update`."""
+        return dynamic.CreateResult(f"{props['namespace']}/{props['set_name']}", self.on_update({}, props))
 
-    def update_it(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Replace outdated Pods one at a time, each while the others have a quorum for every monitored name.
 
-        Idempotent and resumable. Raises Blocked, DeadlineExceeded, Interrupted, SecretMissing, or API errors.
+        Idempotent and resumable. Raises BlockedError, DeadlineExceededError, ReconcileInterruptedError,
+        SecretMissingError, or API errors.
         """
-        from valkeyctl.operations.sentinel_rollout import roll  # noqa: PLC0415
+        from valkeyctl.operations.sentinel_rollout import roll_out_sentinels  # noqa: PLC0415
 
-        roll(news, engine(), engine().progress)
+        roll_out_sentinels(news, engine(), engine().progress)
         return dict(news)
 
 
@@ -103,4 +104,4 @@ class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor")
             "workload_revision": workload_revision,
             "paused": paused,
         }
-        super().__init__(SentinelMonitorProvider(), name, props, options(opts))
+        super().__init__(SentinelMonitorProvider(), name, props, with_secret_outputs(opts))

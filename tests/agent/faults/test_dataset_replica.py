@@ -13,9 +13,9 @@ from tests.agent.pods import NAMESPACE
 from tests.core import core_on
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
-from valkeyctl.dataplane.errors import DeadlineExceeded
+from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.replication.conditions import report
-from valkeyctl.dataplane.replication.model import PATIENCE_S
+from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.kube.labels import ROLE_LABEL
 
@@ -27,8 +27,8 @@ LOG = {"appendonly": "yes", "appendfsync": "always"}
 
 def promote(pods: DatasetPods) -> None:
     """Run `up` while s0-0 is down. It promotes another member, then times out waiting for s0-0."""
-    with pytest.raises(DeadlineExceeded, match="s0-0"):
-        pods.up(deadline_s=PATIENCE_S + 4)
+    with pytest.raises(DeadlineExceededError, match="s0-0"):
+        pods.up(deadline_s=MEMBER_TIMEOUT_S + 4)
 
 
 def test_comes_up_read_only_until_up_says_who_is_the_primary(line: str) -> None:
@@ -107,7 +107,7 @@ def test_agents_promote_nobody_beside_a_primary_that_they_only_don_t_reach() -> 
         keys = pods.fill()
         pods.take_away(FIRST)
         eventually(lambda: "reconciling: " in pods.logs(), pods, 30)
-        time.sleep(PATIENCE_S + 3)
+        time.sleep(MEMBER_TIMEOUT_S + 3)
         assert pods.primaries() == []
         promote(pods)
         assert pods.held_by(pods.primaries()[0], keys)
@@ -193,4 +193,4 @@ def test_a_full_disk_is_told_and_not_ready(line: str) -> None:
         eventually(lambda: pod.probe("/ready") == (503, "refuses writes: the last AOF write failed"), pods)
         spec = replace(pods.data_spec, persistent=True)
         found = report(spec, observe(spec, pods.directory(), pods.dialer))
-        assert found.condition("DisksWritten").reason == "WriteFailed"
+        assert found.condition("PersistenceHealthy").reason == "WriteFailed"

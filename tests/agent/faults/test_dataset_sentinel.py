@@ -11,7 +11,7 @@ from tests.agent.pods import NAMESPACE
 from tests.core import core_on
 from tests.dataplane.datasets import Writer
 from tests.dataplane.servers import PORT
-from valkeyctl.agent.client import ErrorReply, Link
+from valkeyctl.agent.client import ReplyError, ServerConnection
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import SENTINEL
 from valkeyctl.kube.status import mark_destroying
@@ -43,7 +43,7 @@ def test_a_primary_that_is_to_stop_hands_over_first(line: str) -> None:
             assert "switchover complete" in hand_over(pods, FIRST), pods.logs()
             assert pods.primaries() != [FIRST]
             writer.await_more()
-        eventually(client.gone, pods)
+        eventually(client.is_closed, pods)
         eventually(lambda: watching.named() is not None and pods.settled(watching.named()), pods, 90)
         assert writer.lost(pods.primaries()[0]) == []
         assert all(pods.held_by(member, keys) for member in ALL)
@@ -149,8 +149,8 @@ def test_a_changed_password_of_the_sentinels_is_taken_beside_the_former_one() ->
     with watched("9.1") as (pods, watching):
 
         def takes(member: Member, key: str) -> bool:
-            with Link(pods.pods[member].address, PORT, 5.0) as link:
-                return not isinstance(link.ask(("AUTH", SENTINEL, key))[0], ErrorReply)
+            with ServerConnection(pods.pods[member].address, PORT, 5.0) as link:
+                return not isinstance(link.execute(("AUTH", SENTINEL, key))[0], ReplyError)
 
         (pods.root / "sentinel.key").write_text("changed")
         eventually(lambda: all(takes(member, "changed") for member in ALL), pods)
@@ -172,8 +172,8 @@ def test_sentinels_that_came_to_another_server_in_the_place_of_a_replica() -> No
                 run_id = client.info("server")["run_id"]
             return sum(
                 (host, reported_id) == (name, run_id)
-                for report in watching.asked().words
-                for host, reported_id, _ in report.runs
+                for report in watching.asked().replies
+                for host, reported_id, _ in report.run_ids
             )
 
         assert asked(SECOND) == 3
@@ -189,7 +189,7 @@ def test_sentinels_that_a_replica_let_in_too_late() -> None:
     with watched("9.1", down_after_ms=5000) as (pods, watching):
 
         def refused() -> int:
-            return sum(report.refused for report in watching.asked().words)
+            return sum(report.rejected for report in watching.asked().replies)
 
         pods.ask(SECOND, "ACL", "SETUSER", SENTINEL, "resetpass")
         pods.ask(SECOND, "CLIENT", "KILL", "USER", SENTINEL)

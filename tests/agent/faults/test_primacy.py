@@ -17,7 +17,7 @@ from tests.agent.everywhere import Everywhere
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import connect
-from valkeyctl.kube.primary_lease import read_primacy, wish_for
+from valkeyctl.kube.primary_lease import read_primary_lease, request_switchover
 
 ZERO, ONE, TWO = (Member(0, ordinal) for ordinal in range(3))
 SLACK_S = 3.0
@@ -50,9 +50,14 @@ def test_the_role_is_moved_by_a_wish(line: str) -> None:
 
         def moved() -> bool:
             """Return whether s0-2 is the primary. Like `pulumi up`, repeat a switchover request that was dropped."""
-            lease = read_primacy(api, NAMESPACE, INSTANCE)
-            if lease is not None and lease.wish is None and lease.holder is not None and lease.holder.member == ZERO:
-                wish_for(api, NAMESPACE, INSTANCE, TWO)
+            lease = read_primary_lease(api, NAMESPACE, INSTANCE)
+            if (
+                lease is not None
+                and lease.switchover_target is None
+                and lease.holder is not None
+                and lease.holder.member == ZERO
+            ):
+                request_switchover(api, NAMESPACE, INSTANCE, TWO)
             return arbiters.primary() == TWO
 
         arbiters.eventually(moved)

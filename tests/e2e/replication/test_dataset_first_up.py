@@ -13,7 +13,7 @@ from tests.e2e.harness.dataset import Dataset, uids
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.leaks import leaks, secret_of
 from tests.e2e.harness.rest import at_rest
-from valkeyctl.dataplane.replication.model import PATIENCE_S
+from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
 
 pytestmark = pytest.mark.xdist_group("dataset_first_up")
 
@@ -24,7 +24,7 @@ def test_up_returns_when_all_of_it_is_ready(dataset: Dataset) -> None:
     output = dataset.stack.outputs()[dataset.name]
     assert output["phase"] == "Ready"
     assert output["primary"] == observed.primary.pod
-    if _ready_s(dataset, 0) < PATIENCE_S:
+    if _ready_s(dataset, 0) < MEMBER_TIMEOUT_S:
         # If ordinal 0 takes longer, the update picks another member that responds.
         assert observed.primary.pod == dataset.pod(0)
     assert output["serverVersion"] == observed.primary.version

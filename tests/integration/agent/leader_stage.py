@@ -15,7 +15,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.monitor import Phase, ServerState
+from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
 from valkeyctl.agent.reconcile.leader import Leader, ReconcileLock
 from valkeyctl.agent.runtime import Runtime
@@ -60,17 +60,17 @@ class OwnServer:
                 nodes, cluster = client.execute_command("CLUSTER NODES"), client.execute_command("CLUSTER INFO")
                 info = client.execute_command("INFO")
         except Exception:  # noqa: BLE001 - any error means that the server is down
-            return ServerState(self.number, Phase.DOWN, now, now)
-        return ServerState(self.number, Phase.SERVING, now, now, nodes.encode(), cluster.encode(), info.encode())
+            return ServerState(self.number, ServerPhase.DOWN, now, now)
+        return ServerState(self.number, ServerPhase.SERVING, now, now, nodes.encode(), cluster.encode(), info.encode())
 
     def wait(self, after: int, timeout_s: float) -> ServerState:  # noqa: ARG002 - the monitor's signature
         time.sleep(min(timeout_s, 0.1))
         return self.state
 
-    def look_again(self, timeout_s: float) -> ServerState:  # noqa: ARG002 - the monitor's signature
+    def refresh(self, timeout_s: float) -> ServerState:  # noqa: ARG002 - the monitor's signature
         return self.state
 
-    def poke(self) -> None:
+    def request_poll(self) -> None:
         pass
 
 
@@ -84,10 +84,10 @@ class OtherAgents:
     def addresses(self) -> Mapping[Member, str]:
         return self.known
 
-    def learn(self, addresses: Mapping[Member, str]) -> None:
+    def update_addresses(self, addresses: Mapping[Member, str]) -> None:
         self.known |= addresses
 
-    def ask(self, members: Iterable[Member], timeout_s: float) -> Mapping[Member, MemberStatus]:  # noqa: ARG002
+    def query(self, members: Iterable[Member], timeout_s: float) -> Mapping[Member, MemberStatus]:  # noqa: ARG002
         return {}
 
 

@@ -37,7 +37,7 @@ from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.slots import describe_layout, planned_layout
 from valkeyctl.kube.errors import ApiError
 from valkeyctl.kube.labels import ROLE_LABEL
-from valkeyctl.kube.lock import WISH_ANNOTATION, Claim, Timing, acquire, this_process
+from valkeyctl.kube.lock import RELEASE_REQUEST_ANNOTATION, LeaseRequest, LockTiming, acquire, this_process
 from valkeyctl.kube.status import mark_destroying
 
 SPEC = Spec("sessions", 3, 1, planned_layout(3), node_timeout_ms=NODE_TIMEOUT_MS)
@@ -309,7 +309,7 @@ def test_an_up_gets_the_lease_within_moments_and_finishes(formed: Scene) -> None
 
     def up() -> None:
         began = time.monotonic()
-        claim = Claim("valkey", "sessions", OWNER, this_process(f"up of {OWNER}"), Timing())
+        claim = LeaseRequest("valkey", "sessions", OWNER, this_process(f"up of {OWNER}"), LockTiming())
         lease = acquire(formed.api, claim)
         took.append(time.monotonic() - began)
         lease.check()
@@ -319,7 +319,7 @@ def test_an_up_gets_the_lease_within_moments_and_finishes(formed: Scene) -> None
     assert found.outcome is Outcome.INTERRUPTED
     assert "preempted by" in found.cause
     assert took[0] < TIMEOUT_S
-    assert WISH_ANNOTATION not in formed.fake.objects[LEASE]["metadata"]["annotations"]
+    assert RELEASE_REQUEST_ANNOTATION not in formed.fake.objects[LEASE]["metadata"]["annotations"]
 
 
 def test_a_lease_that_others_hold_or_take_is_theirs(formed: Scene) -> None:

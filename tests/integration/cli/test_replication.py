@@ -73,7 +73,7 @@ def test_what_is_wrong_is_told_with_what_to_do(stage: Stage) -> None:
     assert "a second primary besides s0-0" in by_pod["sessions-s0-2"].problem
     assert by_pod["sessions-s0-1"].role == "unreachable"
     assert any("s0-2: demote extra primary" in line.text for line in told.todo)
-    assert next(one.reason for one in told.conditions if one.type == "EndpointsRight") == "EndpointsOutdated"
+    assert next(one.reason for one in told.conditions if one.type == "EndpointsSynced") == "EndpointsOutdated"
 
 
 @pytest.mark.core

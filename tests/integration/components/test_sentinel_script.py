@@ -14,7 +14,7 @@ import valkey
 
 from components.manifests.sentinel import config_data, sentinel_id
 from tests.dataplane.servers import LINES, binary
-from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, SENTINELS_AT_SERVERS
+from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
 
 CLI = binary("8.1").parent / "valkey-cli"
 ALL, CLIENTS, OPERATORS = "all", "asks", "op\"er\\ator $(id) 'x' %s"
@@ -318,7 +318,7 @@ def data_server(folder: Path, line: str, address: str, primary: str, host: str =
     folder.mkdir()
     hashed = hashlib.sha256(OPERATORS.encode()).hexdigest()
     (folder / "users").write_text(
-        f"user default on >{ALL} ~* &* +@all\nuser {SENTINEL} on #{hashed} {' '.join(SENTINELS_AT_SERVERS)}\n"
+        f"user default on >{ALL} ~* &* +@all\nuser {SENTINEL} on #{hashed} {' '.join(SENTINEL_RULES_ON_SERVERS)}\n"
     )
     settings = {
         "port": PORT,

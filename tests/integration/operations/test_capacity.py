@@ -11,19 +11,19 @@ from tests.dataplane.test_weigh import fill
 from tests.integration.operations.test_rollout import STATUS, Stage, stages
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster import capacity
-from valkeyctl.dataplane.errors import Blocked
+from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import describe_layout
 from valkeyctl.kube.client import connect, path_of
-from valkeyctl.kube.labels import declared_name
+from valkeyctl.kube.labels import desired_state_name
 from valkeyctl.kube.status import read_status
 from valkeyctl.operations.preview import has_more_memory
-from valkeyctl.operations.progress import UpdateFailed
+from valkeyctl.operations.progress import UpdateFailedError
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 
 LITTLE, MUCH = "18000000", "90000000"
-DECLARED = path_of("v1", "configmaps", "valkey", declared_name("sessions"))
+DECLARED = path_of("v1", "configmaps", "valkey", desired_state_name("sessions"))
 FEW_TO_ONE = {"0": "0-5500", "1": "5501-10921", "2": "10922-16383"}
 MOST_TO_ONE = {"0": "0-16000", "1": "16001-16200", "2": "16201-16383"}
 
@@ -51,13 +51,13 @@ def test_it_is_told_by_the_preview_refused_by_up_and_can_be_taken_back(
     why = r"shard 0 would need about 2\d of 18 MB of `maxmemory`, and `noeviction` would reject writes"
     assert re.search(f"will not migrate any slots: .*{why}", capsys.readouterr().err)
     told = stage.fake.objects[DECLARED]
-    with pytest.raises(UpdateFailed, match=why):
+    with pytest.raises(UpdateFailedError, match=why):
         stage.update(slots=MOST_TO_ONE, settings=little)
     assert stage.fake.objects[DECLARED] == told, "the agents keep the instance as it was"
     status = read_status(connect(stage.fake.kubeconfig, None), "valkey", "sessions")
     assert status is not None
-    assert status.declared is not None
-    assert describe_layout(status.declared.layout) == before["layout"], "and so does who is asked later what it is"
+    assert status.desired is not None
+    assert describe_layout(status.desired.layout) == before["layout"], "and so does who is asked later what it is"
     assert stage.update(settings=little)["layout"] == before["layout"]
     assert not any("migrate" in line for line in stage.done())
 
@@ -67,7 +67,7 @@ def test_fewer_shards_are_refused_before_anything_is_written(stage: Stage) -> No
     """Pulumi had narrowed by then what the agents may touch: a shard that stayed had nobody to heal it."""
     objects = dict(stage.fake.objects)
     olds = {**stage.inputs(), "objects": [], "settings": {"maxmemory": LITTLE}}
-    with pytest.raises(Blocked, match=r"no shard was removed: the slots do not fit .* shard 0 would need"):
+    with pytest.raises(BlockedError, match=r"no shard was removed: the slots do not fit .* shard 0 would need"):
         PreflightProvider().update("id", olds, {**olds, "shards": 1.0})
     assert stage.fake.objects == objects
     PreflightProvider().update("id", olds, {**olds, "shards": 1.0, "settings": {"maxmemory": MUCH}})
@@ -89,7 +89,7 @@ def test_slots_that_need_the_memory_of_new_pods_wait_for_these_and_others_make_r
     pods_first: bool,
 ) -> None:
     # Who has the memory already waits for nobody to get more: that comes with the new Pods.
-    monkeypatch.setattr(capacity, "PATIENCE_S", float("inf"))
+    monkeypatch.setattr(capacity, "SETTINGS_TIMEOUT_S", float("inf"))
     stage.sets.declare("r2")
     stage.fleet.options = {"maxmemory": MUCH}
     more = {"workload_revision": "r2", "slots": slots, "settings": {"live": {"maxmemory": MUCH}}}

@@ -17,10 +17,10 @@ from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.kube.client import connect
-from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.operations import config_check
-from valkeyctl.operations.config_check import SettingsDiffer, await_settings
-from valkeyctl.operations.props import Declaration
+from valkeyctl.operations.config_check import ConfigMismatchError, verify_config
+from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.session import Session
 
 pytestmark = pytest.mark.core
@@ -38,10 +38,10 @@ class Scene:
         self.fake, self.fleet = fake, fleet
         api = connect(fake.kubeconfig, None)
         self.session = Session(
-            declaration=Declaration(namespace="valkey", instance="sessions", replicas=1, settings={"live": DECLARED}),
+            desired=AssignmentInputs(namespace="valkey", instance="sessions", replicas=1, settings={"live": DECLARED}),
             api=api,
             dialer=fleet.dialer,
-            directory=Directory(api, "valkey", "sessions", next(iter(fleet.directory().values())).port),
+            directory=MemberDiscovery(api, "valkey", "sessions", next(iter(fleet.directory().values())).port),
             spec=SPEC,
         )
         made = workload(0)
@@ -58,8 +58,11 @@ class Scene:
 
     def check(self) -> list[str]:
         self.lines: list[str] = []
-        return await_settings(
-            self.session, deadline=time.monotonic() + 60, tell=self.lines.append, may_go_on=lambda: None
+        return verify_config(
+            self.session,
+            deadline=time.monotonic() + 60,
+            show_progress=self.lines.append,
+            check_interrupted=lambda: None,
         )
 
     def outdate(self, member: Member) -> None:
@@ -111,9 +114,9 @@ def test_one_that_stays_different_is_named_with_the_servers_words(scene: Scene) 
         (("sessions-s0-1", "said before"), ("sessions-s0-1", "argument must be one of"), ("other-s0-1", "no concern"))
     ):
         about = {"kind": "Pod", "name": name, "namespace": "valkey"}
-        body = {"reason": "SettingsRefused", "message": text, "involvedObject": about}
+        body = {"reason": "ConfigRejected", "message": text, "involvedObject": about}
         scene.fake.put(f"{EVENTS}/e{number}", {**body, "lastTimestamp": f"2026-01-01T00:00:0{number}Z"})
-    with pytest.raises(SettingsDiffer) as raised:
+    with pytest.raises(ConfigMismatchError) as raised:
         scene.check()
     told = str(raised.value)
     assert "maxmemory-policy on s0-1 is 'allkeys-lru', expected 'noeviction'" in told
@@ -125,14 +128,14 @@ def test_one_that_stays_different_is_named_with_the_servers_words(scene: Scene) 
 
 def test_without_a_word_of_an_agent_its_log_is_pointed_to(scene: Scene) -> None:
     scene.tell(FIRST, hz="99")
-    with pytest.raises(SettingsDiffer, match="-c agent"):
+    with pytest.raises(ConfigMismatchError, match="-c agent"):
         scene.check()
 
 
 def test_a_setting_that_the_server_does_not_have_differs(scene: Scene) -> None:
-    declaration = replace(scene.session.declaration, settings={"live": {**DECLARED, "new-thing": "1"}})
-    scene.session = replace(scene.session, declaration=declaration)
-    with pytest.raises(SettingsDiffer, match="new-thing on s0-0 is not reported"):
+    declaration = replace(scene.session.desired, settings={"live": {**DECLARED, "new-thing": "1"}})
+    scene.session = replace(scene.session, desired=declaration)
+    with pytest.raises(ConfigMismatchError, match="new-thing on s0-0 is not reported"):
         scene.check()
 
 
@@ -143,12 +146,12 @@ def test_a_pod_of_the_former_template_is_only_warned_of(scene: Scene) -> None:
     assert "hz on s0-1 is '50'" in warning
     assert "replaced" in warning
     scene.tell(FIRST, hz="50")
-    with pytest.raises(SettingsDiffer) as raised:
+    with pytest.raises(ConfigMismatchError) as raised:
         scene.check()
     assert "s0-1" not in str(raised.value)
 
 
 def test_what_is_declared_by_nobody_is_not_asked(scene: Scene) -> None:
-    scene.session = replace(scene.session, declaration=replace(scene.session.declaration, settings={"live": {}}))
+    scene.session = replace(scene.session, desired=replace(scene.session.desired, settings={"live": {}}))
     scene.fake.close()
     assert scene.check() == []

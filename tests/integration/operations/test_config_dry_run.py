@@ -16,7 +16,7 @@ from tests.unit.kube.pod_builders import PODS, pod
 from tests.unit.operations.fake_dry_run_node import TrialNode, ended
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import planned_layout
-from valkeyctl.operations.config_check import SettingRefused
+from valkeyctl.operations.config_check import ConfigRejectedError
 from valkeyctl.providers.preflight import PreflightProvider
 
 pytestmark = pytest.mark.core
@@ -82,7 +82,7 @@ def test_one_that_they_refuse_ends_the_update_in_their_words_with_nothing_writte
     fake: FakeApi, servers: Fleet
 ) -> None:
     objects = set(fake.objects)
-    with pytest.raises(SettingRefused) as raised:
+    with pytest.raises(ConfigRejectedError) as raised:
         changed(fake, servers.line, {"hz": "50", "locale-collate": "xx_NOWHERE"})
     assert "'locale-collate'" in str(raised.value)
     assert PASSWORD not in str(raised.value)
@@ -126,7 +126,9 @@ def starting(
 def test_what_takes_a_start_is_tried_on_a_server_that_is_started(fake: FakeApi, tmp_path: Path, line: str) -> None:
     node = TrialNode(fake, real_server(line, tmp_path))
     olds, news = starting(fake), starting(fake, **{"io-threads": "1000"})
-    with pytest.raises(SettingRefused, match=r"nothing was written: 'io-threads \"1000\"' argument must be between"):
+    with pytest.raises(
+        ConfigRejectedError, match=r"nothing was written: 'io-threads \"1000\"' argument must be between"
+    ):
         PreflightProvider().update("valkey/sessions", olds, news)
     assert len(node.jobs) == 1
     assert not any("configmaps" in path or "leases" in path for path in fake.objects), "nothing was written"
@@ -134,7 +136,7 @@ def test_what_takes_a_start_is_tried_on_a_server_that_is_started(fake: FakeApi, 
 
 def test_a_new_instance_is_not_made_with_what_a_server_refuses(fake: FakeApi, tmp_path: Path) -> None:
     TrialNode(fake, real_server("9.1", tmp_path))
-    with pytest.raises(SettingRefused, match="locale"):
+    with pytest.raises(ConfigRejectedError, match="locale"):
         PreflightProvider().create(starting(fake, live={"locale-collate": "xx_NOWHERE"}))
     assert not any("configmaps" in path or "leases" in path for path in fake.objects), "nothing was written"
 

@@ -27,10 +27,10 @@ from tests.integration.providers.replication_stage import (
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import SETS
 from tests.unit.kube.test_objects import owned
-from valkeyctl.dataplane.errors import Blocked
+from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.client import connect
-from valkeyctl.kube.endpointslices import Wanted, write_endpoints
+from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
 from valkeyctl.kube.labels import OWNER_ANNOTATION
 from valkeyctl.operations import pause, scale_in
 from valkeyctl.providers.preflight import PreflightProvider
@@ -248,7 +248,7 @@ def test_after_half_a_change_of_the_architecture_the_role_goes_to_who_decides_al
         containers = [{"name": "agent", "env": [{"name": "VALKEY_AUTOMATIC_FAILOVER", "value": "10"}]}]
         stage.fake.objects[f"{NAMESPACE}/pods/sessions-{member}"].setdefault("spec", {})["containers"] = containers
     if heir is None:
-        with pytest.raises(Blocked, match="`architecture` has not reached all Pods"):
+        with pytest.raises(BlockedError, match="`architecture` has not reached all Pods"):
             prepare(stage, replicas=1.0)
     else:
         assert prepare(stage, replicas=1.0)
@@ -265,7 +265,7 @@ def test_no_member_goes_while_none_that_stays_is_in_sync(stage: Stage, monkeypat
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 1.0)
     stage.create(primary_ordinal=2.0)
     stage.dataset.kill(FIRST)
-    with pytest.raises(Blocked, match="no replica was removed") as raised:
+    with pytest.raises(BlockedError, match="no replica was removed") as raised:
         prepare(stage, replicas=0.0)
     assert "`replicas: 0`" in str(raised.value)
     assert stage.dataset.told(THIRD)["role"] == "master"
@@ -329,7 +329,7 @@ def test_without_a_log_servers_are_told_to_save_before_they_stop(stage: Stage) -
 
 def test_servers_whose_log_is_not_written_yet_are_not_stopped(stage: Stage) -> None:
     stage.create(persistent=True)
-    with pytest.raises(Blocked, match="s0-0: AOF is not enabled yet"):
+    with pytest.raises(BlockedError, match="s0-0: AOF is not enabled yet"):
         prepare(stage, paused=True, settings={"appendonly": "yes", "shutdown-on-sigterm": "default"})
     assert takes_writes(stage, FIRST)
     assert json.loads(stage.fake.objects[DECLARED]["data"]["declared.json"])["paused"] is False
@@ -358,7 +358,7 @@ def test_clients_of_a_paused_one_are_led_to_nobody(stage: Stage) -> None:
     stage.create(persistent=True)
     stage.sets.scale(0)
     moved = Endpoint(SECOND, "sessions-s0-1", "", stage.dataset.servers[SECOND].address, PORT)
-    write_endpoints(connect(stage.fake.kubeconfig, None), "valkey", "sessions", Wanted(rw=(moved,)))
+    write_endpoints(connect(stage.fake.kubeconfig, None), "valkey", "sessions", DesiredEndpoints(rw=(moved,)))
     outs = stage.update(persistent=True, paused=True)
     assert outs["primary"] == "sessions-s0-1"
     assert stage.behind("rw") == stage.behind("ro") == ()

@@ -14,13 +14,13 @@ import valkey
 from tests.integration.providers.test_slots import LEASE, OWNER, REPLICAS, SHARDS, STATUS, Scene, scene
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
-from valkeyctl.dataplane.cluster.pause import log_troubles
-from valkeyctl.dataplane.errors import Blocked
+from valkeyctl.dataplane.cluster.pause import aof_problems
+from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.desired_state import DesiredState, read_desired_state
 from valkeyctl.operations import pause
-from valkeyctl.operations.progress import UpdateFailed
+from valkeyctl.operations.progress import UpdateFailedError
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -136,7 +136,7 @@ def test_a_primary_whose_label_may_not_be_put_back_is_not_left_running(
     name = str(outs["primaries"]["s0"])
     del scene.fake.objects[f"{PODS}/{name}"]["metadata"]["labels"]["valkeyctl/shard"]
     scene.fake.fault = lambda method, path: 403 if method == "PATCH" and "/pods/" in path else None
-    with pytest.raises(Blocked, match=f"no primary is reachable .*{name}"):
+    with pytest.raises(BlockedError, match=f"no primary is reachable .*{name}"):
         prepare(scene, paused=True)
 
 
@@ -204,7 +204,11 @@ def test_paused_and_back_with_the_same_members(formed: tuple[Scene, dict[str, An
     assert SlotAssignmentProvider().read("id", paused).outs == paused
     assert SlotAssignmentProvider().diff("id", paused, inputs).changes is False
     # Pods that a refresh still saw have gone since: the outputs must not stay at what it saw.
-    seen = {**paused, "phase": "Degraded", "conditions": [{"type": "Paused", "status": "False", "reason": "PodsRun"}]}
+    seen = {
+        **paused,
+        "phase": "Degraded",
+        "conditions": [{"type": "Paused", "status": "False", "reason": "PodsRunning"}],
+    }
     assert SlotAssignmentProvider().diff("id", seen, inputs).changes is True
     assert SlotAssignmentProvider().update("id", seen, inputs).outs == paused
     assert not prepare(scene, paused=True)
@@ -283,7 +287,7 @@ def test_a_shard_whose_primary_does_not_answer_is_not_stopped(
     for member in frozen:
         scene.fleet.servers[member].freeze()
     try:
-        with pytest.raises(Blocked, match=r"no primary is reachable .* sessions-s2-0, sessions-s2-1"):
+        with pytest.raises(BlockedError, match=r"no primary is reachable .* sessions-s2-0, sessions-s2-1"):
             prepare(scene, paused=True)
     finally:
         for member in frozen:
@@ -297,8 +301,8 @@ def test_copies_that_cannot_be_made_equal_leave_all_as_it_was(
 ) -> None:
     scene, outs = formed
     monkeypatch.setattr(pause, "CATCH_UP_TIMEOUT_S", 0.0)
-    monkeypatch.setattr(pause, "disk_troubles", lambda *_: {Member(0, 0): "the append-only file has a fault"})
-    with pytest.raises(Blocked, match="cannot pause"):
+    monkeypatch.setattr(pause, "disk_problems", lambda *_: {Member(0, 0): "the append-only file has a fault"})
+    with pytest.raises(BlockedError, match="cannot pause"):
         prepare(scene, paused=True)
     assert not told_agents(scene).paused
     assert json.loads(scene.status["declared"])["paused"] is False
@@ -311,7 +315,7 @@ def test_servers_whose_log_is_not_written_yet_are_not_stopped(formed: tuple[Scen
     scene, outs = formed
     primary = Member(0, int(outs["primaries"]["s0"][-1]))
     settings = {**SETTINGS, "appendonly": "yes"}
-    with pytest.raises(Blocked, match="s0-0: AOF is not enabled yet") as raised:
+    with pytest.raises(BlockedError, match="s0-0: AOF is not enabled yet") as raised:
         prepare(scene, paused=True, settings=settings)
     assert "run `pulumi up` without `paused`" in str(raised.value)
     assert not told_agents(scene).paused
@@ -319,7 +323,7 @@ def test_servers_whose_log_is_not_written_yet_are_not_stopped(formed: tuple[Scen
     for member in EVERY:
         assert setting(scene, member, "shutdown-on-sigterm") == "default"
         scene.fleet.ask(member, "CONFIG", "SET", "appendonly", "yes")
-    while log_troubles(scene.fleet.dialer, scene.fleet.directory()):
+    while aof_problems(scene.fleet.dialer, scene.fleet.directory()):
         time.sleep(0.1)
     assert prepare(scene, paused=True, settings=settings)
 
@@ -351,14 +355,14 @@ def test_pods_that_stay_are_named(formed: tuple[Scene, dict[str, Any]]) -> None:
     scene, outs = formed
     inputs = scene.props(persistent=True, paused=True, timeout_s=1.0)
     with pytest.raises(
-        UpdateFailed, match=r"sessions is not paused: sessions-s0-0, .* and 2 more did not stop in time"
+        UpdateFailedError, match=r"sessions is not paused: sessions-s0-0, .* and 2 more did not stop in time"
     ):
         SlotAssignmentProvider().update("id", outs, inputs)
     assert scene.status["phase"] == "Degraded"
     assert "did not stop in time" in scene.status["failure"]
     seen = SlotAssignmentProvider().read("id", {**outs, "paused": True}).outs
     assert seen is not None
-    assert (seen["phase"], seen["conditions"][0]["reason"]) == ("Degraded", "PodsRun")
+    assert (seen["phase"], seen["conditions"][0]["reason"]) == ("Degraded", "PodsRunning")
     assert SlotAssignmentProvider().diff("id", {**outs, **inputs}, inputs).changes is True
 
     def go() -> None:

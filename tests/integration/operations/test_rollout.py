@@ -19,16 +19,16 @@ from tests.integration.operations.stateful_sets import StatefulSets
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, unschedulable, workload
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.errors import Interrupted
+from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.steps import CompletedStep
-from valkeyctl.kube.discovery import Directory
+from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.operations import pod_wait, rollout
 from valkeyctl.operations.pod_wait import scale_down_drained_shards
 from valkeyctl.operations.preflight import steps as preflight_steps
-from valkeyctl.operations.progress import ProgressReporter, UpdateFailed
+from valkeyctl.operations.progress import ProgressReporter, UpdateFailedError
 from valkeyctl.operations.topology import cluster as cluster_topology
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
@@ -167,7 +167,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_one_mends_it_though
     monkeypatch.setitem(pod_wait.STUCK_POD_TIMEOUT_S, why[0], 0.5)
     monkeypatch.setattr(pod_wait, "POD_CHECK_INTERVAL_S", 0.2)
     stage.sets.declare(BAD)
-    with pytest.raises(UpdateFailed) as raised:
+    with pytest.raises(UpdateFailedError) as raised:
         stage.update(workload_revision=BAD)
     told = str(raised.value)
     assert "Pods cannot start: sessions-s0-1" in told, "it ended over that, and not when its time was up"
@@ -211,7 +211,7 @@ def test_a_server_that_refused_a_setting_gets_a_new_pod_once_that_is_corrected(s
 def test_a_roll_that_was_stopped_goes_on(stage: Stage) -> None:
     stage.sets.declare("r2")
     stage.sets.broken = lambda _revision: ("PodInitializing", "") if len(stage.sets.made) >= 3 else ("", "")
-    with pytest.raises(UpdateFailed):
+    with pytest.raises(UpdateFailedError):
         stage.update(workload_revision="r2", timeout_s=15.0)
     assert sorted(stage.sets.revisions().values()) == [GOOD] * 3 + ["r2"] * 3, "two are new, and one is stuck"
     stage.sets.broken = lambda _revision: ("", "")
@@ -231,7 +231,7 @@ def test_a_roll_that_is_stopped_after_each_step_is_finished(
     def keep_and_stop(account: ProgressReporter, steps: Sequence[CompletedStep]) -> None:
         keep(account, steps)
         if any("replaced Pod" in step.message or "switch over" in step.message for step in steps):
-            raise Interrupted("pulumi is gone")
+            raise ReconcileInterruptedError("pulumi is gone")
 
     for stage in stages(fake, 3, 1, line):
         stage.sets.declare("r2")
@@ -241,7 +241,7 @@ def test_a_roll_that_is_stopped_after_each_step_is_finished(
             while stops < 20:
                 try:
                     stage.update(workload_revision="r2")
-                except Interrupted:
+                except ReconcileInterruptedError:
                     stops += 1
                 else:
                     break
@@ -271,7 +271,7 @@ def test_a_budget_that_never_agrees_ends_it(stage: Stage, monkeypatch: pytest.Mo
     monkeypatch.setattr(rollout, "EVICTION_TIMEOUT_S", 1.0)
     stage.fake.budget = lambda _path: "The disruption budget theirs needs 6 healthy pods and has 6 currently"
     stage.sets.declare("r2")
-    with pytest.raises(UpdateFailed, match=r"sessions-s0-1 was refused for 1 s.*budget theirs") as raised:
+    with pytest.raises(UpdateFailedError, match=r"sessions-s0-1 was refused for 1 s.*budget theirs") as raised:
         stage.update(workload_revision="r2")
     assert "kubectl get pods" in str(raised.value)
     assert set(stage.sets.revisions().values()) == {GOOD}
@@ -303,7 +303,7 @@ def test_shards_leave_though_the_replicas_that_need_their_room_arent_there(
     fleet.spec = Spec("sessions", 1, 1, planned_layout(1), formed=True)
     sets.declare(GOOD)
 
-    def then_it_fits(directory: Directory, k: ClusterState, **how: float) -> list[CompletedStep]:
+    def then_it_fits(directory: MemberDiscovery, k: ClusterState, **how: float) -> list[CompletedStep]:
         told = scale_down_drained_shards(directory, k, **how)
         if told:
             single.fake.remove(f"{PODS}/sessions-{left}")
@@ -357,7 +357,7 @@ def test_a_controller_that_takes_no_notice_is_told_of(stage: Stage, monkeypatch:
     monkeypatch.setattr(rollout, "CONTROLLER_TIMEOUT_S", 0.5)
     one = stage.fake.objects[f"{SETS}/sessions-s1"]
     one["metadata"]["generation"], one["status"]["observedGeneration"] = 2, 1
-    with pytest.raises(UpdateFailed, match="did not observe sessions-s1"):
+    with pytest.raises(UpdateFailedError, match="did not observe sessions-s1"):
         stage.update(workload_revision="r2")
 
 
@@ -522,14 +522,14 @@ def test_nothing_shrinks_while_the_api_server_doesn_t_tell_who_is_to_go(
     wide: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wide.update(primary_ordinals={"1": 2.0})
-    monkeypatch.setattr(preflight_steps, "WRITE_PATIENCE_S", 0.5)
+    monkeypatch.setattr(preflight_steps, "WRITE_RETRY_S", 0.5)
     wide.fake.fault = lambda method, path: 503 if method == "GET" and "/statefulsets" in path else None
     with pytest.raises(KubeError):
         PreflightProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
 
 
 def test_a_primary_that_no_staying_member_can_follow_keeps_all(wide: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    from valkeyctl.dataplane.errors import Blocked  # noqa: PLC0415
+    from valkeyctl.dataplane.errors import BlockedError  # noqa: PLC0415
     from valkeyctl.operations import scale_in  # noqa: PLC0415
 
     wide.update(primary_ordinals={"1": 2.0})
@@ -537,7 +537,7 @@ def test_a_primary_that_no_staying_member_can_follow_keeps_all(wide: Stage, monk
     for ordinal in (0, 1):
         wide.fleet.servers[Member(1, ordinal)].freeze()
     try:
-        with pytest.raises(Blocked, match="healthy disk is in sync with s1-2"):
+        with pytest.raises(BlockedError, match="healthy disk is in sync with s1-2"):
             PreflightProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
     finally:
         for ordinal in (0, 1):

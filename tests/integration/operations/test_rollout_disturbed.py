@@ -11,7 +11,7 @@ from tests.dataplane import scenes
 from tests.integration.operations.test_rollout import Stage, prepared, stages
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
-from valkeyctl.dataplane.cluster.plan import Plan
+from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.rollout import plan_roles
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.view import View
@@ -82,7 +82,7 @@ def test_who_comes_back_empty_while_a_role_moves_is_healed(stage: Stage, monkeyp
     monkeypatch.setattr(rollout, "SWITCHOVER_TIMEOUT_S", 15.0)
     lost: list[Member] = []
 
-    def planned(spec: Spec, view: View) -> Plan:
+    def planned(spec: Spec, view: View) -> ClusterPlan:
         if not lost:
             lost.append(Member(2, 1))
             come_back_empty(stage, *lost)

@@ -8,7 +8,7 @@ import pytest
 
 from tests.dataplane.datasets import Dataset, spec_of
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.dataplane.errors import AuthFailed
+from valkeyctl.dataplane.errors import AuthFailedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.portforward import DIRECT
@@ -38,7 +38,7 @@ def test_each_server_is_told_the_password_that_it_takes(fake: FakeApi) -> None:
 
         assert signs_in(FIRST)
         dataset.ask(SECOND, "CONFIG", "SET", "requirepass", "changed")
-        with pytest.raises(AuthFailed):
+        with pytest.raises(AuthFailedError):
             signs_in(SECOND)
         put(fake, "changed")
         assert signs_in(SECOND)

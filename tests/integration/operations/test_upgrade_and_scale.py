@@ -11,13 +11,13 @@ from tests.dataplane import scenes
 from tests.dataplane.writer import Writer
 from tests.integration.operations.test_rollout import GOOD, STATUS, Stage, prepared, stages
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.dataplane.cluster.plan import Plan, plan
-from valkeyctl.dataplane.cluster.reconcile import converge
+from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import View
-from valkeyctl.operations.progress import UpdateFailed
+from valkeyctl.operations.progress import UpdateFailedError
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -85,17 +85,17 @@ def moved_first(stage: Stage) -> dict[str, str]:
     spec = declare_newer(stage, 3)
     keys = scenes.write(stage.fleet, Member(0, 0), spec.layout[2] & before[0])
 
-    def until_it_has_some(spec: Spec, view: View) -> Plan:
+    def until_it_has_some(spec: Spec, view: View) -> ClusterPlan:
         return Done() if view.nodes[Member(2, 0)].slots else plan(spec, view)
 
-    converge(
+    reconcile_cluster(
         spec,
         stage.fleet.directory,
         stage.fleet.dialer,
         deadline_s=scenes.DEADLINE_S,
         progress=scenes.Told(),
-        may_go_on=lambda: None,
-        decide=until_it_has_some,
+        check_interrupted=lambda: None,
+        planner=until_it_has_some,
     )
     return keys
 
@@ -112,7 +112,7 @@ def test_a_newer_shard_that_has_slots_keeps_nobody_from_being_upgraded(older: St
 
 
 def test_all_of_it_can_be_taken_back_until_somebody_else_is_upgraded(older: Stage) -> None:
-    scenes.run(older.fleet, replace(declare_newer(older, 3), slots_stay=True))
+    scenes.run(older.fleet, replace(declare_newer(older, 3), keep_slots=True))
     older.fake.objects[STATUS]["data"]["serverVersion"] = "8.1.8, 9.1.2"
     wanted = prepared(older, version="8.1.8", shards=2.0)
     assert PreflightProvider().check({}, wanted).failures == []
@@ -128,6 +128,6 @@ def test_where_the_older_version_is_declared_the_way_out_is_named(older: Stage) 
     moved_first(older)
     older.fleet.spec = Spec("sessions", 2, 1, planned_layout(2), formed=True)
     older.sets.declare(GOOD)
-    with pytest.raises(UpdateFailed) as raised:
+    with pytest.raises(UpdateFailedError) as raised:
         older.update(version="8.1.8")
     assert 'Run `pulumi up` with `version: "9.1"` and `shards: 2`' in str(raised.value)

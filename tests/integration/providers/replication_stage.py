@@ -84,7 +84,7 @@ class Stage:
 
     def behind(self, service: str) -> tuple[str, ...]:
         """Return the Pods that are the endpoints of a Service."""
-        return endpointslices.members_in(self.fake.objects[f"{SLICES}/sessions-{service}"])
+        return endpointslices.pods_in(self.fake.objects[f"{SLICES}/sessions-{service}"])
 
     def roles(self) -> dict[Member, str]:
         """Return the role that each server reports."""

@@ -28,10 +28,10 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, unschedulable
 from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.replication.model import PATIENCE_S
+from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
 from valkeyctl.kube.labels import INSTANCE_LABEL
-from valkeyctl.kube.replication import ReplicationObservation, look_at
-from valkeyctl.operations.progress import UpdateFailed
+from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
+from valkeyctl.operations.progress import UpdateFailedError
 from valkeyctl.operations.topology import replication as topology
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
@@ -70,9 +70,11 @@ def test_who_is_not_heard_at_the_very_end_is_asked_again(stage: Stage, monkeypat
     looks = iter((True,))
 
     def deaf_at_first(spec: Any, directory: Any, dialer: Any, **named: Any) -> ReplicationObservation:
-        return look_at(spec, directory, DirectDialer(Credentials()) if next(looks, False) else dialer, **named)
+        return observe_replication_group(
+            spec, directory, DirectDialer(Credentials()) if next(looks, False) else dialer, **named
+        )
 
-    monkeypatch.setattr(topology, "look_at", deaf_at_first)
+    monkeypatch.setattr(topology, "observe_replication_group", deaf_at_first)
     outs = stage.create()
     assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-0")
 
@@ -82,9 +84,11 @@ def test_a_machine_that_is_busy_for_a_moment_is_no_drift(stage: Stage, monkeypat
     looks = iter((True, False, True, False))
 
     def deaf_at_first(spec: Any, directory: Any, dialer: Any, **named: Any) -> ReplicationObservation:
-        return look_at(spec, directory, DirectDialer(Credentials()) if next(looks) else dialer, **named)
+        return observe_replication_group(
+            spec, directory, DirectDialer(Credentials()) if next(looks) else dialer, **named
+        )
 
-    monkeypatch.setattr(topology, "look_at", deaf_at_first)
+    monkeypatch.setattr(topology, "observe_replication_group", deaf_at_first)
     assert PrimaryAssignmentProvider().read("valkey/sessions", stage.outs).outs == stage.outs
     assert stage.changes() is False
 
@@ -221,7 +225,7 @@ def test_who_may_not_put_a_label_back_is_told_at_once_how(stage: Stage) -> None:
     stage.fake.fault = lambda method, path: 403 if method == "PATCH" and "/pods/" in path else None
     command = "kubectl -n valkey label --overwrite pod sessions-s0-1 app.kubernetes.io/instance=sessions"
     began = time.monotonic()
-    with pytest.raises(UpdateFailed, match=command):
+    with pytest.raises(UpdateFailedError, match=command):
         stage.update()
     assert time.monotonic() - began < 20, "long before its time was up"
 
@@ -229,8 +233,8 @@ def test_who_may_not_put_a_label_back_is_told_at_once_how(stage: Stage) -> None:
 def test_writers_are_led_to_who_is_promoted_though_the_former_primary_stays_away(stage: Stage) -> None:
     stage.create()
     stage.dataset.kill(FIRST)
-    with pytest.raises(UpdateFailed, match="s0-0"):
-        stage.update(timeout_s=PATIENCE_S + 3)
+    with pytest.raises(UpdateFailedError, match="s0-0"):
+        stage.update(timeout_s=MEMBER_TIMEOUT_S + 3)
     (now,) = stage.behind("rw")
     assert now in ("sessions-s0-1", "sessions-s0-2")
     assert stage.dataset.told(Member(0, int(now[-1])))["role"] == "master"
@@ -279,14 +283,14 @@ def test_disks_that_come_back_empty_are_a_persons_to_judge_where_there_were_keys
     stage.update(persistent=True)
     assert "empty" not in stage.fake.objects[STATUS]["data"]
     _come_back_empty(stage)
-    with pytest.raises(UpdateFailed, match="all data is lost"):
-        stage.update(persistent=True, timeout_s=PATIENCE_S + 3)
+    with pytest.raises(UpdateFailedError, match="all data is lost"):
+        stage.update(persistent=True, timeout_s=MEMBER_TIMEOUT_S + 3)
 
 
 def test_what_stays_wrong_is_told(stage: Stage) -> None:
     stage.create()
     stage.fake.put("/api/v1/namespaces/valkey/pods/sessions-s0-2", unschedulable(0, 2, "no node has room"))
-    with pytest.raises(UpdateFailed, match="no node has room") as raised:
+    with pytest.raises(UpdateFailedError, match="no node has room") as raised:
         stage.update(timeout_s=2.0)
     assert "Degraded" in str(raised.value)
     assert stage.fake.objects[STATUS]["data"]["phase"] == "Degraded"

@@ -18,18 +18,18 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.primary_lease import (
     CANDIDATES_ANNOTATION,
-    WISH_ANNOTATION,
+    SWITCHOVER_REQUEST_ANNOTATION,
     HolderIdentity,
-    ensure_primacy,
-    handed_to,
-    path_of_primacy,
-    read_primacy,
+    ensure_primary_lease,
+    primary_lease_path,
+    read_primary_lease,
+    with_holder,
 )
 from valkeyctl.kube.status import read_status
 from valkeyctl.operations import switchover
-from valkeyctl.operations.progress import UpdateFailed
-from valkeyctl.operations.props import declaration_of
-from valkeyctl.operations.switchover import free_former_lease
+from valkeyctl.operations.progress import UpdateFailedError
+from valkeyctl.operations.props import parse_inputs
+from valkeyctl.operations.switchover import vacate_stale_lease
 
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions-primary"
 
@@ -56,13 +56,13 @@ class Agents(Background):
                 self._turn()
 
     def _turn(self) -> None:
-        lease = read_primacy(self._api, "valkey", "sessions")
+        lease = read_primary_lease(self._api, "valkey", "sessions")
         if lease is None or lease.holder is None:
             return
         holder, dataset = lease.holder.member, self._stage.dataset
-        if lease.given_up == holder:
-            taken = handed_to(lease, HolderIdentity(SECOND, "token"), candidates=dataset.spec.members)
-            self._api.replace(path_of_primacy("valkey", "sessions"), taken)
+        if lease.data_loss_accepted_for == holder:
+            taken = with_holder(lease, HolderIdentity(SECOND, "token"), candidates=dataset.spec.members)
+            self._api.replace(primary_lease_path("valkey", "sessions"), taken)
             dataset.ask(SECOND, "REPLICAOF", "NO", "ONE")
             self.promoted.append(SECOND)
             return
@@ -71,13 +71,13 @@ class Agents(Background):
         if dataset.told(holder)["role"] == "slave" and dataset.told(holder)["master_host"] == NOBODY:
             dataset.ask(holder, "REPLICAOF", "NO", "ONE")
             self.promoted.append(holder)
-        if lease.wish is not None and lease.wish != holder:
+        if lease.switchover_target is not None and lease.switchover_target != holder:
             if self.unready:
                 self.unready = False
-                self._hold(HolderIdentity(lease.wish, "token"), yielding=lease.holder)
+                self._hold(HolderIdentity(lease.switchover_target, "token"), yielding=lease.holder)
                 self._hold(lease.holder)
                 return
-            heir, self.overtaking = self.overtaking or lease.wish, None
+            heir, self.overtaking = self.overtaking or lease.switchover_target, None
             dataset.await_listing(holder, heir)
             dataset.ask(holder, "FAILOVER", "TO", dataset.servers[heir].host, PORT)
             dataset.await_link(holder, to=heir)
@@ -87,10 +87,10 @@ class Agents(Background):
 
     def _hold(self, seat: HolderIdentity, *, yielding: HolderIdentity | None = None) -> None:
         """Write the Lease with another holder."""
-        now = read_primacy(self._api, "valkey", "sessions")
+        now = read_primary_lease(self._api, "valkey", "sessions")
         assert now is not None
-        body = handed_to(now, seat, candidates=self._stage.dataset.spec.members, yielding=yielding)
-        self._api.replace(path_of_primacy("valkey", "sessions"), body)
+        body = with_holder(now, seat, candidates=self._stage.dataset.spec.members, previous_holder=yielding)
+        self._api.replace(primary_lease_path("valkey", "sessions"), body)
 
 
 def ignore_leases(stage: Stage, *members: Member) -> None:
@@ -159,16 +159,16 @@ def test_a_wish_that_a_killed_run_left_is_taken_back(stage: Stage) -> None:
     with Agents(stage):
         stage.create()
     notes = stage.fake.objects[LEASE]["metadata"]["annotations"]
-    stage.fake.objects[LEASE]["metadata"]["annotations"] = {**notes, WISH_ANNOTATION: "sessions-s0-2"}
+    stage.fake.objects[LEASE]["metadata"]["annotations"] = {**notes, SWITCHOVER_REQUEST_ANNOTATION: "sessions-s0-2"}
     assert stage.update()["primary"] == "sessions-s0-0"
-    assert WISH_ANNOTATION not in stage.fake.objects[LEASE]["metadata"]["annotations"]
+    assert SWITCHOVER_REQUEST_ANNOTATION not in stage.fake.objects[LEASE]["metadata"]["annotations"]
 
 
 def test_nobody_is_promoted_past_the_holder(stage: Stage) -> None:
     with Agents(stage):
         stage.create()
     stage.dataset.kill(FIRST)
-    with pytest.raises(UpdateFailed, match="a primary is elected"):
+    with pytest.raises(UpdateFailedError, match="a primary is elected"):
         stage.update(timeout_s=2.0)
     assert {stage.dataset.told(member)["role"] for member in (SECOND, THIRD)} == {"slave"}
 
@@ -181,10 +181,10 @@ def test_newer_writes_of_a_lost_primary_are_given_up_by_consent_alone(
     with Agents(stage) as agents:
         stage.create()
         stage.dataset.kill(FIRST)
-        with pytest.raises(UpdateFailed, match=r"s0-0 may have unreplicated writes.*`allowDataLoss: true`"):
+        with pytest.raises(UpdateFailedError, match=r"s0-0 may have unreplicated writes.*`allowDataLoss: true`"):
             stage.update(timeout_s=5.0)
         assert agents.promoted == [FIRST]
-        with pytest.raises(UpdateFailed, match="s0-0: wait until it responds"):
+        with pytest.raises(UpdateFailedError, match="s0-0: wait until it responds"):
             stage.update(timeout_s=5.0, allow_data_loss=True)
         assert agents.promoted == [FIRST, SECOND]
     assert stage.dataset.told(THIRD)["master_host"] == stage.dataset.servers[SECOND].host
@@ -202,7 +202,7 @@ def test_an_only_candidate_is_replaced_by_consent_and_when_no_node_has_its_pod(
     stage.dataset.kill(FIRST)
 
     def holder(*, consent: bool) -> str:
-        with pytest.raises(UpdateFailed):
+        with pytest.raises(UpdateFailedError):
             stage.update(timeout_s=4.0, allow_data_loss=consent)
         return str(stage.fake.objects[LEASE]["spec"]["holderIdentity"])
 
@@ -216,7 +216,7 @@ def test_a_wish_that_nobody_fulfils_is_taken_back_and_told(stage: Stage, monkeyp
     monkeypatch.setattr(switchover, "SWITCHOVER_TIMEOUT_S", 1.0)
     with Agents(stage):
         stage.create()
-    with pytest.raises(UpdateFailed, match="switchover from s0-0 to s0-1 did not finish"):
+    with pytest.raises(UpdateFailedError, match="switchover from s0-0 to s0-1 did not finish"):
         stage.update(primary_ordinal=1.0)
     assert "valkeyctl/primary-wish" not in stage.fake.objects[LEASE]["metadata"]["annotations"]
 
@@ -258,11 +258,11 @@ def test_an_heir_whose_agent_knows_no_lease_is_promoted_here(
     ignore_leases(stage, SECOND, THIRD)
     if holder is not None:
         api = connect(stage.fake.kubeconfig, None)
-        ensure_primacy(api, "valkey", "sessions", "acme/valkey/prod/sessions")
-        lease = read_primacy(api, "valkey", "sessions")
+        ensure_primary_lease(api, "valkey", "sessions", "acme/valkey/prod/sessions")
+        lease = read_primary_lease(api, "valkey", "sessions")
         assert lease is not None
-        body = handed_to(lease, holder, candidates=candidates)
-        api.replace(path_of_primacy("valkey", "sessions"), body)
+        body = with_holder(lease, holder, candidates=candidates)
+        api.replace(primary_lease_path("valkey", "sessions"), body)
     stage.sets.declare("r2")
     stage.fake.remove("/api/v1/namespaces/valkey/pods/sessions-s0-0")
     outs = stage.update(workload_revision="r2")
@@ -282,7 +282,7 @@ def test_the_disk_of_a_silent_holder_is_given_up_by_consent_alone(
     ignore_leases(stage, SECOND, THIRD)
     stage.dataset.kill(FIRST)
     for consent, holder in ((False, "sessions-s0-0"), (True, "")):
-        with pytest.raises(UpdateFailed):
+        with pytest.raises(UpdateFailedError):
             stage.update(timeout_s=4.0, allow_data_loss=consent)
         assert stage.fake.objects[LEASE]["spec"]["holderIdentity"] == holder
 
@@ -312,16 +312,16 @@ def test_a_holder_that_never_took_it_loses_it_before_it_decides_again(stage: Sta
     """
     stage.create(automatic_failover_s=None)
     api = connect(stage.fake.kubeconfig, None)
-    ensure_primacy(api, "valkey", "sessions", "acme/valkey/prod/sessions")
-    lease = read_primacy(api, "valkey", "sessions")
+    ensure_primary_lease(api, "valkey", "sessions", "acme/valkey/prod/sessions")
+    lease = read_primary_lease(api, "valkey", "sessions")
     assert lease is not None
-    stage.fake.put(LEASE, handed_to(lease, HolderIdentity(FIRST), candidates=(FIRST, SECOND, THIRD)))
-    before, declaration = read_status(api, "valkey", "sessions"), declaration_of(stage.inputs())
-    free_former_lease(api, declaration, before)
+    stage.fake.put(LEASE, with_holder(lease, HolderIdentity(FIRST), candidates=(FIRST, SECOND, THIRD)))
+    before, declaration = read_status(api, "valkey", "sessions"), parse_inputs(stage.inputs())
+    vacate_stale_lease(api, declaration, before)
     assert stage.fake.objects[LEASE]["spec"]["holderIdentity"] == ""
     # One that has taken it keeps it.
-    stage.fake.put(LEASE, handed_to(lease, HolderIdentity(FIRST, "token"), candidates=(FIRST, SECOND, THIRD)))
-    free_former_lease(api, declaration, before)
+    stage.fake.put(LEASE, with_holder(lease, HolderIdentity(FIRST, "token"), candidates=(FIRST, SECOND, THIRD)))
+    vacate_stale_lease(api, declaration, before)
     assert stage.fake.objects[LEASE]["spec"]["holderIdentity"] == "sessions-s0-0/token"
 
 
@@ -330,12 +330,12 @@ def test_who_is_promoted_without_it_keeps_the_role_when_the_change_is_taken_back
     with Agents(stage):
         stage.create()
     stage.dataset.kill(FIRST)
-    with pytest.raises(UpdateFailed, match="s0-0"):
+    with pytest.raises(UpdateFailedError, match="s0-0"):
         stage.update(automatic_failover_s=None, timeout_s=15.0)
     assert "master" in {stage.dataset.told(member)["role"] for member in (SECOND, THIRD)}
     assert stage.fake.objects[LEASE]["spec"]["holderIdentity"] == ""
     # Where an agent has promoted it, the Lease is as it was.
     stage.fake.objects[LEASE]["spec"]["holderIdentity"] = "sessions-s0-0/token"
-    with pytest.raises(UpdateFailed, match="s0-0"):
+    with pytest.raises(UpdateFailedError, match="s0-0"):
         stage.update(timeout_s=6.0)
     assert not stage.fake.objects[LEASE]["spec"]["holderIdentity"].startswith("sessions-s0-0")

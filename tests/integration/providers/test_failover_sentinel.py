@@ -21,10 +21,10 @@ from tests.integration.operations.test_group_pause_and_scale_in import declared 
 from tests.integration.providers.replication_stage import FIRST, SECOND, STATUS, THIRD, Stage, staged
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS
-from valkeyctl.dataplane.errors import DeadlineExceeded
+from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import REVISION_ANNOTATION
-from valkeyctl.operations.progress import UpdateFailed
+from valkeyctl.operations.progress import UpdateFailedError
 from valkeyctl.operations.sentinel_rollout import sentinel_set_of
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
@@ -173,7 +173,7 @@ def test_servers_are_formed_and_all_sentinels_monitor_them(stage: Stage, sentine
     assert outs["endpoints"]["primaryName"] == NAME
     assert outs["endpoints"]["sentinels"][0].startswith("sessions-sentinel-0.")
     assert {one["type"]: one["status"] for one in outs["conditions"]} == {
-        **dict.fromkeys(("Ready", "MembersPresent", "OnePrimary", "ReplicasInSync", "EndpointsRight"), "True"),
+        **dict.fromkeys(("Ready", "MembersPresent", "OnePrimary", "ReplicasInSync", "EndpointsSynced"), "True"),
         **dict.fromkeys(("SentinelsPresent", "SentinelsAgree", "Quorum", "PodsScheduled", "PodsStarted"), "True"),
         "PodsOutdated": "False",
     }
@@ -279,7 +279,7 @@ def test_sentinels_that_stay_and_can_not_be_told_end_an_up_as_any_failure_does(
     referred = {**sentinel(), "own": False}
     stage.create(sentinel=referred)
     sentinels.servers[0].kill()
-    with pytest.raises(UpdateFailed, match=f"SENTINEL REMOVE {NAME} failed on sentinel-0") as raised:
+    with pytest.raises(UpdateFailedError, match=f"SENTINEL REMOVE {NAME} failed on sentinel-0") as raised:
         stage.update(**TO_REPLICA)
     assert "all Sentinels are running" in str(raised.value)
     status = json.loads(json.dumps(stage.fake.objects[STATUS]["data"]))
@@ -371,7 +371,7 @@ def test_no_sentinel_is_evicted_where_another_is_lost_while_a_budget_refuses(
         return "The disruption budget sessions-sentinel needs 2 healthy pods and has 2 currently"
 
     stage.fake.budget = budget
-    with pytest.raises(DeadlineExceeded, match="sentinel-0 must respond"):
+    with pytest.raises(DeadlineExceededError, match="sentinel-0 must respond"):
         SentinelMonitorProvider().create({**set_declared(stage), "workload_revision": "r2", "timeout_s": 3.0})
     assert refused == [f"{PODS}/sessions-sentinel-2"]
     assert refused[0] in stage.fake.objects

@@ -21,16 +21,16 @@ from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting
 from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.cluster.observe import observe
-from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
+from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.desired_state import read_desired_state
-from valkeyctl.kube.errors import LeaseHeld
+from valkeyctl.kube.errors import LeaseHeldError
 from valkeyctl.operations import drift, pod_wait
-from valkeyctl.operations.progress import UpdateFailed
-from valkeyctl.operations.scale_in import ShardStillNeeded
+from valkeyctl.operations.progress import UpdateFailedError
+from valkeyctl.operations.scale_in import ShardStillNeededError
 from valkeyctl.operations.topology import cluster as topology
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 
@@ -313,7 +313,7 @@ def test_a_pod_that_fits_nowhere_ends_it_at_its_deadline_with_name_and_reason(sc
     scene.publish(missing)
     scene.fake.put(f"{PODS}/sessions-s2-1", unschedulable(2, 1, "0/3 nodes are available: 3 Insufficient cpu."))
     began = time.monotonic()
-    with pytest.raises(UpdateFailed) as raised:
+    with pytest.raises(UpdateFailedError) as raised:
         scene.create(timeout_s=6.0)
     assert 5 < time.monotonic() - began < TIMEOUT_S
     told = str(raised.value)
@@ -344,7 +344,7 @@ def test_pods_that_no_waiting_heals_end_it_before_the_deadline(scene: Scene, mon
     stuck = pod(0, 1, podIP=None, containerStatuses=waiting("ImagePullBackOff", "no such image"))
     scene.fake.put(f"{PODS}/sessions-s0-1", stuck)
     began = time.monotonic()
-    with pytest.raises(UpdateFailed, match=r"sessions-s0-1: ImagePullBackOff \(no such image\)"):
+    with pytest.raises(UpdateFailedError, match=r"sessions-s0-1: ImagePullBackOff \(no such image\)"):
         scene.create(timeout_s=LONG_WAIT_S)
     assert time.monotonic() - began < TIMEOUT_S
 
@@ -390,7 +390,7 @@ def test_a_held_lease_names_its_holder_and_changes_nothing(scene: Scene) -> None
     thread = threading.Thread(target=renew)
     thread.start()
     try:
-        with pytest.raises(LeaseHeld, match="ann@laptop"):
+        with pytest.raises(LeaseHeldError, match="ann@laptop"):
             scene.create()
     finally:
         stop.set()
@@ -411,7 +411,7 @@ def test_a_lease_that_is_lost_stops_it_and_the_next_run_finishes(scene: Scene) -
 
     thread = threading.Thread(target=steal)
     thread.start()
-    with pytest.raises(Interrupted, match="taken over by bob@desk"):
+    with pytest.raises(ReconcileInterruptedError, match="taken over by bob@desk"):
         scene.create(timeout_s=30.0)
     thread.join()
     assert scene.fake.objects[LEASE]["spec"]["holderIdentity"] == "bob@desk"
@@ -424,19 +424,19 @@ def test_guards_hold_their_shards_until_the_instance_goes(scene: Scene) -> None:
     scene.publish()
     outs = scene.create()
     guard = {key: value for key, value in outs.items() if key != "layout"} | {"shard": 1.0}
-    with pytest.raises(ShardStillNeeded, match=r"shard s1 still holds data: s1-\d owns 5461 slots"):
+    with pytest.raises(ShardStillNeededError, match=r"shard s1 still holds data: s1-\d owns 5461 slots"):
         ShardGuardProvider().delete("id", guard)
     SlotAssignmentProvider().delete("valkey/sessions", outs)
     ShardGuardProvider().delete("id", guard)
     # A destroy that was given up half way: the next `up` takes the mark back.
     scene.create()
     assert "destroying" not in scene.status
-    with pytest.raises(ShardStillNeeded):
+    with pytest.raises(ShardStillNeededError):
         ShardGuardProvider().delete("id", guard)
     # One that fails brings no topology into Pulumi's state, which could let the shards go: so they go without it.
     SlotAssignmentProvider().delete("valkey/sessions", outs)
     scene.fleet.stop(Member(1, 0), Member(1, 1))
-    with pytest.raises(UpdateFailed):
+    with pytest.raises(UpdateFailedError):
         scene.create(timeout_s=3.0)
     ShardGuardProvider().delete("id", guard)
 

@@ -12,7 +12,7 @@ from components.config.validate import UNLISTED_DIRECTIVES, reserved_directives,
 from components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
 from tests.dataplane.servers import LINES, binary
 from tools.generate_catalog import TARGET, WHEELS, VersionCatalog, probe, render, running
-from valkeyctl.dataplane.info import differing, directive
+from valkeyctl.dataplane.info import changed_settings, directive
 
 pytestmark = pytest.mark.core
 
@@ -146,9 +146,11 @@ def test_declared_values_are_what_the_server_tells_after_it_was_told_them(line: 
     with running(binary(line), str(tmp_path)) as client:
         client.execute_command("CONFIG", "SET", *(word for name in CANONICAL for word in (name, live[name])))
         found = client.config_get(*CANONICAL)
-    assert differing({name: live[name] for name in CANONICAL}, found) == {}
+    assert changed_settings({name: live[name] for name in CANONICAL}, found) == {}
     for name in CANONICAL:
-        assert differing({name: live[name]}, {**found, name: DEFAULTS[line][name]}) != {}, "and not at its default"
+        assert changed_settings({name: live[name]}, {**found, name: DEFAULTS[line][name]}) != {}, (
+            "and not at its default"
+        )
 
 
 def complaint(line: str, text: str, folder: Path) -> str | None:

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
-from valkeyctl.agent.monitor import Phase, ServerState
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.agent.monitor import ServerPhase, ServerState
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import Role
@@ -47,13 +47,13 @@ def primary_tale(**changed: object) -> MemberStatus:
     """Return the status of `ONE`: a primary of `OTHER` that is down, held at the startup gate, and has no data."""
     fields: dict[str, object] = {
         "member": ONE,
-        "server": Server.DOWN,
+        "server": ProcessState.DOWN,
         "held": True,
         "node_id": ONE_ID,
         "slots": SLOTS,
         "config_epoch": 1,
         "current_epoch": 1,
-        "followers": (Follower(OTHER_ID, OTHER, ONE_ID),),
+        "followers": (ShardReplica(OTHER_ID, OTHER, ONE_ID),),
     }
     return MemberStatus(**{**fields, **changed})  # type: ignore[arg-type]
 
@@ -62,14 +62,14 @@ def replica_tale(**changed: object) -> MemberStatus:
     """Return the status of `OTHER`: a running replica that is in sync with `ONE`."""
     fields: dict[str, object] = {
         "member": OTHER,
-        "server": Server.UP,
+        "server": ProcessState.UP,
         "node_id": OTHER_ID,
         "role": Role.REPLICA,
         "primary_id": ONE_ID,
         "current_epoch": 1,
-        "data": Data(Kind.LIVE, "r" * 40, 1000),
+        "data": DataState(DataKind.IN_MEMORY, "r" * 40, 1000),
         "synced": True,
-        "owners": (Owner(ONE_ID, ONE, 1, SLOTS),),
+        "owners": (SlotOwner(ONE_ID, ONE, 1, SLOTS),),
     }
     return MemberStatus(**{**fields, **changed})  # type: ignore[arg-type]
 
@@ -83,23 +83,25 @@ def promoted_tale() -> MemberStatus:
 class PlayedWatch:
     """A fake server monitor whose state the test sets."""
 
-    state: ServerState = field(default_factory=lambda: ServerState(0, Phase.DOWN, time.monotonic(), time.monotonic()))
+    state: ServerState = field(
+        default_factory=lambda: ServerState(0, ServerPhase.DOWN, time.monotonic(), time.monotonic())
+    )
     pokes: int = 0
     late: bool = False
 
-    def poke(self) -> None:
+    def request_poll(self) -> None:
         self.pokes += 1
 
     def wait(self, _after: int, _timeout_s: float) -> ServerState:
         return self.state
 
-    def look_again(self, _timeout_s: float) -> ServerState:
+    def refresh(self, _timeout_s: float) -> ServerState:
         """Return the same state with a new timestamp, or with the old one if `late` simulates a timeout."""
         if not self.late:
             self.state = replace(self.state, at=time.monotonic())
         return self.state
 
-    def turn(self, phase: Phase, *, info: bytes = b"") -> ServerState:
+    def turn(self, phase: ServerPhase, *, info: bytes = b"") -> ServerState:
         """Switch to a new state in `phase`, and return it."""
         now = time.monotonic()
         self.state = ServerState(self.state.number + 1, phase, now, now, info=info)
@@ -113,15 +115,15 @@ class PlayedTelling:
     tale: MemberStatus | Exception
     missed: int = 0
 
-    def now(self) -> MemberStatus:
+    def current(self) -> MemberStatus:
         if isinstance(self.tale, Exception):
             raise self.tale
         return self.tale
 
-    def or_nothing(self) -> MemberStatus:
-        return self.tale if isinstance(self.tale, MemberStatus) else MemberStatus(ONE, data=Data(Kind.UNKNOWN))
+    def current_or_placeholder(self) -> MemberStatus:
+        return self.tale if isinstance(self.tale, MemberStatus) else MemberStatus(ONE, data=DataState(DataKind.UNKNOWN))
 
-    def missed_some(self) -> None:
+    def mark_out_of_sync(self) -> None:
         self.missed += 1
 
 
@@ -132,7 +134,7 @@ class PlayedPeers:
     tales: Callable[[], Mapping[Member, MemberStatus]]
     asked: list[frozenset[Member]] = field(default_factory=list[frozenset[Member]])
 
-    def ask(self, members: Iterable[Member], _timeout_s: float) -> Mapping[Member, MemberStatus]:
+    def query(self, members: Iterable[Member], _timeout_s: float) -> Mapping[Member, MemberStatus]:
         wanted = frozenset(members)
         self.asked.append(wanted)
         return {member: status for member, status in self.tales().items() if member in wanted}

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from tests.unit.agent.failover.startup_cases import node_id, stream
-from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import equal_layout
 from valkeyctl.dataplane.view import Role
@@ -16,58 +16,62 @@ LAYOUT = equal_layout(3)
 P0, R0, R0B, P1, P2 = Member(0, 0), Member(0, 1), Member(0, 2), Member(1, 0), Member(2, 0)
 
 
-def snapshot(offset: int | None = 400, *, place: str = "", written_at: float = 500.0) -> Data:
+def snapshot(offset: int | None = 400, *, place: str = "", written_at: float = 500.0) -> DataState:
     """Return the metadata of an RDB. `place` is its replication ID, by default that of shard 0."""
-    return Data(Kind.SNAPSHOT, place or stream(0), offset, written_at)
+    return DataState(DataKind.RDB, place or stream(0), offset, written_at)
 
 
-def log(written_at: float = 1000.0, *, full: bool = False) -> Data:
+def log(written_at: float = 1000.0, *, full: bool = False) -> DataState:
     """Return the metadata of an AOF last modified at `written_at`. `full` means `appendfsync always`."""
-    return Data(Kind.FULL_LOG if full else Kind.LOG, written_at=written_at)
+    return DataState(DataKind.COMPLETE_AOF if full else DataKind.AOF, written_at=written_at)
 
 
-def placed_log(offset: int) -> Data:
+def placed_log(offset: int) -> DataState:
     """Return the metadata of the AOF of shard 0's primary, with the offset that its in-sync replicas reached."""
     return replace(log(), replication_id=stream(0), offset=offset)
 
 
-def live(offset: int = 970) -> Data:
+def live(offset: int = 970) -> DataState:
     """Return the metadata of the in-memory data of a running member of shard 0."""
-    return Data(Kind.LIVE, stream(0), offset)
+    return DataState(DataKind.IN_MEMORY, stream(0), offset)
 
 
-def _owners(but: Member) -> tuple[Owner, ...]:
+def _owners(but: Member) -> tuple[SlotOwner, ...]:
     members = [Member(shard, 0) for shard in range(3)]
-    return tuple(Owner(node_id(m), m, m.shard + 1, LAYOUT[m.shard]) for m in members if m != but)
+    return tuple(SlotOwner(node_id(m), m, m.shard + 1, LAYOUT[m.shard]) for m in members if m != but)
 
 
-def _followers(shard: int, replicas: Iterable[Member], but: Member) -> tuple[Follower, ...]:
-    return tuple(Follower(node_id(m), m, node_id(Member(shard, 0))) for m in replicas if m != but)
+def _followers(shard: int, replicas: Iterable[Member], but: Member) -> tuple[ShardReplica, ...]:
+    return tuple(ShardReplica(node_id(m), m, node_id(Member(shard, 0))) for m in replicas if m != but)
 
 
 def primary(
-    data: Data, member: Member = P0, *, server: Server = Server.DOWN, replicas: Iterable[Member] = (R0,)
+    data: DataState,
+    member: Member = P0,
+    *,
+    server: ProcessState = ProcessState.DOWN,
+    replicas: Iterable[Member] = (R0,),
 ) -> MemberStatus:
     """Return the status of a primary. A server that is down is held at the startup gate."""
     return MemberStatus(
         member=member,
         server=server,
-        held=server is Server.DOWN,
+        held=server is ProcessState.DOWN,
         node_id=node_id(member),
         slots=LAYOUT[member.shard],
         config_epoch=member.shard + 1,
         current_epoch=3,
         data=data,
         owners=_owners(member),
-        followers=_followers(member.shard, replicas, member),
+        shard_replicas=_followers(member.shard, replicas, member),
     )
 
 
 def replica(
-    data: Data,
+    data: DataState,
     member: Member = R0,
     *,
-    server: Server = Server.UP,
+    server: ProcessState = ProcessState.UP,
     synced: bool | None = True,
     replicas: Iterable[Member] = (R0,),
 ) -> MemberStatus:
@@ -75,7 +79,7 @@ def replica(
     return MemberStatus(
         member=member,
         server=server,
-        held=server is Server.DOWN,
+        held=server is ProcessState.DOWN,
         node_id=node_id(member),
         role=Role.REPLICA,
         primary_id=node_id(Member(member.shard, 0)),
@@ -83,7 +87,7 @@ def replica(
         data=data,
         synced=synced,
         owners=_owners(member),
-        followers=_followers(member.shard, replicas, member),
+        shard_replicas=_followers(member.shard, replicas, member),
     )
 
 

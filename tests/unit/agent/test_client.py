@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.unit.agent.servers import Scripted
-from valkeyctl.agent.client import ErrorReply, Link, MalformedReply, Reply, connected
+from valkeyctl.agent.client import MalformedReplyError, Reply, ReplyError, ServerConnection, connect_authenticated
 
 Serve = Callable[[Callable[[bytes], bytes | None]], Scripted]
 
@@ -36,20 +36,20 @@ def serve() -> Iterator[Serve]:
         (b"$0\r\n\r\n", b""),
         (b"$-1\r\n", None),
         (b"*-1\r\n", None),
-        (b"*3\r\n:1\r\n*1\r\n$1\r\nx\r\n-ERR no\r\n", [1, [b"x"], ErrorReply("ERR no")]),
-        (b"-LOADING server is loading\r\n", ErrorReply("LOADING server is loading")),
+        (b"*3\r\n:1\r\n*1\r\n$1\r\nx\r\n-ERR no\r\n", [1, [b"x"], ReplyError("ERR no")]),
+        (b"-LOADING server is loading\r\n", ReplyError("LOADING server is loading")),
     ],
 )
 def test_reads_every_kind_of_reply(serve: Serve, sent: bytes, reply: Reply) -> None:
     server = serve(lambda _: sent)
-    with Link("127.0.0.1", server.port, 5) as link:
-        assert link.ask(("X",)) == [reply]
+    with ServerConnection("127.0.0.1", server.port, 5) as link:
+        assert link.execute(("X",)) == [reply]
 
 
 def test_sends_a_pipeline_with_binary_safe_arguments(serve: Serve) -> None:
     server = serve(lambda _: b"+OK\r\n:1\r\n")
-    with Link("127.0.0.1", server.port, 5) as link:
-        assert link.ask(("SET", b"a\r\n", "ä"), ("INCR", 7)) == [b"OK", 1]
+    with ServerConnection("127.0.0.1", server.port, 5) as link:
+        assert link.execute(("SET", b"a\r\n", "ä"), ("INCR", 7)) == [b"OK", 1]
     assert b"".join(server.received) == (
         b"*3\r\n$3\r\nSET\r\n$3\r\na\r\n\r\n$2\r\n\xc3\xa4\r\n*2\r\n$4\r\nINCR\r\n$1\r\n7\r\n"
     )
@@ -58,86 +58,89 @@ def test_sends_a_pipeline_with_binary_safe_arguments(serve: Serve) -> None:
 @pytest.mark.parametrize("sent", [b"HTTP/1.1 400 Bad Request\r\n", b"$x\r\n", b"%1\r\n"])
 def test_an_invalid_reply_raises(serve: Serve, sent: bytes) -> None:
     server = serve(lambda _: sent)
-    with Link("127.0.0.1", server.port, 5) as link, pytest.raises(MalformedReply):
-        link.ask(("X",))
+    with ServerConnection("127.0.0.1", server.port, 5) as link, pytest.raises(MalformedReplyError):
+        link.execute(("X",))
 
 
 @pytest.mark.parametrize("sent", [b"$10\r\nabc", b""])
 def test_a_truncated_reply_raises(serve: Serve, sent: bytes) -> None:
     server = serve(lambda _: sent)
     threading.Timer(0.2, server.hang_up).start()
-    with Link("127.0.0.1", server.port, 5) as link, pytest.raises(OSError, match=r"closed the connection|reset"):
-        link.ask(("X",))
+    with (
+        ServerConnection("127.0.0.1", server.port, 5) as link,
+        pytest.raises(OSError, match=r"closed the connection|reset"),
+    ):
+        link.execute(("X",))
 
 
 def test_a_silent_server_times_out(serve: Serve) -> None:
     server = serve(lambda _: b"")
-    with Link("127.0.0.1", server.port, 0.2) as link, pytest.raises(TimeoutError):
-        link.ask(("X",))
+    with ServerConnection("127.0.0.1", server.port, 0.2) as link, pytest.raises(TimeoutError):
+        link.execute(("X",))
 
 
 @pytest.mark.parametrize("sent", [b"", None, b"not RESP\r\n"], ids=["timeout", "closed", "invalid reply"])
 def test_never_retries_and_never_reconnects(serve: Serve, sent: bytes | None) -> None:
     server = serve(lambda _: sent)
-    with Link("127.0.0.1", server.port, 0.5) as link:
-        with pytest.raises((OSError, MalformedReply)):
-            link.ask(("INFO",))
+    with ServerConnection("127.0.0.1", server.port, 0.5) as link:
+        with pytest.raises((OSError, MalformedReplyError)):
+            link.execute(("INFO",))
         with pytest.raises(ConnectionResetError):
-            link.ask(("REPLICAOF", "NO", "ONE"))
-        assert link.gone()
+            link.execute(("REPLICAOF", "NO", "ONE"))
+        assert link.is_closed()
     assert server.received == [b"*1\r\n$4\r\nINFO\r\n"]
 
 
 def test_a_closed_connection_stays_closed(serve: Serve) -> None:
-    link = Link("127.0.0.1", serve(lambda _: b"+OK\r\n").port, 5)
+    link = ServerConnection("127.0.0.1", serve(lambda _: b"+OK\r\n").port, 5)
     link.close()
     with pytest.raises(ConnectionResetError):
-        link.tell(("PING",))
+        link.send(("PING",))
 
 
 def test_error_replies_keep_their_code_and_the_connection(serve: Serve) -> None:
     errors = ["LOADING wait", "NOAUTH no", "NOPERM no", "ERR max number of clients reached"]
     server = serve(lambda _: "".join(f"-{error}\r\n" for error in errors).encode())
-    with Link("127.0.0.1", server.port, 5) as link:
-        assert link.ask(*[("X",)] * len(errors)) == [ErrorReply(error) for error in errors]
-        assert not link.gone()
+    with ServerConnection("127.0.0.1", server.port, 5) as link:
+        assert link.execute(*[("X",)] * len(errors)) == [ReplyError(error) for error in errors]
+        assert not link.is_closed()
 
 
 def test_detects_that_the_server_closed_the_connection(serve: Serve) -> None:
     server = serve(lambda _: b"+OK\r\n")
-    with Link("127.0.0.1", server.port, 5) as link:
-        link.ask(("X",))
-        assert not link.gone()
+    with ServerConnection("127.0.0.1", server.port, 5) as link:
+        link.execute(("X",))
+        assert not link.is_closed()
         server.hang_up()
 
         select.select([link], [], [], 5)
-        assert link.gone()
+        assert link.is_closed()
 
 
 def test_authenticates_with_the_first_accepted_password(serve: Serve) -> None:
     server = serve(lambda data: b"+OK\r\n" if b"new" in data else b"-WRONGPASS no\r\n")
-    connected("127.0.0.1", server.port, (b"old", b"new"), 5).close()
+    connect_authenticated("127.0.0.1", server.port, (b"old", b"new"), 5).close()
     assert [data.split(b"\r\n")[4] for data in server.received] == [b"old", b"new"]
 
 
 def test_raises_if_no_password_is_accepted(serve: Serve) -> None:
     server = serve(lambda _: b"-WRONGPASS no\r\n")
     with pytest.raises(PermissionError, match="WRONGPASS no"):
-        connected("127.0.0.1", server.port, (b"one", b"two"), 5)
+        connect_authenticated("127.0.0.1", server.port, (b"one", b"two"), 5)
     with pytest.raises(PermissionError, match="no password is known"):
-        connected("127.0.0.1", server.port, (), 5)
+        connect_authenticated("127.0.0.1", server.port, (), 5)
 
 
 def test_a_server_that_is_down_is_reported_even_without_a_password(serve: Serve) -> None:
     server = serve(lambda _: b"+OK\r\n")
     server.close()
     with pytest.raises(ConnectionRefusedError):
-        connected("127.0.0.1", server.port, (), 5)
+        connect_authenticated("127.0.0.1", server.port, (), 5)
 
 
 def test_a_loading_server_can_be_queried(serve: Serve) -> None:
     server = serve(lambda _: b"-LOADING server is loading\r\n")
-    with connected("127.0.0.1", server.port, (b"x",), 5) as link:
-        (reply,) = link.ask(("INFO",))
-        assert isinstance(reply, ErrorReply)
+    with connect_authenticated("127.0.0.1", server.port, (b"x",), 5) as link:
+        (reply,) = link.execute(("INFO",))
+        assert isinstance(reply, ReplyError)
         assert reply.code == "LOADING"

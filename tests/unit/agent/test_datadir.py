@@ -9,9 +9,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from valkeyctl.agent.datadir import NODE_TABLE, Head, Unreadable, ceded, loads_log, persistence, read_disk, read_head
-from valkeyctl.agent.member_status import Follower, MemberStatus, Owner
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.agent.datadir import (
+    NODE_TABLE,
+    NodeTableError,
+    RdbHeader,
+    loads_aof,
+    node_table_as_replica,
+    parse_rdb_header,
+    persistence,
+    read_disk,
+)
+from valkeyctl.agent.member_status import MemberStatus, ShardReplica, SlotOwner
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import Role
@@ -77,15 +86,15 @@ def test_the_node_table_tells_the_place_of_the_node_and_of_the_others(tmp_path: 
         slots=SlotSet.span(0, 5460),
         config_epoch=4,
         current_epoch=5,
-        owners=(Owner(C, OTHER, 2, SlotSet.span(5461, 16383)),),
-        followers=(Follower(B, REPLICA, A),),
+        owners=(SlotOwner(C, OTHER, 2, SlotSet.span(5461, 16383)),),
+        shard_replicas=(ShardReplica(B, REPLICA, A),),
     )
 
 
 def test_a_replica_names_its_primary_and_its_fellows_only(tmp_path: Path) -> None:
     as_replica(tmp_path)
     tale = told(tmp_path)
-    assert (tale.role, tale.primary_id, tale.followers) == (Role.REPLICA, B, ())
+    assert (tale.role, tale.primary_id, tale.shard_replicas) == (Role.REPLICA, B, ())
 
 
 @pytest.mark.parametrize(
@@ -100,7 +109,7 @@ def test_a_replica_names_its_primary_and_its_fellows_only(tmp_path: Path) -> Non
 )
 def test_a_node_table_that_is_not_understood_is_never_that_of_a_new_node(tmp_path: Path, text: str) -> None:
     (tmp_path / "nodes.conf").write_text(text)
-    with pytest.raises(Unreadable):
+    with pytest.raises(NodeTableError):
         told(tmp_path)
 
 
@@ -108,17 +117,17 @@ def test_a_snapshot_tells_its_place_in_the_stream(tmp_path: Path) -> None:
     (tmp_path / "nodes.conf").write_text(TABLE)
     (tmp_path / "dump.rdb").write_bytes(HEAD + KEYS)
     os.utime(tmp_path / "dump.rdb", (1500, 1500))
-    assert told(tmp_path).data == Data(Kind.SNAPSHOT, STREAM, 760, 1500)
+    assert told(tmp_path).data == DataState(DataKind.RDB, STREAM, 760, 1500)
 
 
 def test_a_server_with_a_log_loads_no_snapshot_and_one_without_loads_no_log(tmp_path: Path) -> None:
     (tmp_path / "nodes.conf").write_text(TABLE)
     (tmp_path / "dump.rdb").write_bytes(HEAD + KEYS)
-    assert told(tmp_path, appendonly=True).data == Data()
+    assert told(tmp_path, appendonly=True).data == DataState()
     log_of(tmp_path, NO_PLACE + END, b"*1\r\n")
-    assert told(tmp_path, appendonly=True).data.kind is Kind.LOG
-    assert told(tmp_path, appendonly=True, always=True).data.kind is Kind.FULL_LOG
-    assert told(tmp_path).data.kind is Kind.SNAPSHOT
+    assert told(tmp_path, appendonly=True).data.kind is DataKind.AOF
+    assert told(tmp_path, appendonly=True, always=True).data.kind is DataKind.COMPLETE_AOF
+    assert told(tmp_path).data.kind is DataKind.RDB
 
 
 LOGS, SNAPSHOTS, NEITHER = "appendonly yes", "appendonly no\nsave 3600 1", 'appendonly no\nsave ""'
@@ -147,7 +156,7 @@ def test_the_newer_file_is_loaded_whatever_is_written_from_now_on(
     if log_at is not None:
         for file in log_of(tmp_path, NO_PLACE + END, b"*1\r\n").iterdir():
             os.utime(file, (log_at, log_at))
-    assert tuple(loads_log(tmp_path, text) for text in (LOGS, SNAPSHOTS, NEITHER)) == by_settings
+    assert tuple(loads_aof(tmp_path, text) for text in (LOGS, SNAPSHOTS, NEITHER)) == by_settings
 
 
 def test_a_log_tells_when_it_was_last_written_to(tmp_path: Path) -> None:
@@ -156,14 +165,14 @@ def test_a_log_tells_when_it_was_last_written_to(tmp_path: Path) -> None:
     os.utime(log / "appendonly.aof.1.base.rdb", (1000, 1000))
     os.utime(log / "appendonly.aof.1.incr.aof", (2000.5, 2000.5))
     (log / "temp-rewrite.aof").touch()
-    assert told(tmp_path, appendonly=True).data == Data(Kind.LOG, written_at=2000.5)
+    assert told(tmp_path, appendonly=True).data == DataState(DataKind.AOF, written_at=2000.5)
 
 
 def test_files_of_a_replica_that_never_followed_anybody_are_worth_nothing(tmp_path: Path) -> None:
     as_replica(tmp_path)
     (tmp_path / "dump.rdb").write_bytes(NO_PLACE + END)
     log_of(tmp_path, NO_PLACE + END, b"")
-    assert told(tmp_path).data == told(tmp_path, appendonly=True).data == Data()
+    assert told(tmp_path).data == told(tmp_path, appendonly=True).data == DataState()
 
 
 @pytest.mark.parametrize(("base", "grown"), [(NO_PLACE + KEYS, b""), (NO_PLACE + END, b"*1\r\n"), (HEAD[:50], b"")])
@@ -172,13 +181,13 @@ def test_files_of_a_replica_that_hold_something_count(tmp_path: Path, base: byte
     (tmp_path / "dump.rdb").write_bytes(HEAD + END)
     log_of(tmp_path, base, grown)
     assert told(tmp_path).data.offset == 760
-    assert told(tmp_path, appendonly=True).data.kind is Kind.LOG
+    assert told(tmp_path, appendonly=True).data.kind is DataKind.AOF
 
 
 def test_an_empty_log_of_a_primary_is_all_that_it_ever_acknowledged(tmp_path: Path) -> None:
     (tmp_path / "nodes.conf").write_text(TABLE)
     log_of(tmp_path, NO_PLACE + END, b"")
-    assert told(tmp_path, appendonly=True, always=True).data.kind is Kind.FULL_LOG
+    assert told(tmp_path, appendonly=True, always=True).data.kind is DataKind.COMPLETE_AOF
 
 
 @pytest.mark.parametrize("always", [False, True])
@@ -200,37 +209,37 @@ def test_an_empty_log_is_worth_nothing_while_the_one_of_all_that_was_copied_is_s
     (log / "temp-appendonly.aof.incr").write_bytes(b"*1\r\n")
     os.utime(log / "temp-appendonly.aof.incr", (begun_at, begun_at))
     found = told(tmp_path, appendonly=True, always=always).data
-    assert (found != Data()) is counts
+    assert (found != DataState()) is counts
     if grown:
         # Some of it is there, and not all that its server ever had, nor up to where that had come.
-        assert found == Data(Kind.LOG, offset=0, written_at=1000)
+        assert found == DataState(DataKind.AOF, offset=0, written_at=1000)
 
 
 @pytest.mark.parametrize(
     ("start", "head"),
     [
-        (HEAD + KEYS, Head(STREAM, 760, begun_at=BEGUN_AT)),
-        (HEAD + END, Head(STREAM, 760, empty=True, begun_at=BEGUN_AT)),
-        (NO_PLACE + END, Head(empty=True)),
-        (b"REDIS0011\xfa\x0brepl-offset\x05-7777\xff", Head("", -7777, empty=True)),
-        (b"REDIS0011\xfa\x0brepl-offset\xc0\xff\xff", Head("", -1, empty=True)),
-        (b"REDIS0011\xfa\x40\x0brepl-offset\xc2\x00\x00\x01\x00\xff", Head("", 65536, empty=True)),
-        (b"REDIS0011\xfa\x80\x00\x00\x00\x07repl-id\x03abc\xfe", Head("abc")),
-        (b"", Head()),
-        (b"REDIS0011", Head()),
-        (HEAD[:60], Head()),
-        (b"PK\x03\x04", Head()),
-        (b"REDIS0011\xfa\x01a\xc3\x01\xff", Head()),
-        (b"REDIS0011\xfa\x0brepl-offset\x01x\xff", Head()),
+        (HEAD + KEYS, RdbHeader(STREAM, 760, started_at=BEGUN_AT)),
+        (HEAD + END, RdbHeader(STREAM, 760, empty=True, started_at=BEGUN_AT)),
+        (NO_PLACE + END, RdbHeader(empty=True)),
+        (b"REDIS0011\xfa\x0brepl-offset\x05-7777\xff", RdbHeader("", -7777, empty=True)),
+        (b"REDIS0011\xfa\x0brepl-offset\xc0\xff\xff", RdbHeader("", -1, empty=True)),
+        (b"REDIS0011\xfa\x40\x0brepl-offset\xc2\x00\x00\x01\x00\xff", RdbHeader("", 65536, empty=True)),
+        (b"REDIS0011\xfa\x80\x00\x00\x00\x07repl-id\x03abc\xfe", RdbHeader("abc")),
+        (b"", RdbHeader()),
+        (b"REDIS0011", RdbHeader()),
+        (HEAD[:60], RdbHeader()),
+        (b"PK\x03\x04", RdbHeader()),
+        (b"REDIS0011\xfa\x01a\xc3\x01\xff", RdbHeader()),
+        (b"REDIS0011\xfa\x0brepl-offset\x01x\xff", RdbHeader()),
     ],
 )
-def test_the_head_of_a_snapshot(start: bytes, head: Head) -> None:
-    assert read_head(start) == head
+def test_the_head_of_a_snapshot(start: bytes, head: RdbHeader) -> None:
+    assert parse_rdb_header(start) == head
 
 
 @given(st.binary(max_size=80))
 def test_nonsense_in_a_snapshot_tells_no_place(tail: bytes) -> None:
-    read = read_head(b"VALKEY080" + tail)
+    read = parse_rdb_header(b"VALKEY080" + tail)
     assert read.offset is None or b"repl-offset" in tail
 
 
@@ -259,11 +268,11 @@ def test_a_table_that_cedes_its_slots_claims_none_and_follows_the_heir_that_it_k
 ) -> None:
     (tmp_path / NODE_TABLE).write_text(TABLE)
     before = read_disk(tmp_path, ME, named, appendonly=False, always=False)
-    (tmp_path / NODE_TABLE).write_text(ceded(tmp_path, heir_id))
+    (tmp_path / NODE_TABLE).write_text(node_table_as_replica(tmp_path, heir_id))
     tale = read_disk(tmp_path, ME, named, appendonly=False, always=False)
     known = heir_id == B
     assert (tale.node_id, tale.slots, tale.current_epoch) == (A, SlotSet(), 5)
     assert (tale.role, tale.primary_id) == ((Role.REPLICA, B) if known else (Role.PRIMARY, ""))
     assert [owner for owner in tale.owners if owner.slots] == list(before.owners)
     assert any(owner.node_id == B for owner in tale.owners) == known, "it has to ask its primary, whatever that owns"
-    assert tale.followers == (() if known else (Follower(B, REPLICA, A),))
+    assert tale.shard_replicas == (() if known else (ShardReplica(B, REPLICA, A),))

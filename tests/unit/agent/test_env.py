@@ -71,7 +71,7 @@ def test_refuses_what_makes_no_sense(changed: dict[str, str], why: str) -> None:
 )
 def test_only_names_of_the_own_instance_are_members(host: str, member: Member | None) -> None:
     """Another instance's Pod may have an address of ours."""
-    assert read_environment(GIVEN).member_named(host) == member
+    assert read_environment(GIVEN).member_of(host) == member
 
 
 def test_a_cluster_s_template_says_nothing_of_datasets() -> None:

@@ -10,10 +10,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from valkeyctl.agent.failover.cluster_takeover import ACT_S
+from valkeyctl.agent.failover.cluster_takeover import MAX_STATUS_AGE_S
 from valkeyctl.agent.startup_gate import GUARANTEE_S, Failsafe
 
-STEP_S = st.sampled_from([0.05, ACT_S - 0.2, GUARANTEE_S - 0.01, GUARANTEE_S + 0.01])
+STEP_S = st.sampled_from([0.05, MAX_STATUS_AGE_S - 0.2, GUARANTEE_S - 0.01, GUARANTEE_S + 0.01])
 
 
 class Agents(RuleBasedStateMachine):
@@ -55,7 +55,7 @@ class Agents(RuleBasedStateMachine):
     @precondition(lambda self: self.asked_at is not None)
     @rule()
     def it_is_answered(self) -> None:
-        """It may act for `ACT_S` from when it has asked, if it is told that the server is held."""
+        """It may act for `MAX_STATUS_AGE_S` from when it has asked, if it is told that the server is held."""
         assert self.asked_at is not None
         if self.was_held and self.promise.guarantee():
             self.told_at = self.asked_at
@@ -103,7 +103,7 @@ class Agents(RuleBasedStateMachine):
     @invariant()
     def nobody_acts_on_a_promise_while_a_server_may_start(self) -> None:
         """The one thing that counts."""
-        assert not (self.permit and self.now - self.told_at < ACT_S)
+        assert not (self.permit and self.now - self.told_at < MAX_STATUS_AGE_S)
 
 
 class TestAgents(Agents.TestCase):

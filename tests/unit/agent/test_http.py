@@ -14,7 +14,7 @@ import pytest
 
 from valkeyctl.agent import http
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.http import MAX_MESSAGE_BYTES, Request, Response, Web, probe, send_all
+from valkeyctl.agent.http import MAX_MESSAGE_BYTES, AgentHttpServer, Request, Response, probe, send_all
 
 Address = tuple[str, int]
 WAIT_S = 20.0
@@ -37,7 +37,7 @@ class Server:
             "/raises": lambda request: Response(200, request.headers["missing"].encode()),
             "/blocks": lambda _: Response(200 if self.unblock.wait(WAIT_S) else 500, b""),
         }
-        server = Web("127.0.0.1", 0, routes, Log(to=self.log))
+        server = AgentHttpServer("127.0.0.1", 0, routes, Log(to=self.log))
         self.address: Address = server.socket.getsockname()
         self.thread = threading.Thread(target=server.run, args=(self.stopping, self._beat))
         self.thread.start()

@@ -67,7 +67,7 @@ def container(run: Path) -> Iterator[Container]:
 def asked(door: IpcChannel, before: str = "") -> str:
     """The token of the next request."""
     deadline = time.monotonic() + 10
-    while not (token := door.asked()) or token == before:
+    while not (token := door.pending_token()) or token == before:
         assert time.monotonic() < deadline
         door.wait(0.1)
     return token
@@ -81,7 +81,7 @@ def test_no_start_before_the_answer(run: Path, container: Container) -> None:
     door.answer(token)
     assert container.starts(1)
     assert (run / "started").read_text() == f"{run}/valkey.conf\n"
-    assert (door.asked(), door.answered_token()) == ("", token)
+    assert (door.pending_token(), door.answered_token()) == ("", token)
 
 
 def test_every_start_is_asked_for(run: Path, container: Container) -> None:
@@ -108,7 +108,7 @@ def test_an_answer_to_an_older_request_is_none(run: Path, container: Container) 
     new = asked(door, before=old)
     door.answer(old)
     assert not container.starts(1, within_s=0.3)
-    assert door.asked() == new
+    assert door.pending_token() == new
     door.answer(new)
     assert container.starts(1)
 
@@ -120,7 +120,7 @@ def test_an_agent_that_comes_back_finds_the_request(run: Path, container: Contai
     token = asked(door)
     del door
     other = IpcChannel(run / "start")
-    assert other.asked() == token
+    assert other.pending_token() == token
     other.answer(token)
     assert container.starts(1)
 
@@ -161,7 +161,7 @@ def test_an_answer_that_was_taken_back_is_no_request(run: Path, container: Conta
     assert container.starts(1)
     door.revoke()
     door.revoke()
-    assert (door.answered_token(), door.asked()) == ("", "")
+    assert (door.answered_token(), door.pending_token()) == ("", "")
 
 
 def test_a_container_that_waits_ends_when_it_is_asked_to(run: Path, container: Container) -> None:

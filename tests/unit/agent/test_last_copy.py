@@ -11,12 +11,12 @@ import pytest
 from tests.unit.kube.pod_builders import pod
 from valkeyctl.agent import prestop
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.monitor import Phase, ServerState
-from valkeyctl.agent.prestop import LastCopy
+from valkeyctl.agent.monitor import ServerPhase, ServerState
+from valkeyctl.agent.prestop import LastCopyGuard
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import Api, Object
-from valkeyctl.kube.errors import ApiForbidden, ApiUnreachable
-from valkeyctl.kube.labels import SERVES_ON_ANNOTATION
+from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError
+from valkeyctl.kube.labels import STILL_SERVING_ANNOTATION
 
 OWN, OTHER, WORKLOAD = "sessions-s0-0", "sessions-s0-1", "sessions-s0"
 PLACE = Environment(OWN, "valkey", "sessions", "10.0.0.1", f"{OWN}.sessions-headless.valkey.svc", Member(0, 0))
@@ -36,19 +36,19 @@ class Kubernetes:
         self.marks: list[bool] = []
         self.forbidden = ""
 
-    def hasty(self, _answer_s: float) -> Kubernetes:
+    def with_timeout(self, _answer_s: float) -> Kubernetes:
         return self
 
     def merge(self, path: str, patch: Object) -> Object:
-        self.marks.append(patch["metadata"]["annotations"][SERVES_ON_ANNOTATION] is not None)
+        self.marks.append(patch["metadata"]["annotations"][STILL_SERVING_ANNOTATION] is not None)
         return self.objects[path.rpartition("/")[2]]
 
     def find(self, path: str) -> Object | None:
         if self.silent:
-            raise ApiUnreachable("nobody answers")
+            raise ApiUnreachableError("nobody answers")
         name = path.rpartition("/")[2]
         if name == self.forbidden:
-            raise ApiForbidden("it may not", status=403)
+            raise ApiForbiddenError("it may not", status=403)
         return self.objects.get(name)
 
 
@@ -81,9 +81,11 @@ def looks(kubernetes: Kubernetes, *told: tuple[str, ...]) -> int:
         seen += 1
         assert seen < 100, "it waits for ever"
         lines = told[min(seen, len(told)) - 1]
-        return ServerState(seen, Phase.SERVING if lines else Phase.SILENT, 0, 0, info="\n".join(lines).encode())
+        return ServerState(
+            seen, ServerPhase.SERVING if lines else ServerPhase.UNRESPONSIVE, 0, 0, info="\n".join(lines).encode()
+        )
 
-    LastCopy(PLACE, look, lambda: cast("Api", kubernetes), Log(to=io.StringIO())).wait(lambda: None)
+    LastCopyGuard(PLACE, look, lambda: cast("Api", kubernetes), Log(to=io.StringIO())).wait(lambda: None)
     return seen
 
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SLOTS, SlotSet
 from valkeyctl.dataplane.view import Role
@@ -21,7 +21,7 @@ _slots = st.builds(SlotSet.of, st.lists(st.integers(0, SLOTS - 1), max_size=4))
 _tales = st.builds(
     MemberStatus,
     member=_members,
-    server=st.sampled_from(Server),
+    server=st.sampled_from(ProcessState),
     held=st.booleans(),
     node_id=_ids,
     role=st.sampled_from(Role),
@@ -31,15 +31,15 @@ _tales = st.builds(
     config_epoch=_epochs,
     current_epoch=_epochs,
     data=st.builds(
-        Data,
-        st.sampled_from(Kind),
+        DataState,
+        st.sampled_from(DataKind),
         _ids,
         st.none() | st.integers(-1, 2**63),
         st.none() | st.floats(0, 4e9, allow_nan=False),
     ),
     synced=st.none() | st.booleans(),
-    owners=st.lists(st.builds(Owner, _ids, st.none() | _members, _epochs, _slots), max_size=3).map(tuple),
-    followers=st.lists(st.builds(Follower, _ids, st.none() | _members, _ids), max_size=3).map(tuple),
+    owners=st.lists(st.builds(SlotOwner, _ids, st.none() | _members, _epochs, _slots), max_size=3).map(tuple),
+    followers=st.lists(st.builds(ShardReplica, _ids, st.none() | _members, _ids), max_size=3).map(tuple),
 )
 
 
@@ -58,18 +58,18 @@ def test_the_default_claims_nothing_and_promises_nothing() -> None:
     tale = MemberStatus(Member(0, 0))
     assert not tale.held
     assert not tale.running
-    assert tale.data.kind is Kind.NOTHING
+    assert tale.data.kind is DataKind.NONE
     assert tale.claims == ()
 
 
 def test_a_server_that_loads_runs() -> None:
-    assert MemberStatus(Member(0, 0), server=Server.LOADING).running
+    assert MemberStatus(Member(0, 0), server=ProcessState.LOADING).running
 
 
 def test_claims_are_its_own_and_those_it_knows() -> None:
-    other = Owner("b" * 40, Member(1, 0), 2, SlotSet.span(10, 19))
+    other = SlotOwner("b" * 40, Member(1, 0), 2, SlotSet.span(10, 19))
     tale = MemberStatus(Member(0, 0), node_id="a" * 40, slots=SlotSet.span(0, 9), config_epoch=1, owners=(other,))
-    assert tale.claims == (Owner("a" * 40, Member(0, 0), 1, SlotSet.span(0, 9)), other)
+    assert tale.claims == (SlotOwner("a" * 40, Member(0, 0), 1, SlotSet.span(0, 9)), other)
     assert MemberStatus(Member(0, 1), node_id="c" * 40, slots=EMPTY, owners=(other,)).claims == (other,)
 
 
@@ -101,7 +101,7 @@ def test_nonsense_is_refused(text: str) -> None:
 
 
 def test_what_travels_is_plain_json() -> None:
-    told = json.loads(MemberStatus(Member(0, 0), data=Data(Kind.SNAPSHOT, "a" * 40, 7)).encode())
+    told = json.loads(MemberStatus(Member(0, 0), data=DataState(DataKind.RDB, "a" * 40, 7)).encode())
     assert told["data"] == {"kind": "RDB", "offset": 7, "replication_id": "a" * 40, "written_at": None}
 
 
@@ -109,7 +109,7 @@ def test_the_tales_of_the_largest_cluster_are_read_long_before_they_are_old() ->
     """A start is judged by all of them, and none of them counts for longer than a second: asking takes half of it."""
     # As after some scaling: each shard has its slots in eight pieces.
     parts = [SlotSet.of(128 * shard + 16 * at for at in range(8)) for shard in range(128)]
-    owners = tuple(Owner(f"{shard:040x}", Member(shard, 0), shard + 1, slots) for shard, slots in enumerate(parts))
+    owners = tuple(SlotOwner(f"{shard:040x}", Member(shard, 0), shard + 1, slots) for shard, slots in enumerate(parts))
     texts = [
         MemberStatus(owner.member, owners=(*owners[:at], *owners[at + 1 :])).encode() for at, owner in enumerate(owners)
     ]

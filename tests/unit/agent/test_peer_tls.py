@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
-from valkeyctl.agent.client import Link
+from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.peers import certificates, secure
+from valkeyctl.agent.peers import mounted_certificates, tls_handshake
 from valkeyctl.dataplane.model import Member
 
 DOMAIN = "c-headless.n.svc"
@@ -47,13 +47,13 @@ def place(tmp_path: Path) -> Environment:
 
 def test_the_own_server_is_asked_by_its_socket(place: Environment) -> None:
     with pytest.raises(ConnectionRefusedError):  # as where nobody listens at a port: it isn't started yet
-        Link(*place.own_server, 5)
+        ServerConnection(*place.local_server, 5)
     with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(place.own_server[0])
+        listener.bind(place.local_server[0])
         listener.listen()
         answering(listener)
-        with Link(*place.own_server, 5) as link:
-            assert link.ask(("PING",)) == [b"PONG"]
+        with ServerConnection(*place.local_server, 5) as link:
+            assert link.execute(("PING",)) == [b"PONG"]
 
 
 @pytest.fixture
@@ -77,12 +77,12 @@ def test_another_server_has_to_have_the_instances_certificate(place: Environment
         answering(listener, context)
         where = listener.getsockname()
         if ours:
-            with Link(*where, 5, secure(place)) as link:
-                assert link.ask(("PING",)) == [b"PONG"]
+            with ServerConnection(*where, 5, tls_handshake(place)) as link:
+                assert link.execute(("PING",)) == [b"PONG"]
         else:
             with pytest.raises(ssl.SSLCertVerificationError):
-                Link(*where, 5, secure(place))
+                ServerConnection(*where, 5, tls_handshake(place))
 
 
 def test_in_plaintext_nothing_is_asked_for() -> None:
-    assert (secure(PLAIN), certificates(PLAIN), PLAIN.own_server) == (None, None, ("127.0.0.1", 6379))
+    assert (tls_handshake(PLAIN), mounted_certificates(PLAIN), PLAIN.local_server) == (None, None, ("127.0.0.1", 6379))

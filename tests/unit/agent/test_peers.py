@@ -12,9 +12,9 @@ import pytest
 from valkeyctl.agent import http
 from valkeyctl.agent import peers as agent_peers
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.http import Web
-from valkeyctl.agent.member_status import MemberStatus, Server
-from valkeyctl.agent.peers import NotOurs, PeerApi, Peers
+from valkeyctl.agent.http import AgentHttpServer
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.agent.peers import InvalidMessageError, PeerApi, Peers
 from valkeyctl.dataplane.model import Member
 
 ONE, OTHER, THIRD = Member(0, 0), Member(0, 1), Member(1, 0)
@@ -36,12 +36,12 @@ NONCE = agent_peers.new_nonce()
 
 def test_a_question_and_its_answer() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = one.question(OTHER, NONCE, MemberStatus(ONE, held=True))
+    question = one.build_request(OTHER, NONCE, MemberStatus(ONE, held=True))
     assert "secret" not in repr(question)
-    tale, nonce = other.read_question(question)
+    tale, nonce = other.verify_request(question)
     assert (tale, nonce) == (MemberStatus(ONE, held=True), NONCE)
-    answer = other.answer(ONE, nonce, MemberStatus(OTHER, server=Server.UP))
-    assert one.read_answer(OTHER, NONCE, answer) == MemberStatus(OTHER, server=Server.UP)
+    answer = other.build_response(ONE, nonce, MemberStatus(OTHER, server=ProcessState.UP))
+    assert one.verify_response(OTHER, NONCE, answer) == MemberStatus(OTHER, server=ProcessState.UP)
 
 
 def test_while_a_password_changes_all_understand_one_another() -> None:
@@ -49,11 +49,11 @@ def test_while_a_password_changes_all_understand_one_another() -> None:
     ahead, behind = letters_of(ONE, b"new", b"old"), letters_of(OTHER, b"old")
     for one, other in ((ahead, behind), (behind, ahead)):
         me, them = one.environment.member, other.environment.member
-        assert other.read_question(one.question(them, NONCE, MemberStatus(me)))[0].member == me
-        assert one.read_answer(them, NONCE, other.answer(me, NONCE, MemberStatus(them))).member == them
+        assert other.verify_request(one.build_request(them, NONCE, MemberStatus(me)))[0].member == me
+        assert one.verify_response(them, NONCE, other.build_response(me, NONCE, MemberStatus(them))).member == them
     done = letters_of(ONE, b"new")
-    with pytest.raises(NotOurs):
-        behind.read_question(done.question(OTHER, NONCE, MemberStatus(ONE)))
+    with pytest.raises(InvalidMessageError):
+        behind.verify_request(done.build_request(OTHER, NONCE, MemberStatus(ONE)))
 
 
 @pytest.mark.parametrize(
@@ -63,14 +63,14 @@ def test_while_a_password_changes_all_understand_one_another() -> None:
 )
 def test_nobody_else_is_believed(stranger: PeerApi) -> None:
     other = letters_of(OTHER, b"secret")
-    with pytest.raises(NotOurs, match="not signed"):
-        other.read_question(stranger.question(OTHER, NONCE, MemberStatus(ONE)))
+    with pytest.raises(InvalidMessageError, match="not signed"):
+        other.verify_request(stranger.build_request(OTHER, NONCE, MemberStatus(ONE)))
 
 
 def test_a_letter_to_another_member_is_not_ours() -> None:
     one, third = letters_of(ONE, b"secret"), letters_of(THIRD, b"secret")
-    with pytest.raises(NotOurs, match="not signed"):
-        third.read_question(one.question(OTHER, NONCE, MemberStatus(ONE)))
+    with pytest.raises(InvalidMessageError, match="not signed"):
+        third.verify_request(one.build_request(OTHER, NONCE, MemberStatus(ONE)))
 
 
 @pytest.mark.parametrize(
@@ -86,37 +86,37 @@ def test_a_letter_to_another_member_is_not_ours() -> None:
 )
 def test_a_changed_question_is_refused(changed: Callable[[http.Request], http.Request]) -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = one.question(OTHER, NONCE, MemberStatus(ONE, held=True))
-    other.read_question(question)
-    with pytest.raises(NotOurs):
-        other.read_question(changed(question))
+    question = one.build_request(OTHER, NONCE, MemberStatus(ONE, held=True))
+    other.verify_request(question)
+    with pytest.raises(InvalidMessageError):
+        other.verify_request(changed(question))
 
 
 def test_an_answer_of_old_is_refused() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    old = other.answer(ONE, NONCE, MemberStatus(OTHER, held=True))
-    assert one.read_answer(OTHER, NONCE, old).held
-    with pytest.raises(NotOurs):
-        one.read_answer(OTHER, agent_peers.new_nonce(), old)
+    old = other.build_response(ONE, NONCE, MemberStatus(OTHER, held=True))
+    assert one.verify_response(OTHER, NONCE, old).held
+    with pytest.raises(InvalidMessageError):
+        one.verify_response(OTHER, agent_peers.new_nonce(), old)
 
 
 def test_a_question_is_no_answer() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = one.question(OTHER, NONCE, MemberStatus(ONE))
+    question = one.build_request(OTHER, NONCE, MemberStatus(ONE))
     reflected = http.Response(200, question.body, question.headers)
-    with pytest.raises(NotOurs):
-        other.read_answer(ONE, NONCE, reflected)
+    with pytest.raises(InvalidMessageError):
+        other.verify_response(ONE, NONCE, reflected)
 
 
 def test_nobody_tells_for_another() -> None:
     one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    with pytest.raises(NotOurs, match=f"status of {THIRD}"):
-        one.read_answer(OTHER, NONCE, other.answer(ONE, NONCE, MemberStatus(THIRD)))
+    with pytest.raises(InvalidMessageError, match=f"status of {THIRD}"):
+        one.verify_response(OTHER, NONCE, other.build_response(ONE, NONCE, MemberStatus(THIRD)))
 
 
 def test_without_a_password_nothing_is_signed() -> None:
-    with pytest.raises(NotOurs, match="no password"):
-        letters_of(ONE).question(OTHER, NONCE, MemberStatus(ONE))
+    with pytest.raises(InvalidMessageError, match="no password"):
+        letters_of(ONE).build_request(OTHER, NONCE, MemberStatus(ONE))
 
 
 class Answering:
@@ -125,16 +125,16 @@ class Answering:
     def __init__(self, own: PeerApi, address: str, tale: MemberStatus) -> None:
         self._letters, self._tale = own, tale
         self.stopping = threading.Event()
-        web = Web(address, PORT, {agent_peers.PATH: self._answer}, Log(to=io.StringIO()))
+        web = AgentHttpServer(address, PORT, {agent_peers.PATH: self._answer}, Log(to=io.StringIO()))
         self.thread = threading.Thread(target=web.run, args=(self.stopping, lambda: None))
         self.thread.start()
 
     def _answer(self, question: http.Request) -> http.Response:
         try:
-            theirs, nonce = self._letters.read_question(question)
-        except NotOurs:
+            theirs, nonce = self._letters.verify_request(question)
+        except InvalidMessageError:
             return http.Response(403, b"no")
-        return self._letters.answer(theirs.member, nonce, self._tale)
+        return self._letters.build_response(theirs.member, nonce, self._tale)
 
 
 @pytest.fixture
@@ -157,12 +157,12 @@ def test_asks_all_at_once_and_takes_what_comes(answering: Callable[[PeerApi, str
     log = io.StringIO()
     mine = peers(log)
     nobody = Member(2, 0)
-    mine.learn({OTHER: "127.9.0.2", THIRD: "127.9.0.3", nobody: "127.9.0.4", ONE: "127.9.0.1"})
+    mine.update_addresses({OTHER: "127.9.0.2", THIRD: "127.9.0.3", nobody: "127.9.0.4", ONE: "127.9.0.1"})
     for _ in range(2):
-        assert mine.ask([OTHER, THIRD, nobody, Member(9, 9), ONE], 5.0) == {OTHER: MemberStatus(OTHER, held=True)}
-    assert mine.missing == {THIRD, nobody, Member(9, 9)}
+        assert mine.query([OTHER, THIRD, nobody, Member(9, 9), ONE], 5.0) == {OTHER: MemberStatus(OTHER, held=True)}
+    assert mine.unresponsive == {THIRD, nobody, Member(9, 9)}
     assert log.getvalue().count("ignoring s1-0 at 127.9.0.3") == 1, "told once"
-    assert mine.ask([], 5.0) == {}
+    assert mine.query([], 5.0) == {}
 
 
 TABLE = (
@@ -178,7 +178,7 @@ TABLE = (
 
 def test_reads_addresses_of_its_own_instance_out_of_a_node_table() -> None:
     mine = peers(io.StringIO())
-    mine.read_table(TABLE.encode())
+    mine.update_from_node_table(TABLE.encode())
     assert mine.addresses() == {OTHER: "127.9.0.2", Member(2, 0): "fd00::4"}
 
 
@@ -186,15 +186,15 @@ def test_reads_addresses_of_its_own_instance_out_of_a_node_table() -> None:
 def test_what_is_no_address_is_passed_over(announced: str) -> None:
     """`CONFIG SET cluster-announce-ip` takes any text on 8.1, and all others hear it."""
     mine = peers(io.StringIO())
-    mine.read_table(TABLE.replace("127.9.0.2:", f"{announced}:").encode())
+    mine.update_from_node_table(TABLE.replace("127.9.0.2:", f"{announced}:").encode())
     assert mine.addresses() == {Member(2, 0): "fd00::4"}
 
 
 def test_what_the_api_told_is_not_undone_by_an_old_table() -> None:
     mine = peers(io.StringIO())
-    mine.read_table(TABLE.encode())
-    mine.learn({OTHER: "127.9.0.22"})
-    mine.read_table(TABLE.encode())
+    mine.update_from_node_table(TABLE.encode())
+    mine.update_addresses({OTHER: "127.9.0.22"})
+    mine.update_from_node_table(TABLE.encode())
     assert mine.addresses()[OTHER] == "127.9.0.22"
-    mine.read_table(TABLE.replace("127.9.0.2:", "127.9.0.23:").encode())
+    mine.update_from_node_table(TABLE.replace("127.9.0.2:", "127.9.0.23:").encode())
     assert mine.addresses()[OTHER] == "127.9.0.23"

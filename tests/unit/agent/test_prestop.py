@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.monitor import Phase, ServerState
+from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.prestop import ClusterSwitchover, SentinelSwitchover
 from valkeyctl.dataplane.model import Member
 
@@ -21,7 +21,7 @@ def copies(polled: ServerState) -> list[tuple[str, int, int]]:
 
 
 def state(*lines: str) -> ServerState:
-    return ServerState(1, Phase.SERVING, 0, 0, info="\r\n".join(("role:master", *lines)).encode())
+    return ServerState(1, ServerPhase.SERVING, 0, 0, info="\r\n".join(("role:master", *lines)).encode())
 
 
 def test_the_one_that_has_most_comes_first() -> None:
@@ -51,5 +51,5 @@ def test_a_replication_group_tries_each_member_once_and_skips_foreign_replicas()
     switchover = SentinelSwitchover(
         watch, members.get, Log(to=io.StringIO()), reconcile=reconcile, reported_primary=lambda: None
     )
-    assert "failed" in switchover.to_best(time.monotonic() + 60)
+    assert "failed" in switchover.to_best_replica(time.monotonic() + 60)
     assert [call.args[0] for call in reconcile.call_args_list] == [members["two"], members["one"]]

@@ -26,12 +26,12 @@ from tests.unit.agent.fakes import (
     promoted_tale,
     replica_tale,
 )
-from valkeyctl.agent.config.render import PROCESS_FILE
-from valkeyctl.agent.datadir import NODE_TABLE, Unreadable
+from valkeyctl.agent.config.render import PID_FILE
+from valkeyctl.agent.datadir import NODE_TABLE, NodeTableError
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.failover.cluster_startup import Rules
-from valkeyctl.agent.member_status import MemberStatus, Owner, Server
-from valkeyctl.agent.monitor import Phase
+from valkeyctl.agent.failover.cluster_startup import Timeouts
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.monitor import ServerPhase
 from valkeyctl.agent.startup_gate import (
     GUARANTEE_S,
     MAX_FAILED_STARTS,
@@ -40,7 +40,7 @@ from valkeyctl.agent.startup_gate import (
     ClusterStartPolicy,
     StartupGate,
 )
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
 
 
@@ -56,7 +56,7 @@ class Held:
         self.tales = dict(tales or {})
         self.peers = PlayedPeers(lambda: self.tales)
         self.log = io.StringIO()
-        self.rules = Rules(absent_s=0.5)
+        self.rules = Timeouts(absent_s=0.5)
         self.tables: list[str] = []
         self.gate = self.another()
 
@@ -127,7 +127,7 @@ def test_an_absent_member_is_waited_for_no_longer_than_the_rules_say(tmp_path: P
 
 def test_a_copy_that_loads_is_waited_for_also_while_its_agent_starts_again(tmp_path: Path) -> None:
     """For as long as a large dataset is read, its agent would have had to answer every second."""
-    held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(server=Server.LOADING)})
+    held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(server=ProcessState.LOADING)})
     with held.running():
         held.request("t1")
         time.sleep(1.5 * held.rules.absent_s)
@@ -187,9 +187,9 @@ def test_the_end_of_the_server_is_told_to_its_copies_and_no_start_is_permitted_f
     with held.running():
         held.request("t1")
         eventually(lambda: held.permit == "t1")
-        held.gate.on_poll(held.watch.turn(Phase.SERVING))
+        held.gate.on_poll(held.watch.turn(ServerPhase.SERVING))
         held.telling.tale = primary_tale()
-        held.gate.on_poll(held.watch.turn(Phase.DOWN))
+        held.gate.on_poll(held.watch.turn(ServerPhase.DOWN))
         assert held.gate.held
         eventually(lambda: held.peers.asked == [{OTHER}])
         time.sleep(0.2)
@@ -199,13 +199,13 @@ def test_the_end_of_the_server_is_told_to_its_copies_and_no_start_is_permitted_f
 def test_a_start_is_not_judged_by_what_the_server_before_had_in_memory(tmp_path: Path) -> None:
     """Its container may be back before its end was noticed."""
     held = Held(tmp_path, promoted_tale())
-    held.gate.on_poll(held.watch.turn(Phase.SERVING))
+    held.gate.on_poll(held.watch.turn(ServerPhase.SERVING))
     with held.running():
         held.request("t2")
         eventually(lambda: held.watch.pokes > 3)
         assert (held.permit, held.peers.asked) == ("", [])
         held.telling.tale, held.tales = primary_tale(), {OTHER: replica_tale()}
-        held.gate.on_poll(held.watch.turn(Phase.DOWN))
+        held.gate.on_poll(held.watch.turn(ServerPhase.DOWN))
         eventually(lambda: len(held.peers.asked) > 3)
         assert held.permit == ""
         held.tales = {OTHER: promoted_tale()}
@@ -219,7 +219,7 @@ def test_down_is_no_end_before_the_server_was_seen(tmp_path: Path) -> None:
     with held.running():
         held.request("t1")
         eventually(lambda: held.permit == "t1")
-        held.gate.on_poll(held.watch.turn(Phase.DOWN))
+        held.gate.on_poll(held.watch.turn(ServerPhase.DOWN))
         assert not held.gate.held
         assert held.permit == "t1"
 
@@ -230,8 +230,8 @@ def test_an_agent_that_comes_back_knows_what_was_permitted(tmp_path: Path) -> No
         held.request("t1")
         eventually(lambda: held.permit == "t1")
     assert not held.another().held
-    held.gate.on_poll(held.watch.turn(Phase.SERVING))
-    held.gate.on_poll(held.watch.turn(Phase.DOWN))
+    held.gate.on_poll(held.watch.turn(ServerPhase.SERVING))
+    held.gate.on_poll(held.watch.turn(ServerPhase.DOWN))
     assert held.another().held
 
 
@@ -254,13 +254,19 @@ NEAR_ID = "4" * 40
 
 def left_tale() -> MemberStatus:
     """What a member of a shard of old finds on its disk."""
-    return MemberStatus(AFAR, held=True, node_id=ONE_ID, config_epoch=1, owners=(Owner(NEAR_ID, NEAR, 2, SLOTS),))
+    return MemberStatus(AFAR, held=True, node_id=ONE_ID, config_epoch=1, owners=(SlotOwner(NEAR_ID, NEAR, 2, SLOTS),))
 
 
 def serving_tale(*, knows_asker: bool) -> MemberStatus:
     """NEAR, which has all slots by now."""
     return MemberStatus(
-        NEAR, server=Server.UP, node_id=NEAR_ID, slots=SLOTS, config_epoch=2, current_epoch=2, knows_asker=knows_asker
+        NEAR,
+        server=ProcessState.UP,
+        node_id=NEAR_ID,
+        slots=SLOTS,
+        config_epoch=2,
+        current_epoch=2,
+        knows_requester=knows_asker,
     )
 
 
@@ -272,9 +278,9 @@ def test_what_a_former_member_left_is_set_aside(tmp_path: Path) -> None:
         folder = (held.environment.run / SET_ASIDE).read_text().strip()
         assert folder.startswith("set-aside-")
         assert f"WARNING gate: moving nodes.conf and the data files to {folder}" in held.log.getvalue()
-        held.gate.on_poll(held.watch.turn(Phase.SERVING))
+        held.gate.on_poll(held.watch.turn(ServerPhase.SERVING))
         held.telling.tale = MemberStatus(AFAR, node_id=OTHER_ID)
-        held.gate.on_poll(held.watch.turn(Phase.DOWN))
+        held.gate.on_poll(held.watch.turn(ServerPhase.DOWN))
         held.request("t2")
         eventually(lambda: held.permit == "t2")
         assert not (held.environment.run / SET_ASIDE).exists(), "the next start has its own disk"
@@ -282,7 +288,7 @@ def test_what_a_former_member_left_is_set_aside(tmp_path: Path) -> None:
 
 def test_a_member_of_which_nobody_tells_waits_for_a_while_and_keeps_its_disk(tmp_path: Path) -> None:
     held = Held(tmp_path, left_tale())
-    held.rules = Rules(former_s=0.5)
+    held.rules = Timeouts(membership_s=0.5)
     with held.running():
         held.request("t1")
         eventually(lambda: held.gate.hold_reason)
@@ -306,15 +312,15 @@ def test_a_primary_promises_nothing_to_a_replica_that_does_not_run(
     monkeypatch.setattr("valkeyctl.agent.startup_gate.GUARANTEE_S", LONG_WAIT_S)
     held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(primary_id=OTHER_ID)})
     with held.running():
-        held.status_for(primary_tale(), replica_tale(server=Server.DOWN, held=True))
+        held.status_for(primary_tale(), replica_tale(server=ProcessState.DOWN, held=True))
         held.request("t1")
         eventually(lambda: held.permit == "t1")
 
 
-@pytest.mark.parametrize("fault", [Unreadable("nodes.conf isn't understood"), OSError("input/output error")])
+@pytest.mark.parametrize("fault", [NodeTableError("nodes.conf isn't understood"), OSError("input/output error")])
 def test_a_disk_that_tells_nothing_is_read_again_and_then_left_to_the_server(tmp_path: Path, fault: Exception) -> None:
     held = Held(tmp_path, fault)
-    held.rules = Rules(disk_s=0.5)
+    held.rules = Timeouts(disk_s=0.5)
     with held.running():
         began = time.monotonic()
         held.request("t1")
@@ -351,7 +357,7 @@ def test_a_promise_to_one_who_does_not_say_which_node_it_is_counts(tmp_path: Pat
     held = Held(tmp_path, primary_tale(), {OTHER: replica_tale(primary_id=OTHER_ID)})
     with held.running():
         promised_at = time.monotonic()
-        assert held.status_for(primary_tale(), MemberStatus(OTHER, server=Server.LOADING)).held
+        assert held.status_for(primary_tale(), MemberStatus(OTHER, server=ProcessState.LOADING)).held
         held.request("t1")
         eventually(lambda: held.permit == "t1")
         assert time.monotonic() - promised_at >= GUARANTEE_S
@@ -364,7 +370,7 @@ def test_a_promise_that_is_over_before_it_is_told_is_not_told(tmp_path: Path) ->
         held.request("t1")
         eventually(lambda: held.permit == "t1")
         told = held.status_for(primary_tale(), replica_tale())
-    assert (told.held, told.server) == (False, Server.LOADING)
+    assert (told.held, told.server) == (False, ProcessState.LOADING)
 
 
 def test_what_can_not_be_noted_is_not_promised(tmp_path: Path) -> None:
@@ -394,13 +400,13 @@ def test_a_verdict_that_took_too_long_is_not_acted_on(tmp_path: Path) -> None:
 
 def test_a_newer_owner_that_the_own_disk_does_not_know_is_asked_too(tmp_path: Path) -> None:
     heir = Member(0, 2)
-    knows = replica_tale(server=Server.DOWN, primary_id="3" * 40, owners=(Owner("3" * 40, heir, 5, SLOTS),))
+    knows = replica_tale(server=ProcessState.DOWN, primary_id="3" * 40, owners=(SlotOwner("3" * 40, heir, 5, SLOTS),))
     held = Held(tmp_path, primary_tale(), {OTHER: knows})
     with held.running():
         held.request("t1")
         eventually(lambda: "s0-2 owns some of its slots with a newer epoch" in held.gate.hold_reason)
         assert held.permit == ""
-        held.tales[heir] = MemberStatus(heir, server=Server.UP, node_id="3" * 40, slots=SLOTS, config_epoch=5)
+        held.tales[heir] = MemberStatus(heir, server=ProcessState.UP, node_id="3" * 40, slots=SLOTS, config_epoch=5)
         eventually(lambda: held.permit == "t1")
     assert "s0-2 now owns its slots" in held.log.getvalue()
 
@@ -412,12 +418,12 @@ def fail(held: Held, times: int, *, understood: bool = True) -> None:
         held.request(token)
         eventually(lambda token=token: held.permit == token)  # type: ignore[misc]
         if understood:
-            (held.environment.run / PROCESS_FILE).write_text("1\n")
+            (held.environment.run / PID_FILE).write_text("1\n")
 
 
 def test_a_replica_that_can_not_load_its_data_starts_once_without(tmp_path: Path) -> None:
-    left = replica_tale(server=Server.DOWN, held=True, data=Data(Kind.LOG, written_at=1.0))
-    held = Held(tmp_path, left, {ONE: primary_tale(server=Server.UP, held=False)})
+    left = replica_tale(server=ProcessState.DOWN, held=True, data=DataState(DataKind.AOF, written_at=1.0))
+    held = Held(tmp_path, left, {ONE: primary_tale(server=ProcessState.UP, held=False)})
     (held.environment.data / NODE_TABLE).write_text("its table")
     aside, table = held.environment.run / SET_ASIDE, held.environment.run / NODE_TABLE
     with held.running():
@@ -434,43 +440,43 @@ def test_a_replica_that_can_not_load_its_data_starts_once_without(tmp_path: Path
 
 def test_a_primary_is_not_told_of_a_copy_that_can_not_be_loaded(tmp_path: Path) -> None:
     """It would hold its own start for it."""
-    left = replica_tale(server=Server.DOWN, data=Data(Kind.SNAPSHOT, offset=9))
+    left = replica_tale(server=ProcessState.DOWN, data=DataState(DataKind.RDB, offset=9))
     held = Held(tmp_path, left, {})
     with held.running():
         fail(held, MAX_FAILED_STARTS)
         assert held.status_for(left, primary_tale()).data == left.data
         held.request("again")
-        eventually(lambda: held.status_for(left, primary_tale()).data == Data())
+        eventually(lambda: held.status_for(left, primary_tale()).data == DataState())
 
 
 def test_a_server_that_served_could_load_its_data(tmp_path: Path) -> None:
-    left = replica_tale(server=Server.DOWN, held=True, data=Data(Kind.LOG, written_at=1.0))
-    held = Held(tmp_path, left, {ONE: primary_tale(server=Server.UP, held=False)})
+    left = replica_tale(server=ProcessState.DOWN, held=True, data=DataState(DataKind.AOF, written_at=1.0))
+    held = Held(tmp_path, left, {ONE: primary_tale(server=ProcessState.UP, held=False)})
     with held.running():
         fail(held, MAX_FAILED_STARTS)
-        held.gate.on_poll(held.watch.turn(Phase.SERVING))
-        held.gate.on_poll(held.watch.turn(Phase.DOWN))
+        held.gate.on_poll(held.watch.turn(ServerPhase.SERVING))
+        held.gate.on_poll(held.watch.turn(ServerPhase.DOWN))
         fail(held, 1)
     assert not (held.environment.run / SET_ASIDE).exists()
 
 
 def test_refused_settings_say_nothing_of_the_data(tmp_path: Path) -> None:
-    left = replica_tale(server=Server.DOWN, held=True, data=Data(Kind.LOG, written_at=1.0))
-    held = Held(tmp_path, left, {ONE: primary_tale(server=Server.UP, held=False)})
+    left = replica_tale(server=ProcessState.DOWN, held=True, data=DataState(DataKind.AOF, written_at=1.0))
+    held = Held(tmp_path, left, {ONE: primary_tale(server=ProcessState.UP, held=False)})
     with held.running():
         fail(held, 2 * MAX_FAILED_STARTS, understood=False)
     assert not (held.environment.run / SET_ASIDE).exists()
 
 
 def test_a_primary_that_can_not_load_its_data_waits_for_any_copy(tmp_path: Path) -> None:
-    left = primary_tale(data=Data(Kind.FULL_LOG, written_at=2.0))
-    held = Held(tmp_path, left, {OTHER: replica_tale(data=Data(Kind.LOG, written_at=1.0), synced=None)})
+    left = primary_tale(data=DataState(DataKind.COMPLETE_AOF, written_at=2.0))
+    held = Held(tmp_path, left, {OTHER: replica_tale(data=DataState(DataKind.AOF, written_at=1.0), synced=None)})
     (held.environment.data / NODE_TABLE).write_text(f"{ONE_ID} a:1@2 myself,master - 0 0 1 connected 0-16383\n")
     with held.running():
         fail(held, MAX_FAILED_STARTS)
         held.request("again")
         eventually(lambda: "s0-1 (server up) has data" in held.gate.hold_reason)
-        eventually(lambda: held.status_for(left, replica_tale()).data == Data())
+        eventually(lambda: held.status_for(left, replica_tale()).data == DataState())
         held.tales[OTHER] = promoted_tale()
         eventually(lambda: held.permit == "again")
         assert (held.environment.run / SET_ASIDE).exists()
@@ -478,7 +484,7 @@ def test_a_primary_that_can_not_load_its_data_waits_for_any_copy(tmp_path: Path)
 
 
 def test_the_only_data_is_tried_again_and_again(tmp_path: Path) -> None:
-    held = Held(tmp_path, primary_tale(data=Data(Kind.FULL_LOG, written_at=2.0), followers=()))
+    held = Held(tmp_path, primary_tale(data=DataState(DataKind.COMPLETE_AOF, written_at=2.0), followers=()))
     with held.running():
         fail(held, 2 * MAX_FAILED_STARTS)
     assert not (held.environment.run / SET_ASIDE).exists()

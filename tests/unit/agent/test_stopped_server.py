@@ -8,9 +8,9 @@ import pytest
 
 from tests.unit.agent.fakes import place
 from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.failover.cluster_startup import RULES
-from valkeyctl.agent.self_report import StoppedServerFiles
-from valkeyctl.dataplane.candidates import Kind
+from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
+from valkeyctl.agent.self_report import ServerFiles
+from valkeyctl.dataplane.candidates import DataKind
 
 
 def with_log(folder: Path) -> None:
@@ -23,10 +23,10 @@ def with_log(folder: Path) -> None:
 def test_a_log_is_found_by_the_settings_that_the_server_is_started_with(tmp_path: Path) -> None:
     environment = place(tmp_path)
     with_log(tmp_path)
-    assert StoppedServerFiles(environment).tale().data.kind is Kind.NOTHING
+    assert ServerFiles(environment).status_on_disk().data.kind is DataKind.NONE
     (environment.config / "valkey.conf").write_text("appendonly yes\ncluster-node-timeout 15000\n")
-    assert StoppedServerFiles(environment).tale().data.kind is Kind.LOG
-    assert StoppedServerFiles(environment).rules().absent_s == 35.0
+    assert ServerFiles(environment).status_on_disk().data.kind is DataKind.AOF
+    assert ServerFiles(environment).startup_rules().absent_s == 35.0
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def test_a_failed_snapshot_counts_where_writes_are_refused_for_it(
 ) -> None:
     environment = place(tmp_path)
     (environment.config / "live.conf").write_text(settings)
-    assert StoppedServerFiles(environment).snapshots() is refuses
+    assert ServerFiles(environment).stops_writes_on_save_error() is refuses
 
 
 @pytest.mark.parametrize("missing", ["valkey.conf", "live.conf"])
@@ -53,8 +53,8 @@ def test_settings_that_can_not_be_read_do_not_make_a_disk_empty(tmp_path: Path, 
     with_log(tmp_path)
     (environment.config / missing).unlink()
     with pytest.raises(OSError, match=missing):
-        StoppedServerFiles(environment).tale()
-    assert StoppedServerFiles(environment).rules() == RULES
+        ServerFiles(environment).status_on_disk()
+    assert ServerFiles(environment).startup_rules() == DEFAULT_TIMEOUTS
 
 
 def test_a_new_pod_begins_with_settings_of_one_moment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,14 +73,14 @@ def test_a_new_pod_begins_with_settings_of_one_moment(tmp_path: Path, monkeypatc
 
     monkeypatch.setattr(Path, "read_bytes", read_and_swap)
     kept = AppliedConfig(environment.run)
-    kept.begin(environment.config, environment.secret)
+    kept.initialize(environment.config, environment.secret)
     assert (kept.base, kept.live) == ("# the new valkey.conf\n", "# the new live.conf\n")
 
 
 def test_a_password_that_the_server_was_never_told_is_known_too(tmp_path: Path) -> None:
     """It is down, and the Secret has changed: by now the other members know no other."""
     environment = place(tmp_path)
-    AppliedConfig(environment.run).begin(environment.config, environment.secret)
-    (former,) = StoppedServerFiles(environment).passwords()
+    AppliedConfig(environment.run).initialize(environment.config, environment.secret)
+    (former,) = ServerFiles(environment).passwords()
     environment.secret.write_bytes(b"the new one")
-    assert StoppedServerFiles(environment).passwords() == (former, b"the new one")
+    assert ServerFiles(environment).passwords() == (former, b"the new one")

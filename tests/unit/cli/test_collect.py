@@ -18,12 +18,12 @@ from valkeyctl.cli.collect import Overview, find_instances, unhealthy_conditions
 from valkeyctl.cli.main import _condition_lines, _detail_lines, app, exit_code_of
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Round, lines_of
+from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Steps, lines_of
 from valkeyctl.dataplane.steps import Wait
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import DesiredState
-from valkeyctl.kube.errors import ApiForbidden
+from valkeyctl.kube.errors import ApiForbiddenError
 from valkeyctl.kube.status import FailureDetails, InstanceStatus, write_status
 
 OWNER = "acme/valkey/prod/sessions"
@@ -41,8 +41,8 @@ def known(api: Api, fake: FakeApi) -> None:
         "Failed",
         formed=True,
         failure="it did not work",
-        failure_of="up of x",
-        declared=DesiredState(shards=2, replicas=1, port=1),
+        failed_process="up of x",
+        desired=DesiredState(shards=2, replicas=1, port=1),
     )
     write_status(api, "valkey", "sessions", OWNER, status)
     for shard in range(2):
@@ -79,7 +79,7 @@ def test_servers_are_signed_in_at_with_the_secret_that_their_pods_mount(api: Api
     declared = DesiredState(
         shards=1, replicas=1, credentials={"user": None, "secretName": "payments", "key": "password"}
     )
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=declared))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=declared))
     assert [one.desired.credentials for one in find_instances(api, "valkey", None)] == [mounted]
 
 
@@ -104,7 +104,7 @@ def test_pods_that_are_yet_to_be_rolled_are_something_that_up_would_do(api: Api,
         "valkey",
         "sessions",
         OWNER,
-        InstanceStatus("Ready", formed=True, declared=DesiredState(shards=1, replicas=1)),
+        InstanceStatus("Ready", formed=True, desired=DesiredState(shards=1, replicas=1)),
     )
     fake.put(f"{SETS}/sessions-s0", workload(0, revision="r1"))
     for ordinal, revision in enumerate(("r0", "r1")):
@@ -142,9 +142,9 @@ def test_the_failure_is_the_one_whose_it_was(api: Api, fake: FakeApi, tmp_path: 
         status = InstanceStatus(
             "Failed",
             failure="no",
-            failure_of=whose,
+            failed_process=whose,
             failure_details=details,
-            declared=DesiredState(shards=1, replicas=0, port=1),
+            desired=DesiredState(shards=1, replicas=0, port=1),
         )
         write_status(api, "valkey", "sessions", OWNER, status)
         assert said in run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
@@ -158,7 +158,7 @@ def test_a_bad_image_is_told_once_with_its_remedy(api: Api, fake: FakeApi, tmp_p
         "Failed",
         failure=f"{problem}, so any text",
         failure_details=details,
-        declared=DesiredState(shards=2, replicas=1, port=1),
+        desired=DesiredState(shards=2, replicas=1, port=1),
     )
     write_status(api, "valkey", "sessions", OWNER, status)
     for shard in range(2):
@@ -189,7 +189,7 @@ def test_what_was_wrong_with_pods_stays_a_sentence_of_the_failure(
         formed=True,
         failure=failure,
         failure_details=details,
-        declared=DesiredState(shards=1, replicas=1, port=1),
+        desired=DesiredState(shards=1, replicas=1, port=1),
     )
     write_status(api, "valkey", "sessions", OWNER, status)
     fake.put(f"{SETS}/sessions-s0", workload(0))
@@ -224,7 +224,7 @@ def test_a_server_that_is_busy_for_seconds_is_waited_for(
     server = Scripted(late)
     try:
         declared = DesiredState(shards=1, replicas=0, port=server.port, architecture=architecture)
-        write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, declared=declared))
+        write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, desired=declared))
         fake.put(f"{SETS}/sessions-s0", workload(0, replicas=1))
         fake.put(f"{PODS}/sessions-s0-0", pod(0, podIP="127.0.0.1"))
         told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
@@ -238,7 +238,7 @@ def test_a_server_that_is_not_running_is_told_with_where_to_see_why(
     api: Api, fake: FakeApi, tmp_path: Path, architecture: str
 ) -> None:
     declared = DesiredState(shards=1, replicas=1, port=1, architecture=architecture)
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, declared=declared))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, desired=declared))
     fake.put(f"{SETS}/sessions-s0", workload(0))
     for ordinal in range(2):
         fake.put(f"{PODS}/sessions-s0-{ordinal}", pod(0, ordinal, podIP="127.0.0.1"))
@@ -256,7 +256,7 @@ def test_what_ends_an_up_is_told_as_that() -> None:
     stop = PlanLine("fail: shard 1: s1-0 is gone. Bring it back.", blocked=gone)
     assert lines_of(gone) == (stop,)
     wait = Wait(Member(0, 0), "any text", WaitReason.POD_MISSING)
-    assert lines_of(Round[Wait]((), (wait,), gone)) == (
+    assert lines_of(Steps[Wait]((), (wait,), gone)) == (
         PlanLine(wait.describe(), wait_reason=WaitReason.POD_MISSING),
         stop,
     )
@@ -266,7 +266,7 @@ def test_what_ends_an_up_is_told_as_that() -> None:
 def test_what_takes_a_person_is_told_behind_any_number_of_steps() -> None:
     """The condition Ready, which begins with it, isn't told besides."""
     waits = tuple(Wait(Member(shard, 0), "it answers") for shard in range(12))
-    todo = lines_of(Round[Wait]((), waits, Blocked("the data of shard 1 is gone", "Bring it back.")))
+    todo = lines_of(Steps[Wait]((), waits, Blocked("the data of shard 1 is gone", "Bring it back.")))
     told = [line for line, _ in _detail_lines(Overview("valkey", "sessions", "Failed", todo=todo))]
     assert told[-2:] == ["  fail: the data of shard 1 is gone. Bring it back.", "  … and 4 more"]
 
@@ -323,7 +323,7 @@ def test_exit_codes_are_for_scripts(api: Api, fake: FakeApi, tmp_path: Path) -> 
 
 def test_a_paused_one_misses_nobody(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     status = InstanceStatus(
-        "Paused", formed=True, server_version="9.1.2", declared=DesiredState(shards=2, replicas=1, port=1, paused=True)
+        "Paused", formed=True, server_version="9.1.2", desired=DesiredState(shards=2, replicas=1, port=1, paused=True)
     )
     write_status(api, "valkey", "sessions", OWNER, status)
     for shard in range(2):
@@ -346,7 +346,7 @@ def test_a_pause_that_is_not_whole_is_said(api: Api, fake: FakeApi, tmp_path: Pa
         "valkey",
         "sessions",
         OWNER,
-        InstanceStatus("Paused", declared=DesiredState(shards=1, replicas=0, port=1, paused=True)),
+        InstanceStatus("Paused", desired=DesiredState(shards=1, replicas=0, port=1, paused=True)),
     )
     fake.put(f"{SETS}/sessions-s0", workload(0, replicas=0 if left == "a Pod" else 1))
     if left == "a Pod":
@@ -354,13 +354,13 @@ def test_a_pause_that_is_not_whole_is_said(api: Api, fake: FakeApi, tmp_path: Pa
     done = run(fake, tmp_path, "-n", "valkey", "--exit-code")
     assert done.exit_code == 1, done.output
     assert "valkey/sessions  Degraded" in done.output
-    assert "Paused is False (PodsRun)" in done.output
+    assert "Paused is False (PodsRunning)" in done.output
     assert "have not stopped: sessions-s0-0" in done.output
     assert "stop 1 Pod, because `paused`" in done.output
 
 
 def test_a_name_that_is_mistyped_is_told_with_those_there_are(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=DesiredState(shards=1, replicas=0)))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=DesiredState(shards=1, replicas=0)))
     done = run(fake, tmp_path, "-n", "valkey", "--stack", "prdo")
     assert "No instance of stack prdo in namespace valkey" in done.output
     assert "belong to acme/valkey/prod." in done.output
@@ -392,7 +392,7 @@ def _members() -> list[Member]:
 
 def test_a_missing_secret_is_said(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     declared = DesiredState(shards=1, replicas=0, credentials={"user": None, "secretName": "gone", "key": "password"})
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=declared))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=declared))
     done = run(fake, tmp_path, "-n", "valkey")
     assert done.exit_code == 0
     assert "namespace valkey has no Secret 'gone'" in done.output
@@ -403,7 +403,7 @@ def test_who_may_read_no_secrets_sees_what_is_wrong_with_the_pods(api: Api, fake
     declared = DesiredState(
         shards=1, replicas=0, credentials={"user": None, "secretName": "sessions-auth", "key": "password"}
     )
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=declared))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=declared))
     fake.put(f"{SETS}/sessions-s0", workload(0, replicas=1))
     fake.put(
         f"{PODS}/sessions-s0-0", pod(0, containerStatuses=waiting("ImagePullBackOff", "not found", image="valkey:0"))
@@ -436,7 +436,7 @@ def test_what_was_seen_before_is_not_told_as_if_it_held_now(
     conditions = [Condition("Ready", Status.TRUE, "Reconciled"), Condition("Serving", Status.FALSE, "Down")]
     at = "2026-11-30T12:00:00Z"
     status = InstanceStatus(
-        "Ready", conditions, declared=DesiredState(shards=1, replicas=0, paused=paused), observed_at=at
+        "Ready", conditions, desired=DesiredState(shards=1, replicas=0, paused=paused), observed_at=at
     )
     write_status(api, "valkey", "sessions", OWNER, status)
     fake.fault = lambda _method, path: 403 if "/pods" in path else None
@@ -506,7 +506,7 @@ def test_who_may_not_list_everywhere_sees_the_contexts_namespace(api: Api, fake:
     fake.fault = lambda _method, path: None if "/namespaces/default/" in path else 403
     assert [(one.namespace, one.instance) for one in find_instances(api, None, None)] == [("default", "cache")]
     fake.fault = lambda _method, _path: 403
-    with pytest.raises(ApiForbidden, match="--namespace"):
+    with pytest.raises(ApiForbiddenError, match="--namespace"):
         find_instances(api, None, None)
 
 
@@ -550,7 +550,7 @@ def test_it_shows_the_architecture_and_only_unhealthy_conditions(api: Api, fake:
     [("prod", True), ("valkey/prod", True), ("acme/valkey/prod", True), ("dev", False), ("other/prod", False)],
 )
 def test_the_instances_of_one_stack(api: Api, fake: FakeApi, tmp_path: Path, stack: str, shown: bool) -> None:  # noqa: FBT001
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", declared=DesiredState(shards=1, replicas=0)))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=DesiredState(shards=1, replicas=0)))
     done = run(fake, tmp_path, "-n", "valkey", "--stack", stack, "--transport", "direct")
     assert ("valkey/sessions" in done.output) == shown
     assert (f"No instance of stack {stack} in namespace valkey" in done.output) != shown

@@ -21,7 +21,7 @@ def with_memory(view: View, policy: str, used: int, *, expiring: int = 0) -> Vie
 def test_a_primary_that_has_no_memory_left_is_told_with_what_to_do() -> None:
     seen = with_memory(absent(formed().view(), S10), "noeviction", 100)
     (told,) = memory_conditions(seen.outcomes.values())
-    assert (told.type, told.status) == ("MemoryLeft", Status.FALSE)
+    assert (told.type, told.status) == ("MemoryAvailable", Status.FALSE)
     assert told.message.startswith("s0-0 uses about 100 of 100 MB of its `maxmemory`, and `noeviction` ")
     assert "s0-1" not in told.message, "nobody writes to a replica"
     assert "`config.maxmemory`" in told.message

@@ -8,7 +8,7 @@ from types import ModuleType
 
 import yaml
 
-from components.manifests.rbac import dataset_rules, rules
+from components.manifests.rbac import replication_rules, rules
 from settings import parse
 
 REFERENCE = Path(__file__).parents[3] / "docs" / "reference"
@@ -50,7 +50,7 @@ def test_the_deployer_is_told_every_right_that_agents_are_granted() -> None:
     named = {"config_map": "c", "secret": "s"}
     granted = [
         *rules("t", shards=1, replicas=1, **named),
-        *dataset_rules("t", replicas=1, **named),
+        *replication_rules("t", replicas=1, **named),
     ]
     for rule in granted:
         (group,), (resource,) = rule["apiGroups"], rule["resources"]

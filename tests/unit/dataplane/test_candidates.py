@@ -11,8 +11,8 @@ from valkeyctl.dataplane.candidates import (
     IN_FLIGHT_BYTES,
     Candidate,
     CandidateRanking,
-    Data,
-    Kind,
+    DataKind,
+    DataState,
     best_first,
     failover_target,
     initial_primary,
@@ -81,21 +81,21 @@ def test_an_interrupted_bootstrap_resumes_with_the_same_primary() -> None:
 
 @dataclass(frozen=True)
 class Status:
-    data: Data
+    data: DataState
     synced: bool | None = False
     member: Member = FIRST
 
 
 def test_replica_data_is_ranked_by_tier_before_recency() -> None:
     newest_first = [
-        Status(Data(Kind.UNKNOWN)),
-        Status(Data(Kind.SNAPSHOT, "current", 20)),
-        Status(Data(Kind.LIVE, "current", 10), synced=True),
-        Status(Data(Kind.LOG, written_at=100.0), synced=True),
-        Status(Data(Kind.SNAPSHOT, "other", 999)),
-        Status(Data(Kind.LOG, written_at=999.0)),
-        Status(Data(Kind.NOTHING)),
-        Status(Data(Kind.NOTHING), member=SECOND),
+        Status(DataState(DataKind.UNKNOWN)),
+        Status(DataState(DataKind.RDB, "current", 20)),
+        Status(DataState(DataKind.IN_MEMORY, "current", 10), synced=True),
+        Status(DataState(DataKind.AOF, written_at=100.0), synced=True),
+        Status(DataState(DataKind.RDB, "other", 999)),
+        Status(DataState(DataKind.AOF, written_at=999.0)),
+        Status(DataState(DataKind.NONE)),
+        Status(DataState(DataKind.NONE), member=SECOND),
     ]
     ranking = CandidateRanking(newest_first)
     assert all(ranking.position(newer) < ranking.position(older) for newer, older in pairwise(newest_first))
@@ -104,14 +104,14 @@ def test_replica_data_is_ranked_by_tier_before_recency() -> None:
 @pytest.mark.parametrize(
     ("primary", "ahead"),
     [
-        (Data(Kind.NOTHING), True),
-        (Data(Kind.SNAPSHOT, "current", 9), True),
-        (Data(Kind.SNAPSHOT, "current", 10), False),
-        (Data(Kind.LOG, "current", 10), True),
-        (Data(Kind.LOG, "current", 11), False),
-        (Data(Kind.FULL_LOG), False),
+        (DataState(DataKind.NONE), True),
+        (DataState(DataKind.RDB, "current", 9), True),
+        (DataState(DataKind.RDB, "current", 10), False),
+        (DataState(DataKind.AOF, "current", 10), True),
+        (DataState(DataKind.AOF, "current", 11), False),
+        (DataState(DataKind.COMPLETE_AOF), False),
     ],
 )
-def test_an_in_sync_replica_against_the_primarys_disk(primary: Data, *, ahead: bool) -> None:
-    replica = Status(Data(Kind.LIVE, "current", 10), synced=True)
+def test_an_in_sync_replica_against_the_primarys_disk(primary: DataState, *, ahead: bool) -> None:
+    replica = Status(DataState(DataKind.IN_MEMORY, "current", 10), synced=True)
     assert CandidateRanking([replica]).is_ahead(replica, Status(primary)) is ahead

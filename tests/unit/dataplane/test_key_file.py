@@ -31,6 +31,6 @@ def test_the_key_file_is_private_and_closed_before_it_is_deleted(
     monkeypatch.setattr(Path, "unlink", unlink_like_windows)
     with nullcontext() if matching else pytest.raises(ssl.SSLError):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        tls.load_pair(context, pair[tls.CERTIFICATE], (pair if matching else other)[tls.KEY])
+        tls.load_pair(context, pair[tls.CERT_FILE], (pair if matching else other)[tls.KEY_FILE])
     assert modes == [0o600]
     assert list(folder.iterdir()) == []

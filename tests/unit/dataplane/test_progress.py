@@ -9,18 +9,18 @@ import pytest
 from tests.unit.dataplane.cluster.views import absent, formed
 from valkeyctl.dataplane import progress
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.cluster.migrate import giving
+from valkeyctl.dataplane.cluster.migrate import outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.progress import MB, MigrationProgress, Weight, amount, told
+from valkeyctl.dataplane.progress import MB, MigrationProgress, SlotSizes, format_bytes, format_migration
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, moved, planned_layout
 
 ALL = SlotSet.span(0, 99)
 
 
-def weight(slots: SlotSet, *, keys: int = 10, size: float = MB, unknown: SlotSet = EMPTY) -> Weight:
+def weight(slots: SlotSet, *, keys: int = 10, size: float = MB, unknown: SlotSet = EMPTY) -> SlotSizes:
     """So many keys and bytes in each of these slots."""
-    return Weight(dict.fromkeys(slots, keys), dict.fromkeys(slots, size), unknown)
+    return SlotSizes(dict.fromkeys(slots, keys), dict.fromkeys(slots, size), unknown)
 
 
 @pytest.mark.parametrize(
@@ -47,15 +47,17 @@ def weight(slots: SlotSet, *, keys: int = 10, size: float = MB, unknown: SlotSet
         # Keys with one tag are all in one slot: what is left is told by their size, not by their slots.
         (
             SlotSet.span(99, 99),
-            Weight({}, {**dict.fromkeys(ALL, 0.0), 0: 10 * MB, 99: 90 * MB}),
+            SlotSizes({}, {**dict.fromkeys(ALL, 0.0), 0: 10 * MB, 99: 90 * MB}),
             2.0,
             "99 of 100 slots migrated, about 10 of 100 MB, about 18 s left",
         ),
         (EMPTY, None, 5.0, "100 of 100 slots migrated"),
     ],
 )
-def test_tells_slots_bytes_and_the_time_left(left: SlotSet, held: Weight | None, elapsed_s: float, line: str) -> None:
-    assert told(ALL, left, held, elapsed_s) == line
+def test_tells_slots_bytes_and_the_time_left(
+    left: SlotSet, held: SlotSizes | None, elapsed_s: float, line: str
+) -> None:
+    assert format_migration(ALL, left, held, elapsed_s) == line
 
 
 @pytest.mark.parametrize(
@@ -71,7 +73,7 @@ def test_tells_slots_bytes_and_the_time_left(left: SlotSet, held: Weight | None,
     ],
 )
 def test_tells_bytes(size: float, of: float | None, text: str) -> None:
-    assert amount(size, of=of) == text
+    assert format_bytes(size, of=of) == text
 
 
 @pytest.fixture
@@ -85,49 +87,49 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 def test_the_line_changes_no_more_than_twice_a_second(clock: list[float]) -> None:
     moves, lines = MigrationProgress(), list[str]()
     for number in range(64):
-        moves.see(SlotSet.span(number, 99), moving=True)
+        moves.update(SlotSet.span(number, 99), moving=True)
         lines.append(moves.line())
         clock[0] += 1 / 32
     assert len(set(lines)) == 4, "in two seconds"
     assert lines[0] == "0 of 100 slots migrated"
     assert lines[-1].startswith("48 of 100 slots migrated, about ")
-    moves.see(EMPTY, moving=False)
+    moves.update(EMPTY, moving=False)
     assert moves.line() == ""
 
 
 def test_waiting_for_a_shard_that_joins_is_no_measure_of_the_pace(clock: list[float]) -> None:
     moves = MigrationProgress()
-    moves.see(ALL, moving=False)
+    moves.update(ALL, moving=False)
     assert moves.line() == "", "nothing is moved yet: what is waited for is told"
     clock[0] += 60
     assert not moves.should_measure
     moves.begin()
     assert moves.line() == "0 of 100 slots migrated"
     clock[0] += 1
-    moves.see(SlotSet.span(50, 99), moving=True)
+    moves.update(SlotSet.span(50, 99), moving=True)
     assert moves.line() == "50 of 100 slots migrated, about 1 s left"
 
 
 def test_what_slots_hold_is_asked_once_and_only_where_it_takes_its_time(clock: list[float]) -> None:
     moves = MigrationProgress()
-    moves.see(ALL, moving=True)
+    moves.update(ALL, moving=True)
     assert not moves.should_measure
     clock[0] += progress.MEASURE_AFTER_S
     assert moves.should_measure
-    moves.weight = Weight(unknown=ALL)
+    moves.sizes = SlotSizes(unknown=ALL)
     assert not moves.should_measure, "nobody told: it goes on without"
     assert moves.line() == "0 of 100 slots migrated"
 
 
 def test_slots_that_are_seen_again_are_counted_once_and_others_begin_anew(clock: list[float]) -> None:
     moves = MigrationProgress()
-    moves.see(ALL, moving=True)
-    moves.see(EMPTY, moving=False)
-    moves.see(SlotSet.span(90, 99), moving=True)
+    moves.update(ALL, moving=True)
+    moves.update(EMPTY, moving=False)
+    moves.update(SlotSet.span(90, 99), moving=True)
     clock[0] += 1
     assert moves.line().startswith("90 of 100 slots migrated")
-    moves.see(EMPTY, moving=False)
-    moves.see(SlotSet.span(200, 209), moving=True)
+    moves.update(EMPTY, moving=False)
+    moves.update(SlotSet.span(200, 209), moving=True)
     assert moves.line() == "0 of 10 slots migrated"
 
 
@@ -139,7 +141,7 @@ THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
 def test_a_scale_out_is_given_before_its_members_are_there() -> None:
     world = formed(THREE)
     four = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))
-    found = giving(ClusterState(four, absent(world.view(), Member(3, 0), Member(3, 1))))
+    found = outgoing_slots(ClusterState(four, absent(world.view(), Member(3, 0), Member(3, 1))))
     assert {member: len(slots) for member, slots in found.items()} == {
         Member(0, 0): 1365,
         Member(1, 0): 1365,
@@ -151,17 +153,17 @@ def test_a_scale_out_is_given_before_its_members_are_there() -> None:
 def test_a_shard_that_leaves_gives_all() -> None:
     world = formed(THREE)
     two = replace(THREE, shards=2, layout=planned_layout(2, THREE.layout), leaving=(Member(2, 0), Member(2, 1)))
-    assert giving(ClusterState(two, world.view())) == {Member(2, 0): THREE.layout[2]}
+    assert outgoing_slots(ClusterState(two, world.view())) == {Member(2, 0): THREE.layout[2]}
 
 
 def test_at_the_goal_nobody_gives() -> None:
-    assert giving(ClusterState(THREE, formed(THREE).view())) == {}
+    assert outgoing_slots(ClusterState(THREE, formed(THREE).view())) == {}
 
 
 def test_a_primary_that_does_not_answer_is_not_told_of() -> None:
     world = formed(THREE)
     four = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))
-    found = giving(ClusterState(four, absent(world.view(), Member(0, 0), Member(3, 0), Member(3, 1))))
+    found = outgoing_slots(ClusterState(four, absent(world.view(), Member(0, 0), Member(3, 0), Member(3, 1))))
     assert set(found) == {Member(1, 0), Member(2, 0)}
 
 

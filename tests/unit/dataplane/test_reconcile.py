@@ -13,19 +13,19 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane import pool as lookouts
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.plan import Blocked, Done, Gathered, Plan, Round
+from valkeyctl.dataplane.plan import Blocked, Done, Plan, PlanBuilder, Steps
 from valkeyctl.dataplane.pool import MemberTracker
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.reconcile import MAX_ATTEMPTS, run
-from valkeyctl.dataplane.steps import AtMember, Wait
-from valkeyctl.dataplane.view import Absent, Unreachable, Why
+from valkeyctl.dataplane.steps import BaseStep, Wait
+from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
 
 M = Member(0, 0)
 N = Member(0, 1)
 
 
 @dataclass(frozen=True)
-class Add(AtMember):
+class Add(BaseStep):
     """Adds one to a number; `name` tells steps of a kind apart."""
 
     name: str = "one"
@@ -55,11 +55,11 @@ class Counting:
     taken: list[Add] = field(default_factory=list[Add])
     name: str = "numbers"
 
-    def look(self) -> int:
+    def observe(self) -> int:
         self.looks += 1
         return self.number
 
-    def carry_out(self, todo: Sequence[Add]) -> Mapping[Add, errors.ValkeyctlError]:
+    def apply(self, todo: Sequence[Add]) -> Mapping[Add, errors.ValkeyctlError]:
         self.taken += todo
         self.number += sum(1 for step in todo if step not in self.refuses)
         return {step: self.refuses[step] for step in todo if step in self.refuses}
@@ -69,12 +69,12 @@ class Counting:
 
 
 def up_to(goal: int, step: Add | None = None) -> Callable[[int], Plan[Add]]:
-    return lambda number: Done() if number >= goal else Round((step or Add(M),))
+    return lambda number: Done() if number >= goal else Steps((step or Add(M),))
 
 
 def go(work: Counting, *, deadline_s: float = 20.0, settle_s: float = 0.05) -> tuple[int, list[Progress]]:
     told: list[Progress] = []
-    number = run(work, deadline_s=deadline_s, progress=told.append, may_go_on=lambda: None, settle_s=settle_s)
+    number = run(work, deadline_s=deadline_s, progress=told.append, check_interrupted=lambda: None, settle_s=settle_s)
     return number, told
 
 
@@ -90,8 +90,8 @@ def test_it_takes_steps_until_the_plan_is_done_and_returns_what_showed_it() -> N
 
 def test_a_timeout_carries_the_pending_waits_as_fields() -> None:
     wait = Wait(M, "any text", WaitReason.REPLICA_SYNC)
-    with pytest.raises(errors.DeadlineExceeded) as raised:
-        go(Counting(lambda _: Round((), (wait,))), deadline_s=0.0)
+    with pytest.raises(errors.DeadlineExceededError) as raised:
+        go(Counting(lambda _: Steps((), (wait,))), deadline_s=0.0)
     assert (raised.value.pending, raised.value.wait_reasons) == (wait.describe(), {WaitReason.REPLICA_SYNC})
 
 
@@ -104,7 +104,7 @@ def test_at_the_goal_it_does_nothing() -> None:
 def test_a_step_is_not_repeated_before_it_can_show_its_effect() -> None:
     step = AddAndRest(M)
     work = Counting(up_to(2, step))
-    with pytest.raises(errors.DeadlineExceeded) as raised:
+    with pytest.raises(errors.DeadlineExceededError) as raised:
         go(work, deadline_s=0.3)
     assert work.taken == [step]
     assert "add one" in raised.value.problem
@@ -121,7 +121,7 @@ def test_a_step_that_has_to_be_sure_is_told_first_and_called_for_without_a_break
         calls += 1
         if number:
             return Done()
-        return Round((step,)) if calls > 3 or calls % 2 else Round((), (Wait(M, "it is sure"),))
+        return Steps((step,)) if calls > 3 or calls % 2 else Steps((), (Wait(M, "it is sure"),))
 
     work = Counting(now_and_then)
     _, told = go(work)
@@ -132,13 +132,13 @@ def test_a_step_that_has_to_be_sure_is_told_first_and_called_for_without_a_break
 
 def test_what_a_server_refuses_again_and_again_ends_it_and_the_rest_is_done_before() -> None:
     bad, good = Add(M, "bad"), Add(N, "good")
-    refused = errors.ErrorReply("no", where="there", remedy="Ask nicely.")
+    refused = errors.ReplyError("no", where="there", remedy="Ask nicely.")
 
     def decide(number: int) -> Plan[Add]:
-        return Round((bad, good)) if number < 1 else Round((bad,))
+        return Steps((bad, good)) if number < 1 else Steps((bad,))
 
     work = Counting(decide, {bad: refused})
-    with pytest.raises(errors.Blocked) as raised:
+    with pytest.raises(errors.BlockedError) as raised:
         go(work)
     assert (raised.value.problem, raised.value.where) == (f"add bad failed {MAX_ATTEMPTS} times: no", "there")
     assert raised.value.done == ("add good",)
@@ -147,16 +147,16 @@ def test_what_a_server_refuses_again_and_again_ends_it_and_the_rest_is_done_befo
 
 def test_who_cannot_be_reached_shows_at_the_next_look_and_is_no_failure_of_the_step() -> None:
     step = Add(M)
-    work = Counting(up_to(1), {step: errors.ConnectFailed("gone")})
-    with pytest.raises(errors.DeadlineExceeded):
+    work = Counting(up_to(1), {step: errors.ConnectFailedError("gone")})
+    with pytest.raises(errors.DeadlineExceededError):
         go(work, deadline_s=0.5)
     assert work.taken.count(step) > MAX_ATTEMPTS
 
 
 def test_a_plan_is_blocked_only_when_it_stays_so() -> None:
-    states: list[Plan[Add]] = [Blocked("odd", ""), Round((Add(M),)), Blocked("why", "Do it.")]
+    states: list[Plan[Add]] = [Blocked("odd", ""), Steps((Add(M),)), Blocked("why", "Do it.")]
     work = Counting(lambda number: states[min(work.looks - 1, 2)] if number < 5 else Done())
-    with pytest.raises(errors.Blocked) as raised:
+    with pytest.raises(errors.BlockedError) as raised:
         go(work)
     assert (raised.value.problem, raised.value.remedy, raised.value.done) == ("why", "Do it.", ("add one",))
 
@@ -164,33 +164,33 @@ def test_a_plan_is_blocked_only_when_it_stays_so() -> None:
 def test_it_stops_where_it_may_not_go_on() -> None:
     work = Counting(up_to(1))
 
-    def may_go_on() -> None:
+    def check_interrupted() -> None:
         if work.looks:
-            raise errors.Interrupted("the lease is lost")
+            raise errors.ReconcileInterruptedError("the lease is lost")
 
-    with pytest.raises(errors.Interrupted):
-        run(work, deadline_s=5, progress=lambda _: None, may_go_on=may_go_on)
+    with pytest.raises(errors.ReconcileInterruptedError):
+        run(work, deadline_s=5, progress=lambda _: None, check_interrupted=check_interrupted)
     assert not work.taken, "the permission is asked for again before steps are taken"
 
 
 def test_what_was_gathered_is_done_first_then_waited_for_then_for_a_person() -> None:
-    found = Gathered[Add]()
+    found = PlanBuilder[Add]()
     assert found.plan() == Done()
     found.symptom(M, "all is well")
-    assert found.plan() == Round((), (Wait(M, "all is well"),))
-    found.refuse("this", "Do this.", M)
-    found.refuse("that", "Do that.", N)
-    found.refuse("this", "Do this.", M)
+    assert found.plan() == Steps((), (Wait(M, "all is well"),))
+    found.block("this", "Do this.", M)
+    found.block("that", "Do that.", N)
+    found.block("this", "Do this.", M)
     blocked = Blocked("this; that", "Do this. Do that.", (M, N))
     assert found.plan() == blocked
-    found.do(Add(M))
-    assert found.plan() == Round((Add(M),), (), blocked)
+    found.add(Add(M))
+    assert found.plan() == Steps((Add(M),), (), blocked)
 
 
 def test_a_lookout_lets_the_silent_rest_and_knows_since_when_each_is_missing() -> None:
     there = {M: Endpoint(M, "t-s0-0", "h0", "a0"), N: Endpoint(N, "t-s0-1", "h1", "a1")}
     asked: list[set[Member]] = []
-    silent = Unreachable(there[N], Why.NO_ANSWER, "silent")
+    silent = Unreachable(there[N], UnreachableReason.TIMEOUT, "silent")
 
     def ask(at: Mapping[Member, Endpoint]) -> Mapping[Member, str | Unreachable | Absent]:
         asked.append(set(at))
@@ -198,7 +198,7 @@ def test_a_lookout_lets_the_silent_rest_and_knows_since_when_each_is_missing() -
 
     lookout = MemberTracker[str](lambda: there, ask, missing_since={N: float("-inf")})
     for _ in range(2):
-        seen = lookout.look()
+        seen = lookout.observe()
         assert seen[M] == "here"
         outcome = seen[N]
         assert isinstance(outcome, Unreachable)
@@ -206,7 +206,7 @@ def test_a_lookout_lets_the_silent_rest_and_knows_since_when_each_is_missing() -
     assert asked == [{M, N}, {M}], "who was silent isn't asked again at once"
     there[N] = replace(there[N], address="a2")
     lookout = MemberTracker[str](lambda: there, ask)
-    first = lookout.look()[N]
+    first = lookout.observe()[N]
     assert isinstance(first, Unreachable)
     assert first.for_s == 0.0
 
@@ -214,17 +214,17 @@ def test_a_lookout_lets_the_silent_rest_and_knows_since_when_each_is_missing() -
 def test_who_loaded_is_silent_only_since_then(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who counted that time as silence would go on without its data."""
     at = Endpoint(M, "t-s0-0", "h0", "a0")
-    clock, told = [0.0], [Why.LOADING]
+    clock, told = [0.0], [UnreachableReason.LOADING]
     monkeypatch.setattr(lookouts, "time", SimpleNamespace(monotonic=lambda: clock[0]))
     lookout = MemberTracker[str](lambda: {M: at}, lambda _at: {M: Unreachable(at, told[0], str(told[0]))})
 
-    def missing_for_s(now: float, why: Why) -> float:
+    def missing_for_s(now: float, why: UnreachableReason) -> float:
         clock[0], told[0] = now, why
-        outcome = lookout.look()[M]
+        outcome = lookout.observe()[M]
         assert isinstance(outcome, Unreachable)
         return outcome.for_s
 
-    assert missing_for_s(100.0, Why.NOT_LISTENING) == 0.0
-    assert missing_for_s(400.0, Why.LOADING) == 300.0
-    assert missing_for_s(401.0, Why.NOT_LISTENING) == 1.0
-    assert missing_for_s(402.0, Why.LOADING) == 302.0
+    assert missing_for_s(100.0, UnreachableReason.NOT_LISTENING) == 0.0
+    assert missing_for_s(400.0, UnreachableReason.LOADING) == 300.0
+    assert missing_for_s(401.0, UnreachableReason.NOT_LISTENING) == 1.0
+    assert missing_for_s(402.0, UnreachableReason.LOADING) == 302.0

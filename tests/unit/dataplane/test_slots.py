@@ -6,16 +6,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from valkeyctl.dataplane.errors import InvalidSlots
+from valkeyctl.dataplane.errors import InvalidSlotsError
 from valkeyctl.dataplane.slots import (
     SLOTS,
     Layout,
     SlotSet,
+    coverage_problem,
     describe_layout,
     equal_layout,
     parse_layout,
     planned_layout,
-    uncovered,
     union,
 )
 
@@ -83,7 +83,7 @@ def test_takes_the_lowest(slots: SlotSet, count: int) -> None:
     ],
 )
 def test_says_what_is_wrong_with_a_text(text: str, message: str) -> None:
-    with pytest.raises(InvalidSlots, match=message.replace("(", r"\(")):
+    with pytest.raises(InvalidSlotsError, match=message.replace("(", r"\(")):
         SlotSet.parse(text)
 
 
@@ -104,14 +104,14 @@ def test_reads_spaces_single_slots_and_nothing() -> None:
     ],
 )
 def test_says_what_is_wrong_with_a_layout(declared: dict[int, str], message: str) -> None:
-    with pytest.raises(InvalidSlots, match=message):
+    with pytest.raises(InvalidSlotsError, match=message):
         parse_layout(declared)
 
 
 @pytest.mark.parametrize("shards", [1, 2, 3, 5, 7, 64, 127, 128])
 def test_splits_a_new_instance_evenly_in_one_range_each(shards: int) -> None:
     layout = planned_layout(shards)
-    assert not uncovered(layout)
+    assert not coverage_problem(layout)
     assert all(len(slots.ranges) == 1 for slots in layout)
     assert {len(slots) for slots in layout} <= {SLOTS // shards, SLOTS // shards + 1}
     assert layout == equal_layout(shards)
@@ -139,7 +139,7 @@ def fewest_moves(shards: int, previous: Layout) -> int:
 @given(st.integers(1, 8), layouts())
 def test_moves_the_fewest_slots(shards: int, previous: Layout) -> None:
     planned = planned_layout(shards, previous)
-    assert not uncovered(planned)
+    assert not coverage_problem(planned)
     assert max(map(len, planned)) - min(map(len, planned)) <= 1
     stay = sum(len(planned[s] & previous[s]) for s in range(min(shards, len(previous))))
     if any(previous):

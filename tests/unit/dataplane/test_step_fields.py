@@ -13,29 +13,29 @@ from valkeyctl.dataplane import steps
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.replication.plan import Demote
 from valkeyctl.dataplane.replication.plan import plan as plan_replication
 
 
 def wait_reasons(planned: object) -> dict[Member, WaitReason]:
     """Return the reason of each member's wait, leaving out `WaitReason.OTHER`."""
-    assert isinstance(planned, Round)
+    assert isinstance(planned, Steps)
     return {wait.member: wait.reason for wait in planned.waits if wait.reason is not WaitReason.OTHER}
 
 
 @pytest.mark.parametrize(
     ("step", "shards", "discards_writes"),
     [
-        (steps.Introduce(S00, S21), {0, 2}, False),
+        (steps.Meet(S00, S21), {0, 2}, False),
         (steps.Forget(S10, "id", "any text", S21), {1, 2}, False),
         (steps.TakeOver(S11), {1}, True),
         (Demote(S01, S00, Address("host", 6379)), {0}, False),
-        (Demote(S01, S00, Address("host", 6379), own_bytes=10), {0}, True),
+        (Demote(S01, S00, Address("host", 6379), discarded_bytes=10), {0}, True),
     ],
 )
 def test_a_completed_step_does_not_depend_on_its_description(
-    step: steps.AtMember, shards: set[int], monkeypatch: pytest.MonkeyPatch, *, discards_writes: bool
+    step: steps.BaseStep, shards: set[int], monkeypatch: pytest.MonkeyPatch, *, discards_writes: bool
 ) -> None:
     monkeypatch.setattr(type(step), "describe", lambda _: "any text")
     assert step.completed() == steps.CompletedStep("any text", frozenset(shards), type(step), discards_writes)

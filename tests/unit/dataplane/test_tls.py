@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
-from valkeyctl.dataplane.tls import CertificateCheck, Certificates, judge
+from valkeyctl.dataplane.tls import CertificateCheck, Certificates, verify_certificates
 
 MEMBERS = ("s-s0-0.s-headless.n.svc", "s-s0-1.s-headless.n.svc")
 
@@ -22,7 +22,7 @@ def certificates(secret: dict[str, str], **changes: str) -> Certificates:
 
 @pytest.mark.parametrize("names", [("*.s-headless.n.svc",), ("*.S-Headless.n.svc", "other"), MEMBERS])
 def test_these_are_fit(authority: Authority, names: tuple[str, ...]) -> None:
-    found = judge(certificates(authority.secret(*names)), MEMBERS)
+    found = verify_certificates(certificates(authority.secret(*names)), MEMBERS)
     assert found == CertificateCheck()
 
 
@@ -34,29 +34,34 @@ def test_one_that_should_have_been_renewed_says_when_it_runs_out(
     authority: Authority, age_days: int, days: int, *, soon: bool
 ) -> None:
     """Also one that is for days only, as some authorities issue them: it is nearly always about to run out."""
-    until = judge(certificates(authority.secret("a", hours=24 * days, age_hours=24 * age_days + 1))).until
+    until = verify_certificates(
+        certificates(authority.secret("a", hours=24 * days, age_hours=24 * age_days + 1))
+    ).expires_at
     assert bool(re.fullmatch(r"\d{4}-\d\d-\d\d \d\d:\d\d UTC", until)) == bool(until) == soon
 
 
 def test_an_authority_that_some_applications_refuse_is_told(tmp_path: Path) -> None:
     """As `openssl req -x509` makes one without more words: Python 3.13 takes none without its key usage."""
-    found = judge(certificates(Authority(tmp_path, with_key_usage=False).secret("a")))
-    assert (found.problem, found.refused_by_some) == ("", "CA cert does not include key usage extension")
+    found = verify_certificates(certificates(Authority(tmp_path, with_key_usage=False).secret("a")))
+    assert (found.problem, found.strict_problem) == ("", "CA cert does not include key usage extension")
 
 
 @pytest.mark.parametrize("names", [("*.n.svc",), ("s-headless.n.svc",), ("*.svc", "*.*.n.svc"), ("10.0.0.1",)])
 def test_these_speak_for_nobody(authority: Authority, names: tuple[str, ...]) -> None:
-    assert judge(certificates(authority.secret(*names)), MEMBERS).lacking == MEMBERS
+    assert verify_certificates(certificates(authority.secret(*names)), MEMBERS).missing_names == MEMBERS
 
 
 def test_a_list_of_names_may_lack_some(authority: Authority) -> None:
-    assert judge(certificates(authority.secret(MEMBERS[0])), MEMBERS).lacking == (MEMBERS[1],)
+    assert verify_certificates(certificates(authority.secret(MEMBERS[0])), MEMBERS).missing_names == (MEMBERS[1],)
 
 
 def test_words_beside_certificates_may_be_in_any_language(authority: Authority) -> None:
     good = authority.secret("a")
-    assert judge(certificates(good, **{"ca.crt": f"# Autorité interne\n{good['ca.crt']}"})) == CertificateCheck()
-    assert judge(certificates(good, **{"ca.crt": " "})).problem == "the PEM data cannot be parsed"
+    assert (
+        verify_certificates(certificates(good, **{"ca.crt": f"# Autorité interne\n{good['ca.crt']}"}))
+        == CertificateCheck()
+    )
+    assert verify_certificates(certificates(good, **{"ca.crt": " "})).problem == "the PEM data cannot be parsed"
 
 
 def test_what_is_wrong_with_others_is_said(authority: Authority, tmp_path: Path) -> None:
@@ -69,5 +74,5 @@ def test_what_is_wrong_with_others_is_said(authority: Authority, tmp_path: Path)
         "the PEM data cannot be parsed": certificates(good, **{"tls.crt": "hello"}),
     }
     for why, wrong in told.items():
-        assert re.search(why, judge(wrong).problem), why
-    assert judge(certificates(good, **{"ca.crt": "hello"})).problem == "the PEM data cannot be parsed"
+        assert re.search(why, verify_certificates(wrong).problem), why
+    assert verify_certificates(certificates(good, **{"ca.crt": "hello"})).problem == "the PEM data cannot be parsed"

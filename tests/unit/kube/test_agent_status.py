@@ -13,15 +13,15 @@ from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import ClusterSection, DesiredState, read_desired_state, write_desired_state
-from valkeyctl.kube.errors import ApiNotFound
+from valkeyctl.kube.errors import ApiNotFoundError
 from valkeyctl.kube.status import (
+    EventRecorder,
     InstanceStatus,
-    Recorder,
+    delete_runtime_objects,
     ensure_status,
     mark_destroying,
     read_status,
-    remove_traces,
-    write_seen,
+    write_observed_status,
     write_status,
 )
 
@@ -38,27 +38,27 @@ SEEN = InstanceStatus(
 
 def test_what_is_ups_to_say_stays(api: Api) -> None:
     declared = DesiredState(shards=3, replicas=1, cluster=ClusterSection(layout={"s0": "0-5460"}))
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, declared=declared))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, desired=declared))
     mark_destroying(api, "valkey", "sessions", OWNER)
-    write_seen(api, "valkey", "sessions", SEEN)
+    write_observed_status(api, "valkey", "sessions", SEEN)
     found = read_status(api, "valkey", "sessions")
     assert found is not None
     assert (found.phase, found.failure, found.observer) == ("Degraded", "why", "agent sessions-s0-0")
     assert found.conditions == SEEN.conditions
-    assert (found.formed, found.destroying, found.declared, found.owner) == (True, True, declared, OWNER)
+    assert (found.formed, found.destroying, found.desired, found.owner) == (True, True, declared, OWNER)
 
 
 def test_that_it_was_formed_is_said_by_an_agent_too(api: Api) -> None:
     ensure_status(api, "valkey", "sessions", OWNER)
-    write_seen(api, "valkey", "sessions", InstanceStatus("Ready", formed=True))
+    write_observed_status(api, "valkey", "sessions", InstanceStatus("Ready", formed=True))
     found = read_status(api, "valkey", "sessions")
     assert found is not None
     assert (found.formed, found.failure, found.owner) == (True, "", OWNER)
 
 
 def test_an_agent_makes_no_status(api: Api, fake: FakeApi) -> None:
-    with pytest.raises(ApiNotFound):
-        write_seen(api, "valkey", "sessions", SEEN)
+    with pytest.raises(ApiNotFoundError):
+        write_observed_status(api, "valkey", "sessions", SEEN)
     assert all(method != "POST" for method, _ in fake.seen)
 
 
@@ -75,7 +75,7 @@ def test_what_is_being_destroyed_is_declared_no_more_and_leaves_no_trace(api: Ap
     mark_destroying(api, "valkey", "sessions", OWNER)
     assert read_desired_state(api, "valkey", "sessions") is None
     write_desired_state(api, "valkey", cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1))))
-    remove_traces(api, "valkey", "sessions", {OWNER})
+    delete_runtime_objects(api, "valkey", "sessions", {OWNER})
     assert STATUS not in fake.objects
     assert DECLARED not in fake.objects
 
@@ -84,9 +84,9 @@ def test_who_may_only_create_events_tells_the_same_twice_all_the_same(api: Api, 
     made = workload(0)
     made["metadata"] |= {"uid": "uid-0", "namespace": "valkey"}
     fake.put(f"{SETS}/sessions-s0", made)
-    recorder = Recorder(api, "valkey", "sessions", [made], create_only=True)
+    recorder = EventRecorder(api, "valkey", "sessions", [made], create_only=True)
     for _ in range(2):
-        recorder.phase("Degraded", "no majority", bad=True)
+        recorder.phase("Degraded", "no majority", warning=True)
         time.sleep(0.002)
     events = [o for path, o in fake.objects.items() if "/events/" in path]
     assert [(event["type"], event["message"], event["count"]) for event in events] == [

@@ -14,16 +14,16 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.kube import client
 from valkeyctl.kube.client import Api, connect, path_of
 from valkeyctl.kube.errors import (
-    ApiBusy,
-    ApiConflict,
+    ApiBusyError,
+    ApiConflictError,
     ApiError,
-    ApiForbidden,
-    ApiInvalid,
-    ApiNotFound,
-    ApiUnreachable,
+    ApiForbiddenError,
+    ApiInvalidError,
+    ApiNotFoundError,
+    ApiUnreachableError,
     KubeError,
 )
-from valkeyctl.kube.kubeconfig import Target
+from valkeyctl.kube.kubeconfig import ApiTarget
 
 PATH = "/api/v1/namespaces/valkey/configmaps/one"
 
@@ -31,16 +31,16 @@ PATH = "/api/v1/namespaces/valkey/configmaps/one"
 @pytest.mark.parametrize(
     ("status", "kind"),
     [
-        (400, ApiInvalid),
-        (401, ApiForbidden),
-        (403, ApiForbidden),
-        (404, ApiNotFound),
-        (409, ApiConflict),
+        (400, ApiInvalidError),
+        (401, ApiForbiddenError),
+        (403, ApiForbiddenError),
+        (404, ApiNotFoundError),
+        (409, ApiConflictError),
         (418, ApiError),
-        (422, ApiInvalid),
-        (429, ApiBusy),
-        (500, ApiBusy),
-        (503, ApiBusy),
+        (422, ApiInvalidError),
+        (429, ApiBusyError),
+        (500, ApiBusyError),
+        (503, ApiBusyError),
     ],
 )
 def test_each_status_has_its_error(api: Api, fake: FakeApi, status: int, kind: type[ApiError]) -> None:
@@ -58,7 +58,7 @@ def test_each_status_has_its_error(api: Api, fake: FakeApi, status: int, kind: t
 def test_find_tells_absent_from_everything_else(api: Api, fake: FakeApi) -> None:
     assert api.find(PATH) is None
     fake.fault = lambda _method, _path: 403
-    with pytest.raises(ApiForbidden):
+    with pytest.raises(ApiForbiddenError):
         api.find(PATH)
 
 
@@ -68,7 +68,7 @@ def test_nobody_listening_is_unreachable_at_once_and_says_where(
     monkeypatch.setattr(client, "_RETRY_INTERVAL_S", LONG_WAIT_S)
     fake.close()
     began = time.monotonic()
-    with pytest.raises(ApiUnreachable) as raised:
+    with pytest.raises(ApiUnreachableError) as raised:
         api.get(PATH)
     assert time.monotonic() - began < TIMEOUT_S
     assert fake.url in str(raised.value)
@@ -104,10 +104,10 @@ def test_silence_is_bounded_and_not_waited_for_twice(monkeypatch: pytest.MonkeyP
         }
         api = connect(json.dumps(config), None)
         began = time.monotonic()
-        with pytest.raises(ApiUnreachable, match="did not respond"):
+        with pytest.raises(ApiUnreachableError, match="did not respond"):
             api.get(PATH)
         assert 0.4 < time.monotonic() - began < TIMEOUT_S
-        with pytest.raises(ApiUnreachable, match="did not respond"):
+        with pytest.raises(ApiUnreachableError, match="did not respond"):
             api.get(PATH)
         silent.settimeout(0)
         silent.accept()[0].close()
@@ -119,15 +119,15 @@ def test_a_patient_reader_outlasts_a_busy_server(api: Api, fake: FakeApi) -> Non
     fake.put(PATH, {})
     until = time.monotonic() + 0.6
     fake.fault = lambda _method, _path: 503 if time.monotonic() < until else None
-    with pytest.raises(ApiBusy):
+    with pytest.raises(ApiBusyError):
         api.get(PATH)
-    assert api.patient(5).get(PATH)["metadata"]["name"] == "one"
+    assert api.with_retries(5).get(PATH)["metadata"]["name"] == "one"
 
 
 def test_writes_are_sent_once(api: Api, fake: FakeApi) -> None:
     fake.fault = lambda _method, _path: 503
-    with pytest.raises(ApiBusy):
-        api.patient(5).merge(PATH, {})
+    with pytest.raises(ApiBusyError):
+        api.with_retries(5).merge(PATH, {})
     assert [method for method, _ in fake.seen] == ["PATCH"]
 
 
@@ -136,7 +136,7 @@ def test_an_answer_that_is_no_json_is_not_a_kubernetes(
 ) -> None:
     fake.put(PATH, {})
     monkeypatch.setattr("tests.unit.kube.fake_api.json.dumps", lambda _answer: "<html>hello</html>")
-    with pytest.raises(ApiUnreachable, match="is a Kubernetes API server"):
+    with pytest.raises(ApiUnreachableError, match="is a Kubernetes API server"):
         api.get(PATH)
 
 
@@ -153,7 +153,7 @@ def test_deleting_is_idempotent_and_spares_a_successor(api: Api, fake: FakeApi) 
     assert api.delete(PATH) is False
     first = fake.put(PATH, {})["metadata"]["uid"]
     fake.put(PATH, {"metadata": {"uid": "successor"}})
-    with pytest.raises(ApiConflict):
+    with pytest.raises(ApiConflictError):
         api.delete(PATH, uid=first)
     assert PATH in fake.objects
     assert api.delete(PATH, uid="successor") is True
@@ -194,8 +194,8 @@ def test_a_timeout_error_states_the_timeout_that_applied(
 ) -> None:
     monkeypatch.setattr(client, "READ_TIMEOUT_S", 0.3)
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        api = Api(Target(f"http://127.0.0.1:{silent.getsockname()[1]}", "test"))
+        api = Api(ApiTarget(f"http://127.0.0.1:{silent.getsockname()[1]}", "test"))
         if request_timeout_s is not None:
-            api = api.hasty(request_timeout_s)
-        with pytest.raises(ApiUnreachable, match=f"within {reported}"):
+            api = api.with_timeout(request_timeout_s)
+        with pytest.raises(ApiUnreachableError, match=f"within {reported}"):
             api.get(PATH)

@@ -4,15 +4,15 @@ import ssl
 
 import pytest
 
-from valkeyctl.kube.client import SteadyContext, proxy_of
-from valkeyctl.kube.kubeconfig import Target
+from valkeyctl.kube.client import ThreadSafeSslContext, proxy_of
+from valkeyctl.kube.kubeconfig import ApiTarget
 
 
 def test_application_protocols_are_set_once_however_many_connections_are_made(monkeypatch: pytest.MonkeyPatch) -> None:
     # The base class's method frees what another thread's new connection may just be copying.
     calls: list[tuple[str, ...]] = []
     monkeypatch.setattr(ssl.SSLContext, "set_alpn_protocols", lambda _self, protocols: calls.append(tuple(protocols)))
-    context = SteadyContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = ThreadSafeSslContext(ssl.PROTOCOL_TLS_CLIENT)
     for _ in range(3):
         context.set_alpn_protocols(["http/1.1"])
     assert calls == [("http/1.1",)]
@@ -40,5 +40,5 @@ def test_a_proxy_is_used_where_kubectl_uses_it(monkeypatch: pytest.MonkeyPatch, 
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy.example:3128")
     monkeypatch.setenv("NO_PROXY", "10.0.0.0/8, fd00::/16,192.168.7.7,.inner.example")
-    assert proxy_of(Target(server, "a test")) == ("http://proxy.example:3128" if proxied else None)
-    assert proxy_of(Target(server, "a test", proxy_url="http://named.example")) == "http://named.example"
+    assert proxy_of(ApiTarget(server, "a test")) == ("http://proxy.example:3128" if proxied else None)
+    assert proxy_of(ApiTarget(server, "a test", proxy_url="http://named.example")) == "http://named.example"

@@ -19,17 +19,17 @@ from valkeyctl.kube.desired_state import (
     DesiredState,
     ReplicationSection,
     SentinelConfig,
-    declared_architecture,
     delete_desired_state,
     ensure_desired_state,
     parse_desired_state,
+    published_architecture,
     read_desired_state,
     render_desired_state,
     write_desired_state,
 )
-from valkeyctl.kube.errors import ApiBusy, DesiredStateError
+from valkeyctl.kube.errors import ApiBusyError, DesiredStateError
 from valkeyctl.operations import props
-from valkeyctl.operations.props import Declaration
+from valkeyctl.operations.props import AssignmentInputs
 
 PATH = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
 OWNER = "acme/valkey/prod/sessions"
@@ -58,7 +58,7 @@ def test_agents_heal_neither_where_that_is_switched_off_nor_what_is_paused() -> 
 
 def test_consent_to_a_loss_of_data_is_for_one_run_and_reaches_no_agent(api: Api, fake: FakeApi) -> None:
     state = cluster_state(OWNER, SPEC)
-    write_desired_state(api, "valkey", Declaration(**vars(state), allow_data_loss=True, kubeconfig="very-secret"))
+    write_desired_state(api, "valkey", AssignmentInputs(**vars(state), allow_data_loss=True, kubeconfig="very-secret"))
     assert not re.search("allow_data_loss|very-secret", fake.objects[PATH]["data"][KEY])
     assert read_desired_state(api, "valkey", "sessions") == cluster_state(OWNER, SPEC)
 
@@ -85,7 +85,7 @@ def test_what_is_being_destroyed_is_not_declared_any_more(api: Api, fake: FakeAp
 def test_an_api_server_that_fails_is_not_read_as_nothing_declared(api: Api, fake: FakeApi) -> None:
     write_desired_state(api, "valkey", STATES[0])
     fake.fault = lambda _method, _path: 503
-    with pytest.raises(ApiBusy):
+    with pytest.raises(ApiBusyError):
         read_desired_state(api, "valkey", "sessions")
 
 
@@ -154,7 +154,7 @@ def test_what_is_written_is_read_again(fake: FakeApi, api: Api, state: DesiredSt
     write_desired_state(api, "valkey", state)
     assert read_desired_state(api, "valkey", "sessions") == state
     known = fake.objects["/api/v1/namespaces/valkey/configmaps/sessions-declared"]
-    assert declared_architecture(known) == state.architecture
+    assert published_architecture(known) == state.architecture
     assert known["metadata"]["labels"]["app.kubernetes.io/component"] == state.architecture
 
 
@@ -191,7 +191,7 @@ def test_members_and_what_can_t_be() -> None:
     ("known", "architecture"), [(None, ""), ({"data": {}}, ""), ({"data": {KEY: "{}"}}, "cluster")]
 )
 def test_the_architecture_of_what_is_there(known: dict[str, object] | None, architecture: str) -> None:
-    assert declared_architecture(known) == architecture
+    assert published_architecture(known) == architecture
 
 
 @dataclass(frozen=True)
@@ -211,7 +211,7 @@ def test_a_field_added_to_the_record_is_an_input_and_reaches_the_agents(
         users: tuple[User, ...] = ()
 
     @dataclass(frozen=True, kw_only=True)
-    class InputsWithUsers(Declaration, WithUsers):
+    class InputsWithUsers(AssignmentInputs, WithUsers):
         pass
 
     olds = {"instance": "sessions", "architecture": "replica", "replicas": 1.0}
@@ -220,15 +220,15 @@ def test_a_field_added_to_the_record_is_an_input_and_reaches_the_agents(
         props.checked_inputs(news)
     monkeypatch.setattr(desired_state, "DesiredState", WithUsers)
     monkeypatch.setattr(status, "DesiredState", WithUsers)
-    monkeypatch.setattr(props, Declaration.__name__, InputsWithUsers)
+    monkeypatch.setattr(props, AssignmentInputs.__name__, InputsWithUsers)
 
     assert props.changed(olds, props.checked_inputs(news), props.input_keys()) == ["users"]
-    published = props.declaration_of(news).published(formed=False)
+    published = props.parse_inputs(news).published(formed=False)
     write_desired_state(api, "valkey", published)
-    status.write_status(api, "valkey", "sessions", OWNER, status.InstanceStatus("Ready", declared=published))
+    status.write_status(api, "valkey", "sessions", OWNER, status.InstanceStatus("Ready", desired=published))
 
     found, recorded = read_desired_state(api, "valkey", "sessions"), status.read_status(api, "valkey", "sessions")
     assert isinstance(found, WithUsers)
     assert found.users == (User("ann", ("+get",), {"keys": 5}),)
     assert recorded is not None
-    assert recorded.declared == found
+    assert recorded.desired == found

@@ -10,18 +10,18 @@ from tests.unit.kube.pod_builders import PODS, SETS, let_go, pod, unschedulable,
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Status
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.discovery import Directory
-from valkeyctl.kube.errors import ApiBusy
-from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SERVES_ON_ANNOTATION, SHARD_LABEL, bus_port
-from valkeyctl.kube.pod_diagnosis import advice, pod_conditions, remarks, trouble
-from valkeyctl.kube.pods import PodFacts, facts_of, on_lost_nodes, pod_facts, with_orphans
+from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.errors import ApiBusyError
+from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SHARD_LABEL, STILL_SERVING_ANNOTATION, bus_port
+from valkeyctl.kube.pod_diagnosis import describe_pod_problems, pod_conditions, pod_remarks, suggest_fixes
+from valkeyctl.kube.pods import PodState, mark_lost_nodes, mark_orphans, pod_state_of, read_pod_states
 
 MEMBERS = [Member(shard, ordinal) for shard in range(2) for ordinal in range(2)]
 
 
 @pytest.fixture
-def directory(api: Api) -> Directory:
-    return Directory(api, "valkey", "sessions")
+def directory(api: Api) -> MemberDiscovery:
+    return MemberDiscovery(api, "valkey", "sessions")
 
 
 def put(fake: FakeApi, *made: dict[str, Any]) -> None:
@@ -29,7 +29,7 @@ def put(fake: FakeApi, *made: dict[str, Any]) -> None:
         fake.put(f"{PODS}/{one['metadata']['name']}", one)
 
 
-def test_running_pods_are_found_with_address_and_announced_name(directory: Directory, fake: FakeApi) -> None:
+def test_running_pods_are_found_with_address_and_announced_name(directory: MemberDiscovery, fake: FakeApi) -> None:
     put(fake, pod(0), pod(1, 1))
     found = directory()
     assert {str(member): endpoint.address for member, endpoint in found.items()} == {
@@ -41,7 +41,7 @@ def test_running_pods_are_found_with_address_and_announced_name(directory: Direc
     assert (first.port, first.bus_port) == (6379, bus_port("sessions", "valkey"))
 
 
-def test_each_call_asks_again(directory: Directory, fake: FakeApi) -> None:
+def test_each_call_asks_again(directory: MemberDiscovery, fake: FakeApi) -> None:
     put(fake, pod(0))
     assert len(directory()) == 1
     put(fake, pod(0, podIP="10.9.9.9"), pod(0, 1))
@@ -86,14 +86,14 @@ NOT_THERE: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("case", NOT_THERE)
-def test_what_is_no_endpoint(directory: Directory, fake: FakeApi, case: str) -> None:
+def test_what_is_no_endpoint(directory: MemberDiscovery, fake: FakeApi, case: str) -> None:
     put(fake, NOT_THERE[case])
     assert directory() == {}
 
 
 @pytest.mark.parametrize(("marked", "left_s", "found"), [("yes", 60, 1), (None, 60, 0), ("yes", -1, 0)])
 def test_a_pod_that_is_to_go_counts_while_its_server_serves_on(
-    directory: Directory,
+    directory: MemberDiscovery,
     fake: FakeApi,
     marked: str | None,
     left_s: int,
@@ -101,16 +101,16 @@ def test_a_pod_that_is_to_go_counts_while_its_server_serves_on(
 ) -> None:
     made = pod(0)
     gone_by = datetime.datetime.now(tz=datetime.UTC) + datetime.timedelta(seconds=left_s)
-    made["metadata"]["annotations"] = {SERVES_ON_ANNOTATION: marked} if marked else {}
+    made["metadata"]["annotations"] = {STILL_SERVING_ANNOTATION: marked} if marked else {}
     made["metadata"]["deletionTimestamp"] = f"{gone_by:%Y-%m-%dT%H:%M:%SZ}"
     put(fake, made)
-    assert [endpoint.leaving for endpoint in directory().values()] == [True] * found
+    assert [endpoint.terminating for endpoint in directory().values()] == [True] * found
 
 
-def test_an_api_that_does_not_answer_is_never_an_empty_directory(directory: Directory, fake: FakeApi) -> None:
+def test_an_api_that_does_not_answer_is_never_an_empty_directory(directory: MemberDiscovery, fake: FakeApi) -> None:
     put(fake, pod(0))
     fake.fault = lambda _method, _path: 503
-    with pytest.raises(ApiBusy):
+    with pytest.raises(ApiBusyError):
         directory()
 
 
@@ -191,17 +191,17 @@ FACTS: dict[str, tuple[dict[str, Any], str, str, bool]] = {
 @pytest.mark.parametrize("case", FACTS)
 def test_what_is_wrong_with_a_pod(case: str) -> None:
     made, reason, message, stuck = FACTS[case]
-    facts = facts_of(Member(0, 0), made, workload(0))
+    facts = pod_state_of(Member(0, 0), made, workload(0))
     assert (facts.reason, facts.message, facts.stuck) == (reason, message, stuck)
 
 
 def test_an_outdated_pod_is_one_of_another_revision() -> None:
-    assert facts_of(Member(0, 0), pod(0, revision="r0"), workload(0, revision="r1")).outdated
-    assert not facts_of(Member(0, 0), pod(0, revision="r1"), workload(0, revision="r1")).outdated
-    assert not facts_of(Member(0, 0), pod(0, revision="r0"), None).outdated
+    assert pod_state_of(Member(0, 0), pod(0, revision="r0"), workload(0, revision="r1")).outdated
+    assert not pod_state_of(Member(0, 0), pod(0, revision="r1"), workload(0, revision="r1")).outdated
+    assert not pod_state_of(Member(0, 0), pod(0, revision="r0"), None).outdated
 
 
-def test_pods_that_cannot_be_created_tell_why(directory: Directory, fake: FakeApi) -> None:
+def test_pods_that_cannot_be_created_tell_why(directory: MemberDiscovery, fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
     put(fake, pod(0))
     fake.put(
@@ -213,20 +213,20 @@ def test_pods_that_cannot_be_created_tell_why(directory: Directory, fake: FakeAp
             "lastTimestamp": "2026-01-01T00:00:00Z",
         },
     )
-    facts = {str(fact.member): fact for fact in pod_facts(directory, MEMBERS)}
+    facts = {str(fact.member): fact for fact in read_pod_states(directory, MEMBERS)}
     assert facts["s0-0"].reason == ""
     assert (facts["s0-1"].reason, facts["s0-1"].message) == ("FailedCreate", "exceeded quota: few")
     assert facts["s0-1"].stuck
     assert facts["s1-0"].reason == "NoStatefulSet"
-    assert "restart empty, which requires `allowDataLoss: true`" in advice([facts["s1-0"]])[1]
-    assert trouble(list(facts.values())) == [
+    assert "restart empty, which requires `allowDataLoss: true`" in suggest_fixes([facts["s1-0"]])[1]
+    assert describe_pod_problems(list(facts.values())) == [
         "sessions-s0-1: FailedCreate (exceeded quota: few)",
         "sessions-s1-0, sessions-s1-1: NoStatefulSet (StatefulSet sessions-s1 does not exist)",
     ]
 
 
-def fact(ordinal: int, **kwargs: Any) -> PodFacts:
-    return PodFacts(Member(0, ordinal), f"sessions-s0-{ordinal}", "Running", **kwargs)
+def fact(ordinal: int, **kwargs: Any) -> PodState:
+    return PodState(Member(0, ordinal), f"sessions-s0-{ordinal}", "Running", **kwargs)
 
 
 def test_conditions_of_healthy_pods() -> None:
@@ -260,28 +260,30 @@ REGISTRY = (
 )
 
 
-def bad_image(shard: int, ordinal: int, reason: str, message: str, container: str = "server") -> PodFacts:
+def bad_image(shard: int, ordinal: int, reason: str, message: str, container: str = "server") -> PodState:
     made = pod(shard, ordinal, containerStatuses=[{**waiting(reason, message)[0], "name": container}])
     made["spec"] |= {"containers": [{"name": container, "image": "valkey/valkey:9.9.9"}]}
-    return facts_of(Member(shard, ordinal), made, workload(shard))
+    return pod_state_of(Member(shard, ordinal), made, workload(shard))
 
 
 def test_pods_that_share_a_cause_share_a_line_and_a_remedy() -> None:
     facts = [bad_image(shard, 0, "ErrImagePull", REGISTRY) for shard in range(3)]
     facts += [bad_image(n, 1, "ImagePullBackOff", 'Back-off pulling image "valkey/valkey:9.9.9"') for n in range(6)]
-    (line,) = trouble(facts)
+    (line,) = describe_pod_problems(facts)
     assert line == (
         "sessions-s0-0, sessions-s1-0, sessions-s2-0, sessions-s0-1, sessions-s1-1, sessions-s2-1 and 3 more: "
         f"ErrImagePull ({REGISTRY})"
     )
-    (todo,) = advice(facts)
+    (todo,) = suggest_fixes(facts)
     assert todo.startswith("check `image`: valkey/valkey:9.9.9 ")
     started = {c.type: c for c in pod_conditions(facts)}["PodsStarted"]
     assert (started.reason, started.message) == ("ErrImagePull", line)
 
 
 def test_the_agents_image_is_another_setting() -> None:
-    assert advice([bad_image(0, 0, "ErrImagePull", "x", container="agent")])[0].startswith("check `agent.image`: ")
+    assert suggest_fixes([bad_image(0, 0, "ErrImagePull", "x", container="agent")])[0].startswith(
+        "check `agent.image`: "
+    )
 
 
 @pytest.mark.parametrize(
@@ -294,7 +296,7 @@ def test_the_agents_image_is_another_setting() -> None:
     ],
 )
 def test_a_pod_without_a_volume_takes_another_storage_class_or_size(message: str, volumes: bool, room: bool) -> None:  # noqa: FBT001
-    told = "; ".join(advice([fact(0, reason="PodUnschedulable", message=message)]))
+    told = "; ".join(suggest_fixes([fact(0, reason="PodUnschedulable", message=message)]))
     assert ("`persistence.storageClassName`" in told and "`persistence.size`" in told) is volumes
     assert ("add node capacity" in told) is room
 
@@ -309,7 +311,7 @@ def test_a_pod_without_a_volume_takes_another_storage_class_or_size(message: str
     ],
 )
 def test_a_pod_whose_volume_is_elsewhere_takes_a_node_there(message: str, *, room: bool) -> None:
-    told = "; ".join(advice([fact(0, reason="PodUnschedulable", message=message)]))
+    told = "; ".join(suggest_fixes([fact(0, reason="PodUnschedulable", message=message)]))
     assert "a node that can mount the volume" in told
     assert "storageClassName" not in told
     assert ("add node capacity" in told) is room
@@ -317,7 +319,7 @@ def test_a_pod_whose_volume_is_elsewhere_takes_a_node_there(message: str, *, roo
 
 def test_crashes_are_one_cause_whatever_the_pods_are_called() -> None:
     facts = [
-        facts_of(
+        pod_state_of(
             Member(shard, 0),
             pod(
                 shard,
@@ -331,9 +333,9 @@ def test_crashes_are_one_cause_whatever_the_pods_are_called() -> None:
         )
         for shard, delay, uid in ((0, "10s", "a1"), (1, "1m20s", "b2"))
     ]
-    (line,) = trouble(facts)
+    (line,) = describe_pod_problems(facts)
     assert line.startswith("sessions-s0-0, sessions-s1-0: CrashLoopBackOff (back-off 10s ")
-    assert advice(facts) == ["check the log: `kubectl -n valkey logs sessions-s0-0 -c server --previous`"]
+    assert suggest_fixes(facts) == ["check the log: `kubectl -n valkey logs sessions-s0-0 -c server --previous`"]
 
 
 def out_of_memory(**more: Any) -> dict[str, Any]:
@@ -344,57 +346,59 @@ def out_of_memory(**more: Any) -> dict[str, Any]:
 
 def test_one_that_is_killed_for_want_of_memory_takes_more_and_no_look_at_its_log() -> None:
     status = out_of_memory(state={"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 40s"}})
-    fact = facts_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))
-    (todo,) = advice([fact])
+    fact = pod_state_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))
+    (todo,) = suggest_fixes([fact])
     assert todo.startswith("raise the memory limit in `resources.limits`")
 
 
 def test_one_that_was_killed_for_want_of_memory_is_told_while_it_runs_again() -> None:
     status = out_of_memory(state={"running": {}})
-    fact = facts_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))
+    fact = pod_state_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))
     assert (fact.reason, fact.stuck) == ("", False), "nothing keeps it from running now"
-    (told,) = remarks(fact)
+    (told,) = pod_remarks(fact)
     assert told.startswith("OOMKilled at 20")
     assert told.endswith("Z, 7 restarts")
-    assert advice([fact])[0].startswith("raise the memory limit")
+    assert suggest_fixes([fact])[0].startswith("raise the memory limit")
     status["lastState"]["terminated"]["finishedAt"] = "2026-01-01T00:00:00Z"
-    assert remarks(facts_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))) == []
+    assert pod_remarks(pod_state_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))) == []
 
 
 def test_a_pod_that_does_not_end_is_a_matter_for_a_person_once_its_time_is_over() -> None:
     going = pod(0)
     soon = datetime.datetime.now(tz=datetime.UTC) + datetime.timedelta(seconds=30)
     going["metadata"]["deletionTimestamp"] = soon.strftime("%Y-%m-%dT%H:%M:%SZ")
-    facts = [facts_of(Member(0, 0), going, workload(0))]
-    assert advice(facts) == []
-    (todo,) = advice([*facts, facts_of(Member(0, 1), {**_terminating(), "status": {}}, workload(0))])
+    facts = [pod_state_of(Member(0, 0), going, workload(0))]
+    assert suggest_fixes(facts) == []
+    (todo,) = suggest_fixes([*facts, pod_state_of(Member(0, 1), {**_terminating(), "status": {}}, workload(0))])
     assert "`kubectl -n valkey describe pod sessions-s0-0`" in todo
 
 
 def test_a_quota_is_raised_or_kept_to() -> None:
-    (todo,) = advice([fact(0, reason="FailedCreate", message="exceeded quota: few", namespace="valkey")])
+    (todo,) = suggest_fixes([fact(0, reason="FailedCreate", message="exceeded quota: few", namespace="valkey")])
     assert "`kubectl -n valkey describe quota`" in todo
 
 
 def test_different_causes_are_told_apart() -> None:
     facts = [bad_image(0, 0, "ErrImagePull", "x"), bad_image(0, 1, "CreateContainerConfigError", 'no secret "y"')]
-    assert len(trouble(facts)) == len(advice(facts)) == 2
+    assert len(describe_pod_problems(facts)) == len(suggest_fixes(facts)) == 2
 
 
 def test_a_long_text_ends_with_a_whole_word() -> None:
-    (line,) = trouble([bad_image(0, 0, "ErrImagePull", " ".join(["registry"] * 60))])
+    (line,) = describe_pod_problems([bad_image(0, 0, "ErrImagePull", " ".join(["registry"] * 60))])
     assert line.endswith("registry registry …)")
     assert len(line) < 360
 
 
-def test_a_shard_that_was_scaled_down_by_hand_says_so(directory: Directory, fake: FakeApi) -> None:
+def test_a_shard_that_was_scaled_down_by_hand_says_so(directory: MemberDiscovery, fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0, replicas=1))
     fake.put(f"{SETS}/sessions-s1", workload(1))
     for shard, ordinal in ((0, 0), (1, 0), (1, 1)):
         put(fake, pod(shard, ordinal))
-    facts = pod_facts(directory, MEMBERS)
-    assert trouble(facts) == ["sessions-s0-1: ScaledDown (StatefulSet sessions-s0 is scaled to 1 Pod instead of 2)"]
-    assert advice(facts) == ["run `pulumi up --refresh` to restore the StatefulSet"]
+    facts = read_pod_states(directory, MEMBERS)
+    assert describe_pod_problems(facts) == [
+        "sessions-s0-1: ScaledDown (StatefulSet sessions-s0 is scaled to 1 Pod instead of 2)"
+    ]
+    assert suggest_fixes(facts) == ["run `pulumi up --refresh` to restore the StatefulSet"]
     scheduled = {c.type: c for c in pod_conditions(facts)}["PodsScheduled"]
     assert scheduled.reason == "ScaledDown"
     # An `up` has had its turn to scale it: waiting won't help.
@@ -411,39 +415,41 @@ def test_a_shard_that_was_scaled_down_by_hand_says_so(directory: Directory, fake
     ],
 )
 def test_a_pod_that_lost_a_label_is_told_with_the_command_that_puts_it_back(
-    directory: Directory, fake: FakeApi, changed: dict[str, str | None], lacks: str
+    directory: MemberDiscovery, fake: FakeApi, changed: dict[str, str | None], lacks: str
 ) -> None:
     fake.put(f"{SETS}/sessions-s1", workload(1))
     put(fake, pod(1, 0), let_go(pod(1, 1), changed))
-    facts = pod_facts(directory, MEMBERS[2:])
-    assert trouble(facts) == [f"sessions-s1-1: NotSelected (the Pod lacks its StatefulSet's selector labels {lacks})"]
-    (todo,) = advice(facts)
+    facts = read_pod_states(directory, MEMBERS[2:])
+    assert describe_pod_problems(facts) == [
+        f"sessions-s1-1: NotSelected (the Pod lacks its StatefulSet's selector labels {lacks})"
+    ]
+    (todo,) = suggest_fixes(facts)
     assert f"`kubectl -n valkey label --overwrite pod sessions-s1-1 {lacks}`" in todo
 
 
-def test_pods_that_lost_the_same_label_take_one_command(directory: Directory, fake: FakeApi) -> None:
+def test_pods_that_lost_the_same_label_take_one_command(directory: MemberDiscovery, fake: FakeApi) -> None:
     for shard in range(2):
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard))
         put(fake, pod(shard, 0), let_go(pod(shard, 1)))
-    (todo,) = advice(pod_facts(directory, MEMBERS))
+    (todo,) = suggest_fixes(read_pod_states(directory, MEMBERS))
     assert "pod sessions-s0-1 sessions-s1-1 app.kubernetes.io/instance=sessions`" in todo
 
 
 def test_pods_whose_statefulset_was_deleted_around_them_are_not_told_to_be_gone(
-    directory: Directory, fake: FakeApi
+    directory: MemberDiscovery, fake: FakeApi
 ) -> None:
     """`kubectl delete statefulset --cascade=orphan`: they run on, with their data."""
     put(fake, let_go(pod(1, 0), {}), let_go(pod(1, 1), {}))
-    facts = with_orphans(directory.api, "valkey", "sessions", pod_facts(directory, MEMBERS[2:]))
+    facts = mark_orphans(directory.api, "valkey", "sessions", read_pod_states(directory, MEMBERS[2:]))
     why = "StatefulSet sessions-s1 does not exist; the Pod is orphaned and is not queried"
-    assert trouble(facts) == [f"sessions-s1-0, sessions-s1-1: NoStatefulSet ({why})"]
-    assert advice(facts) == [
+    assert describe_pod_problems(facts) == [f"sessions-s1-0, sessions-s1-1: NoStatefulSet ({why})"]
+    assert suggest_fixes(facts) == [
         "run `pulumi up --refresh` to restore the StatefulSet",
         "do not delete the orphaned Pods: the StatefulSet adopts them with their data",
     ]
     fake.remove(f"{PODS}/sessions-s1-1")
-    facts = with_orphans(directory.api, "valkey", "sessions", pod_facts(directory, MEMBERS[2:]))
-    assert "Pods without volumes restart empty" in advice(facts)[-1]
+    facts = mark_orphans(directory.api, "valkey", "sessions", read_pod_states(directory, MEMBERS[2:]))
+    assert "Pods without volumes restart empty" in suggest_fixes(facts)[-1]
 
 
 def _made_by_hand() -> dict[str, Any]:
@@ -460,26 +466,28 @@ def _on_its_way_out() -> dict[str, Any]:
 
 @pytest.mark.parametrize("made", [let_go(pod(0, 1), {}), _made_by_hand(), _on_its_way_out()])
 def test_no_label_is_missed_where_it_would_help_nothing(
-    directory: Directory, fake: FakeApi, made: dict[str, Any]
+    directory: MemberDiscovery, fake: FakeApi, made: dict[str, Any]
 ) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
     put(fake, made)
-    (fact,) = pod_facts(directory, [Member(0, 1)])
+    (fact,) = read_pod_states(directory, [Member(0, 1)])
     assert (fact.phase, fact.reason) == ("Absent", "")
 
 
-def test_who_may_not_read_a_pod_by_its_name_is_told_that_it_is_absent(directory: Directory, fake: FakeApi) -> None:
+def test_who_may_not_read_a_pod_by_its_name_is_told_that_it_is_absent(
+    directory: MemberDiscovery, fake: FakeApi
+) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
     put(fake, let_go(pod(0, 1)))
     fake.fault = lambda _method, path: 403 if path.endswith("/sessions-s0-1") else None
-    (fact,) = pod_facts(directory, [Member(0, 1)])
+    (fact,) = read_pod_states(directory, [Member(0, 1)])
     assert (fact.phase, fact.reason) == ("Absent", "")
 
 
-def test_a_pod_that_is_not_there_was_refused_by_no_scheduler(directory: Directory, fake: FakeApi) -> None:
+def test_a_pod_that_is_not_there_was_refused_by_no_scheduler(directory: MemberDiscovery, fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
     put(fake, pod(0))
-    scheduled = {c.type: c for c in pod_conditions(pod_facts(directory, MEMBERS[:2]))}["PodsScheduled"]
+    scheduled = {c.type: c for c in pod_conditions(read_pod_states(directory, MEMBERS[:2]))}["PodsScheduled"]
     assert (scheduled.reason, scheduled.message) == ("PodAbsent", "sessions-s0-1")
 
 
@@ -491,11 +499,11 @@ def node(name: str, ready: str, message: str = "") -> dict[str, Any]:
 def test_a_lost_node_is_the_cause_whatever_its_pods_still_say() -> None:
     healthy, gone = pod(0), pod(1)
     gone["metadata"]["deletionTimestamp"] = "2026-01-01T00:05:00Z"
-    facts = [facts_of(Member(0, 0), healthy, workload(0)), facts_of(Member(1, 0), gone, workload(1))]
-    told = on_lost_nodes(facts, [node("node1", "True"), node("node2", "Unknown", "Kubelet stopped posting status.")])
+    facts = [pod_state_of(Member(0, 0), healthy, workload(0)), pod_state_of(Member(1, 0), gone, workload(1))]
+    told = mark_lost_nodes(facts, [node("node1", "True"), node("node2", "Unknown", "Kubelet stopped posting status.")])
     why = "node node2 is NotReady since 2026-01-01T00:00:00Z: Kubelet stopped posting status"
-    assert trouble(told) == [f"sessions-s1-0: NodeNotReady ({why})"]
-    assert "node node2" in advice(told)[0]
+    assert describe_pod_problems(told) == [f"sessions-s1-0: NodeNotReady ({why})"]
+    assert "node node2" in suggest_fixes(told)[0]
     started = {c.type: c for c in pod_conditions(told)}["PodsStarted"]
     assert (started.status, started.reason) == (Status.FALSE, "NodeNotReady")
 
@@ -504,9 +512,9 @@ def test_a_lost_node_shows_in_its_pods_too_for_those_who_may_not_read_nodes() ->
     # The kubelet is silent: Kubernetes takes `Ready` from the Pod and leaves all else as it was.
     conditions = [{"type": "ContainersReady", "status": "True"}, {"type": "Ready", "status": "False"}]
     made = pod(1, conditions=conditions)
-    facts = facts_of(Member(1, 0), made, workload(1))
+    facts = pod_state_of(Member(1, 0), made, workload(1))
     assert (facts.reason, facts.message) == ("NodeNotReady", "node node2 is unreachable")
     made["spec"]["readinessGates"] = [{"conditionType": "a/gate"}]
-    assert facts_of(Member(1, 0), made, workload(1)).reason == ""
+    assert pod_state_of(Member(1, 0), made, workload(1)).reason == ""
     loading = [{"type": "ContainersReady", "status": "False"}, {"type": "Ready", "status": "False"}]
-    assert facts_of(Member(1, 0), pod(1, conditions=loading), workload(1)).reason == ""
+    assert pod_state_of(Member(1, 0), pod(1, conditions=loading), workload(1)).reason == ""

@@ -10,7 +10,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.kube.client import Api, Object
-from valkeyctl.kube.discovery import Directory, NamedDirectory, with_blank
+from valkeyctl.kube.discovery import MemberDiscovery, NamedMemberDiscovery, mark_members_without_data
 
 SPEC = replace(views.SPEC, formed=True)
 VIEW = absent(views.World(SPEC).view(), S21)
@@ -52,11 +52,14 @@ def test_who_has_no_pod_in_which_a_server_ran_has_nothing(
     if found is not None:
         fake.put(f"{PODS}/sessions-{S21}", found)
     at = (api, "valkey", "sessions")
-    directory = NamedDirectory(*at, SPEC.members) if named else Directory(*at)
-    assert with_blank(SPEC, VIEW, directory).blank == (frozenset({S21}) if blank else frozenset())
+    directory = NamedMemberDiscovery(*at, SPEC.members) if named else MemberDiscovery(*at)
+    assert mark_members_without_data(SPEC, VIEW, directory).without_data == (frozenset({S21}) if blank else frozenset())
 
 
 def test_on_a_volume_there_may_be_something_whatever_became_of_the_pod(api: Api, fake: FakeApi) -> None:
     persistent: Spec = replace(SPEC, persistent=True)
-    assert with_blank(persistent, VIEW, Directory(api, "valkey", "sessions")).blank == frozenset()
+    assert (
+        mark_members_without_data(persistent, VIEW, MemberDiscovery(api, "valkey", "sessions")).without_data
+        == frozenset()
+    )
     assert fake.seen == [], "nobody asks where it makes no difference"

@@ -7,7 +7,7 @@ from dataclasses import replace
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, silent, stray
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.endpointslices import ensure_endpoints, members_in, slice_path
+from valkeyctl.kube.endpointslices import ensure_endpoints, pods_in, slice_path
 from valkeyctl.kube.replication import EndpointUpdater
 
 
@@ -21,16 +21,16 @@ def test_nobody_is_led_to_a_stray_because_the_primary_is_silent_for_a_moment(fak
     )
 
     def writers_go_to() -> tuple[str, ...]:
-        return members_in(fake.objects[slice_path("valkey", "t-rw")])
+        return pods_in(fake.objects[slice_path("valkey", "t-rw")])
 
-    guide.follow(spec, world.view())
+    guide.update(spec, world.view())
     before = writers_go_to()
     assert before == (world.view().nodes[A].endpoint.pod,)
     stray(world, B)
     world.here[C].upstream = B
     world.settle()
     view = world.view()
-    guide.follow(spec, silent(view, A, for_s=1.0))
+    guide.update(spec, silent(view, A, for_s=1.0))
     assert writers_go_to() == before
-    guide.follow(spec, silent(view, A))
+    guide.update(spec, silent(view, A))
     assert writers_go_to() == (view.nodes[B].endpoint.pod,)

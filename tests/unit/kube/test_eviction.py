@@ -7,8 +7,8 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.kube.client import connect
-from valkeyctl.kube.errors import ApiBusy, ApiForbidden
-from valkeyctl.kube.pods import delete_now, evict
+from valkeyctl.kube.errors import ApiBusyError, ApiForbiddenError
+from valkeyctl.kube.pods import delete_pod, evict
 
 PATH = f"{PODS}/sessions-s0-1"
 
@@ -35,14 +35,14 @@ def test_a_budget_that_refuses_is_named(fake: FakeApi, uid: str) -> None:
 def test_another_pod_of_the_name_is_left_alone(fake: FakeApi, uid: str) -> None:
     api = connect(fake.kubeconfig, None)
     assert evict(api, "valkey", "sessions-s0-1", uid="another") == ""
-    delete_now(api, "valkey", "sessions-s0-1", uid="another")
+    delete_pod(api, "valkey", "sessions-s0-1", uid="another")
     assert PATH in fake.objects
-    delete_now(api, "valkey", "sessions-s0-1", uid=uid)
+    delete_pod(api, "valkey", "sessions-s0-1", uid=uid)
     assert PATH not in fake.objects
-    delete_now(api, "valkey", "sessions-s0-1", uid=uid)
+    delete_pod(api, "valkey", "sessions-s0-1", uid=uid)
 
 
-@pytest.mark.parametrize(("status", "kind"), [(403, ApiForbidden), (500, ApiBusy)])
+@pytest.mark.parametrize(("status", "kind"), [(403, ApiForbiddenError), (500, ApiBusyError)])
 def test_other_refusals_are_errors(fake: FakeApi, uid: str, status: int, kind: type[Exception]) -> None:
     fake.fault = lambda method, _path: status if method == "POST" else None
     with pytest.raises(kind):

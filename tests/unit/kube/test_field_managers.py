@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.ownership import drop_former_fields
+from valkeyctl.kube.ownership import prune_stale_managed_fields
 
 SET = "/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s0"
 REVISION = {"f:metadata": {"f:annotations": {"f:valkeyctl/revision": {}}}}
@@ -29,6 +29,6 @@ def test_a_name_whose_template_is_not_the_present_one_declares_nothing_more(
     workload = {"metadata": {"name": "sessions-s0", "managedFields": managers}, "spec": claims}
     applied = list[tuple[str, Any, str]]()
     monkeypatch.setattr(api, "apply", lambda path, body, manager: applied.append((path, body["spec"], manager)))
-    drop_former_fields(api, "valkey", [workload])
+    prune_stale_managed_fields(api, "valkey", [workload])
     # Kubernetes lets nobody take the claims out.
     assert applied == [(SET, claims, f"pulumi-kubernetes-{n}") for n in dropped]

@@ -12,7 +12,7 @@ import yaml
 
 from valkeyctl.kube import kubeconfig
 from valkeyctl.kube.errors import KubeconfigError
-from valkeyctl.kube.kubeconfig import Credentials, credentials_of, in_cluster, resolve
+from valkeyctl.kube.kubeconfig import CredentialCache, credentials_of, in_cluster, resolve
 
 
 def config(
@@ -147,7 +147,7 @@ def test_basic_authentication() -> None:
     assert credentials_of(target).current().authorization == "Basic " + base64.b64encode(b"u:p").decode()
 
 
-def plugin(tmp_path: Path, body: str, **spec: Any) -> Credentials:
+def plugin(tmp_path: Path, body: str, **spec: Any) -> CredentialCache:
     script = tmp_path / "plugin"
     script.write_text(f"#!{sys.executable}\nimport json, os, sys\n{body}\n")
     script.chmod(script.stat().st_mode | stat.S_IXUSR)

@@ -12,32 +12,32 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_lock_holder import holder_process
-from valkeyctl.dataplane.errors import Interrupted
+from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.errors import ApiError, ApiNotFound, LeaseHeld
+from valkeyctl.kube.errors import ApiError, ApiNotFoundError, LeaseHeldError
 from valkeyctl.kube.lock import (
     AGENT_ANNOTATION,
     HOLDER_ANNOTATION,
-    WISH_ANNOTATION,
-    AgentTurn,
-    Claim,
+    RELEASE_REQUEST_ANNOTATION,
+    AgentLock,
     Holder,
     Lease,
-    Timing,
+    LeaseRequest,
+    LockTiming,
     acquire,
     ensure_lease,
     hold,
-    holds_as_agent,
+    is_held_by_agent,
     this_process,
 )
 
 PATH = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
 OWNER = "acme/valkey/prod/sessions"
-FAST = Timing(duration_s=1, heartbeat_s=0.1, patience_s=0.3, poll_s=0.02)
+FAST = LockTiming(duration_s=1, heartbeat_s=0.1, wait_s=0.3, poll_s=0.02)
 
 
-def taken(api: Api, *, timing: Timing = FAST, holder: Holder | None = None, told: list[str] | None = None) -> Lease:
-    claim = Claim("valkey", "sessions", OWNER, holder or this_process("up of prod"), timing)
+def taken(api: Api, *, timing: LockTiming = FAST, holder: Holder | None = None, told: list[str] | None = None) -> Lease:
+    claim = LeaseRequest("valkey", "sessions", OWNER, holder or this_process("up of prod"), timing)
     lines = told if told is not None else []
     return acquire(api, claim, progress=lines.append)
 
@@ -115,7 +115,7 @@ def test_a_live_holder_keeps_it_and_is_named(api: Api, fake: FakeApi) -> None:
     foreign(fake)
     stop, told = threading.Event(), list[str]()
     thread = renewing(fake, stop)
-    with pytest.raises(LeaseHeld) as refused:
+    with pytest.raises(LeaseHeldError) as refused:
         taken(api, told=told)
     stop.set()
     thread.join()
@@ -149,7 +149,7 @@ def test_hold_keeps_a_lock_file_for_its_holder(api: Api, tmp_path: Path, monkeyp
     with hold(api, "valkey", "sessions", owner=OWNER, purpose="up") as lease:
         [file] = tmp_path.iterdir()
         assert lease.holder.token in file.name
-        assert not lease.holder.is_gone()
+        assert not lease.holder.is_dead()
     assert not file.exists()
 
 
@@ -180,7 +180,7 @@ def test_a_dead_holder_whose_annotation_belongs_to_another_identity_is_waited_fo
 def test_of_many_that_race_one_holds_at_a_time(api: Api, fake: FakeApi) -> None:
     inside, most, order = 0, 0, list[str]()
     lock = threading.Lock()
-    timing = Timing(duration_s=5, heartbeat_s=0.2, patience_s=20, poll_s=0.005)
+    timing = LockTiming(duration_s=5, heartbeat_s=0.2, wait_s=20, poll_s=0.005)
 
     def work(number: int) -> None:
         nonlocal inside, most
@@ -228,7 +228,7 @@ def test_one_that_somebody_annotated_is_still_held(api: Api, fake: FakeApi) -> N
 def test_one_that_was_taken_over_stops_the_work_and_is_not_given_back(api: Api, fake: FakeApi) -> None:
     lease = taken(api)
     foreign(fake, holder="bob@desk")
-    with pytest.raises(Interrupted, match="taken over by bob@desk"):
+    with pytest.raises(ReconcileInterruptedError, match="taken over by bob@desk"):
         _until_lost(lease)
     lease.release()
     assert spec(fake)["holderIdentity"] == "bob@desk"
@@ -237,7 +237,7 @@ def test_one_that_was_taken_over_stops_the_work_and_is_not_given_back(api: Api, 
 def test_one_that_was_deleted_stops_the_work(api: Api, fake: FakeApi) -> None:
     lease = taken(api)
     del fake.objects[PATH]
-    with pytest.raises(Interrupted, match="deleted"):
+    with pytest.raises(ReconcileInterruptedError, match="deleted"):
         _until_lost(lease)
     lease.release()
     assert PATH not in fake.objects
@@ -255,7 +255,7 @@ def test_one_that_cannot_be_renewed_stops_the_work_after_its_duration(api: Api, 
         asked.append(time.monotonic())
         lease.check()
 
-    with pytest.raises(Interrupted, match="could not be renewed for 1 s"):
+    with pytest.raises(ReconcileInterruptedError, match="could not be renewed for 1 s"):
         _until(check)
     assert time.monotonic() >= before + FAST.duration_s
     assert all(at < refused_since + FAST.duration_s for at in asked[:-1]), "none of those said no"
@@ -267,11 +267,11 @@ def test_waiting_ends_when_the_work_may_not_go_on(api: Api, fake: FakeApi) -> No
     foreign(fake, duration_s=60)
 
     def gone() -> None:
-        raise Interrupted("nobody waits for this")
+        raise ReconcileInterruptedError("nobody waits for this")
 
     with (
-        pytest.raises(Interrupted, match="nobody"),
-        hold(api, "valkey", "sessions", owner=OWNER, purpose="up", timing=FAST, may_go_on=gone),
+        pytest.raises(ReconcileInterruptedError, match="nobody"),
+        hold(api, "valkey", "sessions", owner=OWNER, purpose="up", timing=FAST, check_interrupted=gone),
     ):
         pass
 
@@ -297,14 +297,14 @@ def _until(check: Callable[[], None]) -> None:
 AGENTS = replace(FAST, duration_s=5)
 
 
-def turn(api: Api, pod: str = "sessions-s0-0") -> AgentTurn:
-    return AgentTurn(api, "valkey", "sessions", pod=pod, timing=AGENTS)
+def turn(api: Api, pod: str = "sessions-s0-0") -> AgentLock:
+    return AgentLock(api, "valkey", "sessions", pod=pod, timing=AGENTS)
 
 
 def test_an_agent_takes_a_lease_that_up_made_and_leaves_its_owner(api: Api, fake: FakeApi) -> None:
     ensure_lease(api, "valkey", "sessions", OWNER)
     ensure_lease(api, "valkey", "sessions", "somebody else")
-    lease = turn(api).take(after_others=True)
+    lease = turn(api).try_acquire(after_others=True)
     assert lease is not None
     lease.check()
     assert "agent sessions-s0-0" in str(spec(fake)["holderIdentity"])
@@ -314,18 +314,18 @@ def test_an_agent_takes_a_lease_that_up_made_and_leaves_its_owner(api: Api, fake
 
 
 def test_an_agent_makes_no_lease(api: Api) -> None:
-    with pytest.raises(ApiNotFound):
-        turn(api).take(after_others=True)
+    with pytest.raises(ApiNotFoundError):
+        turn(api).try_acquire(after_others=True)
 
 
 def test_an_agent_never_waits_for_a_holder_and_outlives_a_dead_one(api: Api, fake: FakeApi) -> None:
     foreign(fake, duration_s=1)
     mine = turn(api)
     began = time.monotonic()
-    assert mine.take(after_others=True) is None
+    assert mine.try_acquire(after_others=True) is None
     lease = None
     while lease is None:
-        lease = mine.take(after_others=True)
+        lease = mine.try_acquire(after_others=True)
         time.sleep(0.02)
     assert time.monotonic() - began >= 1.0
     lease.release()
@@ -335,8 +335,8 @@ def test_of_agents_that_look_in_turn_one_attends(api: Api, fake: FakeApi) -> Non
     ensure_lease(api, "valkey", "sessions", OWNER)
     one, other = turn(api), turn(api, "sessions-s1-0")
 
-    def attends(agent: AgentTurn) -> bool:
-        lease = agent.take(after_others=False)
+    def attends(agent: AgentLock) -> bool:
+        lease = agent.try_acquire(after_others=False)
         if lease is not None:
             lease.release()
         return lease is not None
@@ -349,7 +349,7 @@ def test_of_agents_that_look_in_turn_one_attends(api: Api, fake: FakeApi) -> Non
 
 def test_an_agent_gives_way_to_an_up_that_wishes(api: Api, fake: FakeApi) -> None:
     ensure_lease(api, "valkey", "sessions", OWNER)
-    agent = turn(api).take(after_others=True)
+    agent = turn(api).try_acquire(after_others=True)
     assert agent is not None
     told, stopped = list[str](), list[str]()
 
@@ -357,7 +357,7 @@ def test_an_agent_gives_way_to_an_up_that_wishes(api: Api, fake: FakeApi) -> Non
         while True:
             try:
                 agent.check()
-            except Interrupted as error:
+            except ReconcileInterruptedError as error:
                 stopped.append(str(error))
                 agent.release()
                 return
@@ -371,7 +371,7 @@ def test_an_agent_gives_way_to_an_up_that_wishes(api: Api, fake: FakeApi) -> Non
     assert "up of prod" in stopped[0]
     assert told[0].endswith("requested its release")
     assert spec(fake)["holderIdentity"] == lease.holder.identity
-    assert WISH_ANNOTATION not in fake.objects[PATH]["metadata"]["annotations"]
+    assert RELEASE_REQUEST_ANNOTATION not in fake.objects[PATH]["metadata"]["annotations"]
     lease.check()
     lease.release()
 
@@ -379,15 +379,15 @@ def test_an_agent_gives_way_to_an_up_that_wishes(api: Api, fake: FakeApi) -> Non
 def test_an_agent_leaves_a_lease_that_somebody_wishes_for(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("valkeyctl.kube.lock.WISH_KEPT_S", 0.5)
+    monkeypatch.setattr("valkeyctl.kube.lock.RELEASE_REQUEST_TTL_S", 0.5)
     ensure_lease(api, "valkey", "sessions", OWNER)
-    api.merge(PATH, {"metadata": {"annotations": {WISH_ANNOTATION: "ann@laptop"}}})
+    api.merge(PATH, {"metadata": {"annotations": {RELEASE_REQUEST_ANNOTATION: "ann@laptop"}}})
     mine = turn(api)
     began = time.monotonic()
-    assert mine.take(after_others=True) is None
+    assert mine.try_acquire(after_others=True) is None
     lease = None
     while lease is None:  # The wisher has died.
-        lease = mine.take(after_others=True)
+        lease = mine.try_acquire(after_others=True)
         time.sleep(0.02)
     assert time.monotonic() - began >= 0.5
     lease.check()
@@ -396,10 +396,10 @@ def test_an_agent_leaves_a_lease_that_somebody_wishes_for(
 
 def test_an_agent_that_does_not_stop_is_named_and_its_own_wish_is_no_sign_of_life(api: Api, fake: FakeApi) -> None:
     ensure_lease(api, "valkey", "sessions", OWNER)
-    agent = turn(api).take(after_others=True)
+    agent = turn(api).try_acquire(after_others=True)
     assert agent is not None
-    with pytest.raises(LeaseHeld, match="agent sessions-s0-0"):
-        taken(api, timing=replace(FAST, agent_patience_s=0.5))
+    with pytest.raises(LeaseHeldError, match="agent sessions-s0-0"):
+        taken(api, timing=replace(FAST, agent_wait_s=0.5))
     agent.release()
     # A dead agent's Lease: nothing but our wish changes it, and it runs out.
     ensure_lease(api, "valkey", "sessions", OWNER)
@@ -408,34 +408,34 @@ def test_an_agent_that_does_not_stop_is_named_and_its_own_wish_is_no_sign_of_lif
     fake.objects[PATH]["metadata"]["annotations"][AGENT_ANNOTATION] = dead.identity
     fake.objects[PATH]["spec"] = {"holderIdentity": dead.identity, "leaseDurationSeconds": 1}
     began = time.monotonic()
-    lease = taken(api, timing=replace(FAST, agent_patience_s=0.2))
+    lease = taken(api, timing=replace(FAST, agent_wait_s=0.2))
     assert time.monotonic() - began >= 1.0
     lease.release()
 
 
 def test_an_agent_holder_is_recognized_regardless_of_its_purpose_text(api: Api, fake: FakeApi) -> None:
     for purpose, by_agent in (("any text", True), ("agent sessions-s0-0", False)):
-        lease = acquire(api, Claim("valkey", "sessions", OWNER, this_process(purpose), FAST, by_agent=by_agent))
-        assert holds_as_agent(fake.objects[PATH]) is by_agent
+        lease = acquire(api, LeaseRequest("valkey", "sessions", OWNER, this_process(purpose), FAST, by_agent=by_agent))
+        assert is_held_by_agent(fake.objects[PATH]) is by_agent
         lease.release()
-        assert not holds_as_agent(fake.objects[PATH])
+        assert not is_held_by_agent(fake.objects[PATH])
 
 
 def test_two_ups_never_wish(api: Api, fake: FakeApi) -> None:
     lease = taken(api)
-    with pytest.raises(LeaseHeld):
+    with pytest.raises(LeaseHeldError):
         taken(api, holder=this_process("up of staging"))
-    assert WISH_ANNOTATION not in fake.objects[PATH]["metadata"]["annotations"]
+    assert RELEASE_REQUEST_ANNOTATION not in fake.objects[PATH]["metadata"]["annotations"]
     lease.check()
     lease.release()
 
 
 def test_a_wish_that_comes_with_the_release_does_not_keep_it(api: Api, fake: FakeApi) -> None:
     ensure_lease(api, "valkey", "sessions", OWNER)
-    mine = AgentTurn(api, "valkey", "sessions", pod="sessions-s0-0", timing=replace(AGENTS, heartbeat_s=60))
-    agent = mine.take(after_others=True)
+    mine = AgentLock(api, "valkey", "sessions", pod="sessions-s0-0", timing=replace(AGENTS, heartbeat_s=60))
+    agent = mine.try_acquire(after_others=True)
     assert agent is not None
-    api.merge(PATH, {"metadata": {"annotations": {WISH_ANNOTATION: "ann@laptop"}}})
+    api.merge(PATH, {"metadata": {"annotations": {RELEASE_REQUEST_ANNOTATION: "ann@laptop"}}})
     agent.release()
     assert not spec(fake)["holderIdentity"]
-    assert fake.objects[PATH]["metadata"]["annotations"][WISH_ANNOTATION] == "ann@laptop"
+    assert fake.objects[PATH]["metadata"]["annotations"][RELEASE_REQUEST_ANNOTATION] == "ann@laptop"

@@ -7,14 +7,14 @@ from tests.unit.kube.pod_builders import Object, pod, unschedulable
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.errors import ApiError
-from valkeyctl.kube.pods import Placement, PodFacts, facts_of, placement_of
+from valkeyctl.kube.pods import Placement, PodState, placement_of, pod_state_of
 
 ZONE = "topology.kubernetes.io/zone"
 NODES = {Member(0, 0): "node1", Member(1, 0): "node2", Member(2, 0): "node3"}
 
 
-def facts(*pods: Object) -> list[PodFacts]:
-    return [facts_of(Member(shard, 0), one, None) for shard, one in enumerate(pods)]
+def facts(*pods: Object) -> list[PodState]:
+    return [pod_state_of(Member(shard, 0), one, None) for shard, one in enumerate(pods)]
 
 
 def put_node(fake: FakeApi, name: str, zone: str = "") -> None:
@@ -28,7 +28,7 @@ def asked(fake: FakeApi) -> list[str]:
 def test_nodes_tell_their_zones_once_each_and_some_tell_none(api: Api, fake: FakeApi) -> None:
     put_node(fake, "node1", zone="north")
     put_node(fake, "node2")
-    two = [*facts(pod(0), pod(1), pod(2)), facts_of(Member(0, 1), pod(0, 1), None)]
+    two = [*facts(pod(0), pod(1), pod(2)), pod_state_of(Member(0, 1), pod(0, 1), None)]
     assert placement_of(api, two) == Placement({**NODES, Member(0, 1): "node1"}, {"node1": "north"}), "node3 has gone"
     assert asked(fake) == [f"/api/v1/nodes/node{number}" for number in (1, 2, 3)]
 
@@ -51,7 +51,7 @@ def test_pods_that_carry_the_zone_spare_the_right_to_read_nodes(api: Api, fake: 
 
 def test_without_that_right_only_names_of_nodes_are_known(api: Api, fake: FakeApi) -> None:
     fake.fault = lambda _method, path: 403 if "/nodes/" in path else None
-    assert placement_of(api, facts(pod(0), pod(1), pod(2))) == Placement(NODES, {}, may_read=False)
+    assert placement_of(api, facts(pod(0), pod(1), pod(2))) == Placement(NODES, {}, can_read_nodes=False)
 
 
 def test_that_nodes_cannot_be_asked_now_is_no_word_on_their_zones(api: Api, fake: FakeApi) -> None:

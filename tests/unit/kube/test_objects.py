@@ -13,17 +13,17 @@ from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube import status
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import ClusterSection, DesiredState
-from valkeyctl.kube.errors import ApiBusy, ApiConflict, ApiError, OwnedByOthers, SecretMissing
-from valkeyctl.kube.ownership import Foreign, Wanted, foreign, plural_of, refuse_foreign, remove_owned
-from valkeyctl.kube.secrets import ALPHABET, ensure_password, generate, read_credentials
+from valkeyctl.kube.errors import ApiBusyError, ApiConflictError, ApiError, OwnershipError, SecretMissingError
+from valkeyctl.kube.ownership import ForeignObject, ObjectRef, check_ownership, delete_owned, foreign_objects, plural_of
+from valkeyctl.kube.secrets import ALPHABET, ensure_password, generate_password, read_credentials
 from valkeyctl.kube.status import (
+    EventRecorder,
     InstanceStatus,
-    Recorder,
+    delete_runtime_objects,
     mark_destroying,
     parse_status,
     read_status,
-    record,
-    remove_traces,
+    record_event,
     write_status,
 )
 from valkeyctl.operations import namespaces
@@ -49,10 +49,10 @@ FULL = InstanceStatus(
     layout={"s0": "100-16383"},
     primaries={"s0": "sessions-s0-1"},
     server_version="9.1.2",
-    done=("s0-0: meet s0-1",),
+    applied_steps=("s0-0: meet s0-1",),
     failure="it did not work",
     formed=True,
-    declared=DesiredState(
+    desired=DesiredState(
         shards=1,
         replicas=1,
         port=6379,
@@ -97,7 +97,7 @@ def test_destroying_ends_where_the_namespace_is_gone(api: Api, fake: FakeApi) ->
 def test_the_status_of_another_owner_is_left_alone(api: Api, fake: FakeApi) -> None:
     fake.put(STATUS, owned(OTHER, data={"phase": "Ready"}))
     mark_destroying(api, "valkey", "sessions", OWNER)
-    remove_traces(api, "valkey", "sessions", [OWNER])
+    delete_runtime_objects(api, "valkey", "sessions", [OWNER])
     assert fake.objects[STATUS]["data"] == {"phase": "Ready"}
 
 
@@ -105,14 +105,14 @@ def test_traces_go_with_the_instance_and_again(api: Api, fake: FakeApi) -> None:
     fake.put(STATUS, owned(OWNER))
     fake.put(LEASE, owned(OTHER))
     for _ in range(2):
-        remove_traces(api, "valkey", "sessions", [OWNER, OTHER])
+        delete_runtime_objects(api, "valkey", "sessions", [OWNER, OTHER])
         assert fake.objects == {}
 
 
 @pytest.mark.parametrize("data", [None, {}, {"conditions": "{", "done": "[", "layout": "no"}])
 def test_a_garbled_status_reads_as_empty(data: dict[str, str] | None) -> None:
     known = parse_status({"metadata": {"name": "x"}, "data": data})
-    assert (known.conditions, known.layout, known.done, known.formed) == ((), {}, (), False)
+    assert (known.conditions, known.layout, known.applied_steps, known.formed) == ((), {}, (), False)
 
 
 # --- events ----------------------------------------------------------------------------------------------------------
@@ -130,8 +130,8 @@ def made(shard: int) -> dict[str, Any]:
 
 def test_saying_the_same_again_raises_a_count(api: Api, fake: FakeApi) -> None:
     for _ in range(3):
-        record(api, made(0), kind="Warning", reason="Failed", message="it broke")
-    record(api, made(0), kind="Warning", reason="Failed", message="it broke otherwise")
+        record_event(api, made(0), kind="Warning", reason="Failed", message="it broke")
+    record_event(api, made(0), kind="Warning", reason="Failed", message="it broke otherwise")
     assert sorted((e["message"], e["count"]) for e in _events(fake)) == [("it broke", 3), ("it broke otherwise", 1)]
     first = _events(fake)[0]
     assert first["involvedObject"]["uid"] == "uid-0"
@@ -139,7 +139,7 @@ def test_saying_the_same_again_raises_a_count(api: Api, fake: FakeApi) -> None:
 
 
 def test_step_events_go_to_the_given_shards_regardless_of_the_message(api: Api, fake: FakeApi) -> None:
-    recorder = Recorder(api, "valkey", "sessions", [made(0), made(1), made(2)])
+    recorder = EventRecorder(api, "valkey", "sessions", [made(0), made(1), made(2)])
     recorder.step("s2-1: replicate s2-0", {1})
     recorder.step("s0-0: meet s2-1", {0, 2})
     recorder.step("something about everything")
@@ -154,15 +154,15 @@ def test_step_events_go_to_the_given_shards_regardless_of_the_message(api: Api, 
 
 def test_events_are_bounded_and_never_stop_the_work(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(status, "MAX_EVENTS", 3)
-    recorder = Recorder(api, "valkey", "sessions", [made(0)])
+    recorder = EventRecorder(api, "valkey", "sessions", [made(0)])
     for number in range(10):
         recorder.step(f"s0-0: step {number}")
     assert len(_events(fake)) == 3
-    recorder.phase("Failed", "no", bad=True)
+    recorder.phase("Failed", "no", warning=True)
     assert len(_events(fake)) == 4, "how it ended is told all the same"
     fake.fault = lambda _method, _path: 403
-    other = Recorder(api, "valkey", "sessions", [made(0)])
-    other.phase("Failed", "no", bad=True)
+    other = EventRecorder(api, "valkey", "sessions", [made(0)])
+    other.phase("Failed", "no", warning=True)
     assert "403" not in other.failed
     assert other.failed
 
@@ -214,12 +214,12 @@ def test_no_new_password_is_made_while_servers_run_with_the_lost_one(api: Api, f
         )
 
     serve(fake, "Running", secret)
-    with pytest.raises(SecretMissing, match="a new one would lock out all clients") as refused:
+    with pytest.raises(SecretMissingError, match="a new one would lock out all clients") as refused:
         ensure()
     assert "exec sessions-s0-0 -c server -- cat /run/valkey/password" in str(refused.value)
     assert SECRET not in fake.objects
     put_secret(fake, OWNER)
-    with pytest.raises(SecretMissing, match="a new one would lock out all clients") as refused:
+    with pytest.raises(SecretMissingError, match="a new one would lock out all clients") as refused:
         ensure()
     # `kubectl create` refuses a Secret that is there.
     assert "kubectl -n valkey apply --server-side -f -\n" in str(refused.value)
@@ -248,7 +248,7 @@ def test_servers_that_are_going_away_keep_nobody_from_a_new_password(api: Api, f
 
 
 def test_passwords_differ() -> None:
-    assert len({generate() for _ in range(100)}) == 100
+    assert len({generate_password() for _ in range(100)}) == 100
 
 
 def test_a_missing_key_is_filled_and_other_keys_stay(api: Api, fake: FakeApi) -> None:
@@ -282,7 +282,7 @@ def test_a_secret_that_is_always_written_in_between_ends_in_an_error(api: Api, f
             put_secret(fake, OWNER)
 
     fake.fault = race
-    with pytest.raises(ApiConflict):
+    with pytest.raises(ApiConflictError):
         ensured(api)
 
 
@@ -290,7 +290,7 @@ def test_a_secret_that_is_always_written_in_between_ends_in_an_error(api: Api, f
 def test_a_secret_of_others_is_refused_and_not_touched(api: Api, fake: FakeApi, owner: str | None) -> None:
     put_secret(fake, owner, password=b"theirs")
     before = json.dumps(fake.objects[SECRET])
-    with pytest.raises(OwnedByOthers) as raised:
+    with pytest.raises(OwnershipError) as raised:
         ensured(api)
     assert json.dumps(fake.objects[SECRET]) == before
     assert (owner or "has no owner") in str(raised.value)
@@ -316,7 +316,7 @@ def test_a_missing_password_says_which_setting_names_it(api: Api, fake: FakeApi,
     data, told = MISSING[case]
     if data is not None:
         put_secret(fake, OWNER, **data)
-    with pytest.raises(SecretMissing) as raised:
+    with pytest.raises(SecretMissingError) as raised:
         read(api)
     assert told in str(raised.value)
     assert "auth.passwordSecret" in str(raised.value)
@@ -336,7 +336,7 @@ def test_of_a_generated_password_nobody_is_told_to_make_it(api: Api, fake: FakeA
     for present in (False, True):
         if present:
             fake.put(path, {"data": {}})
-        with pytest.raises(SecretMissing) as raised:
+        with pytest.raises(SecretMissingError) as raised:
             read_credentials(api, "valkey", reference, instance="sessions")
         told = str(raised.value)
         assert "auth.passwordSecret" not in told
@@ -344,48 +344,56 @@ def test_of_a_generated_password_nobody_is_told_to_make_it(api: Api, fake: FakeA
         assert "sessions-auth" in told
         assert "`pulumi up` to generate" in told
     # One of the user's own is the user's to make.
-    with pytest.raises(SecretMissing, match=r"auth\.passwordSecret.*Create the Secret"):
+    with pytest.raises(SecretMissingError, match=r"auth\.passwordSecret.*Create the Secret"):
         read_credentials(api, "valkey", {**reference, "secretName": "cache-auth"}, instance="sessions")
 
 
 # --- ownership -------------------------------------------------------------------------------------------------------
 
-CONFIG = Wanted("v1", "ConfigMap", "sessions-config")
+CONFIG = ObjectRef("v1", "ConfigMap", "sessions-config")
 
 
 def test_what_is_absent_or_ours_is_no_objection() -> None:
-    assert foreign([CONFIG], {}, [OWNER]) == []
-    assert foreign([CONFIG], {CONFIG: owned(OWNER)}, [OWNER]) == []
-    assert foreign([CONFIG], {CONFIG: owned(OTHER)}, [OWNER, OTHER]) == []
+    assert foreign_objects([CONFIG], {}, [OWNER]) == []
+    assert foreign_objects([CONFIG], {CONFIG: owned(OWNER)}, [OWNER]) == []
+    assert foreign_objects([CONFIG], {CONFIG: owned(OTHER)}, [OWNER, OTHER]) == []
 
 
 def test_what_has_no_owner_or_another_is_foreign() -> None:
-    assert foreign([CONFIG], {CONFIG: {"metadata": {}}}, [OWNER]) == [Foreign(CONFIG, "")]
-    assert foreign([CONFIG], {CONFIG: owned(OTHER)}, [OWNER]) == [Foreign(CONFIG, OTHER)]
+    assert foreign_objects([CONFIG], {CONFIG: {"metadata": {}}}, [OWNER]) == [ForeignObject(CONFIG, "")]
+    assert foreign_objects([CONFIG], {CONFIG: owned(OTHER)}, [OWNER]) == [ForeignObject(CONFIG, OTHER)]
     # An object without owner is nobody's, also where no owner is declared.
-    assert foreign([CONFIG], {CONFIG: {"metadata": {}}}, [OWNER, ""][:1]) == [Foreign(CONFIG, "")]
+    assert foreign_objects([CONFIG], {CONFIG: {"metadata": {}}}, [OWNER, ""][:1]) == [ForeignObject(CONFIG, "")]
 
 
 def test_a_claim_that_the_controller_made_for_a_statefulset_of_ours_is_ours() -> None:
     # Whoever deletes a claim by hand gets a new one with the next Pod, from the controller and without owner.
-    claim, bare = Wanted("v1", "PersistentVolumeClaim", "data-sessions-s0-1"), {"metadata": {}}
-    ours, theirs = (Wanted("apps/v1", "StatefulSet", name) for name in ("sessions-s0", "sessions-s0-1"))
-    assert foreign([claim, ours], {claim: bare, ours: owned(OWNER)}, [OWNER]) == []
-    assert foreign([claim, ours], {claim: owned(OTHER), ours: owned(OWNER)}, [OWNER]) == [Foreign(claim, OTHER)]
-    assert foreign([claim, ours], {claim: bare, ours: owned(OTHER)}, [OWNER, OTHER][:1])[:1] == [Foreign(claim, "")]
-    assert foreign([claim], {claim: bare}, [OWNER]) == [Foreign(claim, "")]
-    assert foreign([claim, theirs], {claim: bare, theirs: owned(OWNER)}, [OWNER]) == [Foreign(claim, "")]
-    config = Wanted("v1", "ConfigMap", "data-sessions-s0-1")
-    assert foreign([config, ours], {config: bare, ours: owned(OWNER)}, [OWNER]) == [Foreign(config, "")]
+    claim, bare = ObjectRef("v1", "PersistentVolumeClaim", "data-sessions-s0-1"), {"metadata": {}}
+    ours, theirs = (ObjectRef("apps/v1", "StatefulSet", name) for name in ("sessions-s0", "sessions-s0-1"))
+    assert foreign_objects([claim, ours], {claim: bare, ours: owned(OWNER)}, [OWNER]) == []
+    assert foreign_objects([claim, ours], {claim: owned(OTHER), ours: owned(OWNER)}, [OWNER]) == [
+        ForeignObject(claim, OTHER)
+    ]
+    assert foreign_objects([claim, ours], {claim: bare, ours: owned(OTHER)}, [OWNER, OTHER][:1])[:1] == [
+        ForeignObject(claim, "")
+    ]
+    assert foreign_objects([claim], {claim: bare}, [OWNER]) == [ForeignObject(claim, "")]
+    assert foreign_objects([claim, theirs], {claim: bare, theirs: owned(OWNER)}, [OWNER]) == [ForeignObject(claim, "")]
+    config = ObjectRef("v1", "ConfigMap", "data-sessions-s0-1")
+    assert foreign_objects([config, ours], {config: bare, ours: owned(OWNER)}, [OWNER]) == [ForeignObject(config, "")]
 
 
 def test_foreign_objects_are_named_with_what_to_do_and_nothing_is_written(api: Api, fake: FakeApi) -> None:
     fake.put(f"{NAMESPACE}/configmaps/sessions-config", {})
     fake.put("/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s1", owned(OTHER))
     fake.put(f"{NAMESPACE}/configmaps/unrelated", {})
-    wanted = [CONFIG, Wanted("apps/v1", "StatefulSet", "sessions-s0"), Wanted("apps/v1", "StatefulSet", "sessions-s1")]
-    with pytest.raises(OwnedByOthers) as raised:
-        refuse_foreign(api, "valkey", wanted, [OWNER])
+    wanted = [
+        CONFIG,
+        ObjectRef("apps/v1", "StatefulSet", "sessions-s0"),
+        ObjectRef("apps/v1", "StatefulSet", "sessions-s1"),
+    ]
+    with pytest.raises(OwnershipError) as raised:
+        check_ownership(api, "valkey", wanted, [OWNER])
     told = str(raised.value)
     assert "ConfigMap sessions-config (no owner)" in told
     assert f"StatefulSet sessions-s1 (owned by {OTHER})" in told
@@ -402,12 +410,12 @@ def test_of_what_an_interrupted_run_left_only_ours_is_removed(api: Api, fake: Fa
     fake.put(others, owned(OTHER))
     # Deleted a moment ago: nothing has left it, and its Pods still stop.
     fake.put(going, {"metadata": {**owned(OWNER)["metadata"], "deletionTimestamp": "2026-01-01T00:00:00Z"}})
-    wanted = [CONFIG, *(Wanted("apps/v1", "StatefulSet", f"sessions-s{shard}") for shard in (0, 1, 2))]
-    assert remove_owned(api, "valkey", wanted, [OWNER]) == [wanted[1]]
+    wanted = [CONFIG, *(ObjectRef("apps/v1", "StatefulSet", f"sessions-s{shard}") for shard in (0, 1, 2))]
+    assert delete_owned(api, "valkey", wanted, [OWNER]) == [wanted[1]]
     assert ours not in fake.objects
     assert others in fake.objects
     assert going in fake.objects
-    assert remove_owned(api, "valkey", wanted, [OWNER]) == []
+    assert delete_owned(api, "valkey", wanted, [OWNER]) == []
 
 
 def test_an_unusual_kind_is_looked_up(api: Api) -> None:
@@ -511,7 +519,7 @@ def test_ours_stays_where_the_api_server_is_too_busy_to_list_claims(
     fake.put(NAMESPACE, owned(OWNER))
     fake.put(f"{NAMESPACE}/persistentvolumeclaims/data-0", owned(OWNER))
     fake.fault = lambda _method, path: 429 if path == "/api/v1" else None
-    with pytest.raises(ApiBusy):
+    with pytest.raises(ApiBusyError):
         delete_namespace(api, "valkey", OWNER, print, wait_s=0)
     assert NAMESPACE in fake.objects
 

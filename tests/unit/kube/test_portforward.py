@@ -20,7 +20,14 @@ from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.client import Api, connect
 from valkeyctl.kube.errors import KubeconfigError
-from valkeyctl.kube.portforward import ForwardDialer, TlsStream, TunnelClosed, TunnelError, dialer_for, open_tunnel
+from valkeyctl.kube.portforward import (
+    PortForwardDialer,
+    TlsStream,
+    TunnelClosedError,
+    TunnelError,
+    dialer_for,
+    open_tunnel,
+)
 
 PONG_SERVER = Endpoint(Member(0, 0), "sessions-s0-0", "sessions-s0-0.sessions-headless.valkey.svc", "10.0.0.1")
 
@@ -139,8 +146,8 @@ def test_what_the_kubelet_says_is_told_to_a_person_where_it_is_read(said: str, t
         session.receive()
 
     with serving(behave) as server:
-        with pytest.raises(errors.ConnectFailed) as raised:
-            ForwardDialer(api_of(server), "valkey", RIGHT).dial(PONG_SERVER, 2)
+        with pytest.raises(errors.ConnectFailedError) as raised:
+            PortForwardDialer(api_of(server), "valkey", RIGHT).dial(PONG_SERVER, 2)
         assert str(raised.value) == f"sessions-s0-0 (10.0.0.1:6379): {told}"
 
 
@@ -148,9 +155,9 @@ def test_an_api_server_that_is_away_is_not_taken_for_a_server_that_is() -> None:
     cluster = {"name": "k", "cluster": {"server": "http://127.0.0.1:1"}}
     config = {"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "k"}}], "clusters": [cluster]}
     with pytest.raises(
-        errors.ConnectFailed, match="port-forward: the API server cannot be reached: Connection refused"
+        errors.ConnectFailedError, match="port-forward: the API server cannot be reached: Connection refused"
     ):
-        ForwardDialer(connect(json.dumps(config), None), "valkey", RIGHT).dial(PONG_SERVER, 2)
+        PortForwardDialer(connect(json.dumps(config), None), "valkey", RIGHT).dial(PONG_SERVER, 2)
 
 
 def test_a_pod_that_dies_ends_the_stream_at_once() -> None:
@@ -164,7 +171,7 @@ def test_a_pod_that_dies_ends_the_stream_at_once() -> None:
         began = time.monotonic()
         assert tunnel.recv(10) == b""
         assert time.monotonic() - began < TIMEOUT_S
-        with pytest.raises(TunnelClosed):
+        with pytest.raises(TunnelClosedError):
             tunnel.sendall(b"PING\r\n")
         tunnel.close()
 
@@ -180,7 +187,7 @@ def test_a_close_frame_ends_the_stream() -> None:
         tunnel = open_tunnel(api_of(server), "valkey", "p", 6379, 5)
         assert tunnel.recv(10) == b"last"
         assert tunnel.recv(10) == b""
-        with pytest.raises(TunnelClosed):
+        with pytest.raises(TunnelClosedError):
             tunnel.sendall(b"x")
 
 
@@ -294,7 +301,7 @@ def _valkey_like(session: Session) -> None:
 
 def test_a_client_speaks_through_it_and_its_end_is_a_typed_error() -> None:
     with serving(_valkey_like) as server:
-        dialer = ForwardDialer(api_of(server), "valkey", RIGHT)
+        dialer = PortForwardDialer(api_of(server), "valkey", RIGHT)
         client = dialer.dial(PONG_SERVER, LONG_WAIT_S)
         assert client.ping()
         began = time.monotonic()
@@ -305,15 +312,15 @@ def test_a_client_speaks_through_it_and_its_end_is_a_typed_error() -> None:
 
 def test_a_wrong_password_is_refused_without_being_shown() -> None:
     with serving(_valkey_like) as server:
-        dialer = ForwardDialer(api_of(server), "valkey", WRONG)
-        with pytest.raises(errors.AuthFailed) as raised:
+        dialer = PortForwardDialer(api_of(server), "valkey", WRONG)
+        with pytest.raises(errors.AuthFailedError) as raised:
             dialer.dial(PONG_SERVER, 2)
         assert "wr0ng-secret" not in f"{raised.value}{dialer!r}"
 
 
 def test_many_at_once() -> None:
     with serving(_valkey_like) as server:
-        dialer = ForwardDialer(api_of(server), "valkey", RIGHT)
+        dialer = PortForwardDialer(api_of(server), "valkey", RIGHT)
         answers: list[object] = []
 
         def one() -> None:

@@ -9,8 +9,8 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.kube.client import Follow, connect
-from valkeyctl.kube.errors import ApiForbidden, ApiUnreachable, KubeError
+from valkeyctl.kube.client import ObjectWatch, connect
+from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError, KubeError
 
 COLLECTION = "/api/v1/namespaces/valkey/configmaps"
 PATH = f"{COLLECTION}/one"
@@ -24,15 +24,15 @@ class Follower:
         self.told: list[Any] = []
         self.failures: list[KubeError] = []
         self.recoveries = 0
-        self.follow = Follow(
+        self.follow = ObjectWatch(
             connect(fake.kubeconfig, None),
             COLLECTION,
             "one",
-            seen=lambda found: self.told.append(found and found["data"]["n"]),
-            failed=self.failures.append,
-            well=self._well,
-            lasts_s=(lasts_s, lasts_s),
-            pause_s=(0.05, 0.2),
+            on_change=lambda found: self.told.append(found and found["data"]["n"]),
+            on_error=self.failures.append,
+            on_recovery=self._well,
+            duration_s=(lasts_s, lasts_s),
+            backoff_s=(0.05, 0.2),
         )
         self.thread = threading.Thread(target=self.follow.run, daemon=True)
         self.thread.start()
@@ -137,7 +137,7 @@ def test_one_that_is_gone_altogether_is_an_error_and_no_absence(fake: FakeApi) -
     follower = Follower(fake)
     eventually(lambda: follower.told == [1])
     fake.close()
-    eventually(lambda: any(isinstance(error, ApiUnreachable) for error in follower.failures))
+    eventually(lambda: any(isinstance(error, ApiUnreachableError) for error in follower.failures))
     assert follower.told == [1]
     follower.follow.stop()
 
@@ -147,7 +147,7 @@ def test_without_the_right_it_asks_once_a_minute(fake: FakeApi) -> None:
     follower = Follower(fake)
     eventually(lambda: follower.failures)
     time.sleep(0.5)
-    assert [type(error) for error in follower.failures] == [ApiForbidden]
+    assert [type(error) for error in follower.failures] == [ApiForbiddenError]
     follower.follow.stop()
     follower.thread.join(SOON_S)
     assert not follower.thread.is_alive()

@@ -6,19 +6,19 @@ from dataclasses import dataclass, field, replace
 
 from tests.unit.dataplane.cluster.views import formed
 from tests.unit.dataplane.cluster.world import Unsafe, World
-from valkeyctl.dataplane.cluster.plan import Plan, plan
-from valkeyctl.dataplane.cluster.rollout import plan_roles, upgraded_first
+from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
+from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.operations.rollout_plan import (
     Finished,
     ObservedCluster,
     Replace,
+    RolloutOptions,
     RolloutPod,
     RolloutStep,
     SwitchPrimaries,
-    Terms,
     plan_rollout,
 )
 
@@ -36,7 +36,7 @@ class Scene:
     spec: Spec
     world: World
     pods: dict[Member, RolloutPod]
-    terms: Terms = field(default_factory=Terms)
+    terms: RolloutOptions = field(default_factory=RolloutOptions)
     replaced: list[Member] = field(default_factory=list[Member])
     moved: list[Member] = field(default_factory=list[Member])
 
@@ -50,16 +50,16 @@ class Scene:
         self.spec = replace(spec, leaving=self.world.spec.leaving)
         self.pods = {m: RolloutPod(m, outdated=self.world.at(m).version != version) for m in spec.members}
 
-    def plan(self) -> Plan:
+    def plan(self) -> ClusterPlan:
         """Return the data plane's plan as it is computed during a rolling update."""
         view, outdated = self.world.view(), any(pod.outdated for pod in self.pods.values())
-        return plan(replace(upgraded_first(self.spec, view, outdated=outdated), primaries={}), view)
+        return plan(replace(defer_migration_until_upgraded(self.spec, view, outdated=outdated), primaries={}), view)
 
     def heal(self) -> None:
         """Simulate a reconcile: apply the plan until it has no more steps."""
         for _ in range(MOST_STEPS):
             next_plan = self.plan()
-            if not isinstance(next_plan, Round) or not next_plan.actions:
+            if not isinstance(next_plan, Steps) or not next_plan.actions:
                 break
             for step in next_plan.actions:
                 self.world.take(step)
@@ -79,7 +79,7 @@ class Scene:
                 self.world.check()
         elif isinstance(step, SwitchPrimaries):
             wanted = replace(self.spec, primaries=step.primaries)
-            while isinstance(next_plan := plan_roles(wanted, self.world.view()), Round) and next_plan.actions:
+            while isinstance(next_plan := plan_roles(wanted, self.world.view()), Steps) and next_plan.actions:
                 for action in next_plan.actions:
                     self.world.take(action)
                 self.world.settle()
@@ -115,4 +115,4 @@ class Scene:
 def scene(spec: Spec, *, parallel: int = 1, outdated: bool = True, version: str = "9.1.2") -> Scene:
     world = formed(replace(spec, primaries={}, persistent=False), version=version)
     pods = {member: RolloutPod(member, outdated=outdated) for member in spec.members}
-    return Scene(spec, world, pods, Terms(parallel))
+    return Scene(spec, world, pods, RolloutOptions(parallel))

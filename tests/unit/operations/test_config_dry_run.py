@@ -9,7 +9,7 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.pod_builders import waiting
 from tests.unit.operations.fake_dry_run_node import JOBS, TrialNode, ended
-from valkeyctl.dataplane.errors import Interrupted
+from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.kube.client import Api
 from valkeyctl.operations import config_check as trials
 from valkeyctl.operations.config_check import DryRun, Outcome, run_dry_run_job
@@ -76,9 +76,9 @@ def test_a_pod_that_never_starts_is_not_waited_for_for_ever(
 
 def test_it_ends_with_whom_it_works_for_and_leaves_nothing(api: Api, fake: FakeApi) -> None:
     def gone(_line: str) -> None:
-        raise Interrupted("pulumi has ended")
+        raise ReconcileInterruptedError("pulumi has ended")
 
-    with pytest.raises(Interrupted):
+    with pytest.raises(ReconcileInterruptedError):
         run_dry_run_job(api, trial(), gone)
     assert ("POST", JOBS) in fake.seen
     assert not any(path.startswith(JOBS) for path in fake.objects)

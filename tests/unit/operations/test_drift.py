@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Round
+from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Steps
 from valkeyctl.operations.topology.base import Observation, PartialPlan, data_loss_blocker
 
 GONE, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: true`."), Blocked("a stranger", "")
@@ -14,7 +14,7 @@ GONE, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: true`."
     ("alone", "consenting", "expected"),
     [
         (GONE, Done(), GONE),
-        (Round((), (), GONE), Round(()), GONE),
+        (Steps((), (), GONE), Steps(()), GONE),
         (OTHER, OTHER, None),
         (Done(), Done(), None),
     ],

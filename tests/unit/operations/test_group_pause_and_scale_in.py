@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, change, formed, gone
-from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.plan import Switchover
 from valkeyctl.operations.pause import group_in_sync, plan_group_pause
@@ -20,7 +20,7 @@ def behind(view: ReplicationView, by_bytes: int) -> ReplicationView:
 
 
 def waits(what: object) -> list[str]:
-    assert isinstance(what, Round), what
+    assert isinstance(what, Steps), what
     assert what.actions == ()
     return [wait.describe() for wait in what.waits]
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from pulumi.runtime import rpc
 
-from valkeyctl.operations.preview import describe_config_changes, describe_sentinel_changes, foretell
+from valkeyctl.operations.preview import describe_changes, describe_config_changes, describe_sentinel_changes
 
 
 def limited(maxmemory: int, policy: str = "noeviction") -> dict[str, Any]:
@@ -28,7 +28,7 @@ def limited(maxmemory: int, policy: str = "noeviction") -> dict[str, Any]:
     ],
 )
 def test_less_is_told(olds: dict[str, Any], news: dict[str, Any], told: str) -> None:
-    (line,) = foretell(olds, news)
+    (line,) = describe_changes(olds, news)
     assert told in line
 
 
@@ -45,7 +45,7 @@ def test_less_is_told(olds: dict[str, Any], news: dict[str, Any], told: str) -> 
     ids=["new", "as it was", "more", "no limit any more", "unknown", "not declared"],
 )
 def test_nothing_else_is(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    assert list(foretell(olds, news)) == []
+    assert list(describe_changes(olds, news)) == []
 
 
 def sized(replicas: Any, shards: Any = 3.0, **more: Any) -> dict[str, Any]:
@@ -64,7 +64,7 @@ def sized(replicas: Any, shards: Any = 3.0, **more: Any) -> dict[str, Any]:
     ],
 )
 def test_new_copies_are_told(olds: dict[str, Any], news: dict[str, Any], told: str) -> None:
-    (line,) = (line for line in foretell(olds, news) if line.startswith("add "))
+    (line,) = (line for line in describe_changes(olds, news) if line.startswith("add "))
     assert told in line
 
 
@@ -80,7 +80,7 @@ def test_new_copies_are_told(olds: dict[str, Any], news: dict[str, Any], told: s
     ids=["new", "fewer", "more shards", "unknown", "paused"],
 )
 def test_no_new_copies_are_not(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    assert list(foretell(olds, news)) == []
+    assert list(describe_changes(olds, news)) == []
 
 
 @pytest.mark.parametrize(
@@ -110,7 +110,7 @@ def test_no_new_copies_are_not(olds: dict[str, Any], news: dict[str, Any]) -> No
     ],
 )
 def test_what_the_instance_becomes_is_told(olds: dict[str, Any], news: dict[str, Any], told: str) -> None:
-    (line,) = foretell(olds, news)
+    (line,) = describe_changes(olds, news)
     assert re.fullmatch(told, line)
 
 
@@ -125,7 +125,7 @@ def test_what_the_instance_becomes_is_told(olds: dict[str, Any], news: dict[str,
     ids=["as it was", "an image that tells none", "one that told none", "unknown"],
 )
 def test_what_stays_or_is_not_known_is_not(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    assert list(foretell(olds, news)) == []
+    assert list(describe_changes(olds, news)) == []
 
 
 def having(live: Any = None, restart: Any = None, **more: Any) -> dict[str, Any]:

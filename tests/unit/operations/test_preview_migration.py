@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from pulumi.runtime import rpc
 
-from valkeyctl.dataplane.progress import MB, Weight
+from valkeyctl.dataplane.progress import MB, SlotSizes
 from valkeyctl.dataplane.slots import SlotSet, describe_layout, planned_layout
 from valkeyctl.operations.preview import describe_migration, describe_misplaced_slots, planned_moves
 
@@ -21,8 +21,8 @@ def props(*layout: SlotSet) -> dict[str, Any]:
     return {"layout": describe_layout(layout)}
 
 
-def held(slots: SlotSet, **more: Any) -> Weight:
-    return Weight(dict.fromkeys(slots, 2), dict.fromkeys(slots, 0.1 * MB), **more)
+def held(slots: SlotSet, **more: Any) -> SlotSizes:
+    return SlotSizes(dict.fromkeys(slots, 2), dict.fromkeys(slots, 0.1 * MB), **more)
 
 
 def test_a_scale_out_is_told_with_what_moves() -> None:
@@ -45,7 +45,7 @@ def test_a_scale_in_is_told_with_what_the_leaving_shard_holds() -> None:
 def test_what_cannot_be_asked_is_told_as_unknown() -> None:
     before, after = props(*THREE), props(*FOUR)
     assert describe_migration(before, after) == f"{OUT} (size unknown: the servers did not respond); {COUNTS}"
-    assert describe_migration(before, after, Weight(unknown=FOUR[3])) == (
+    assert describe_migration(before, after, SlotSizes(unknown=FOUR[3])) == (
         f"{OUT} (size unknown: their primaries did not respond); {COUNTS}"
     )
     silent = THREE[1] & FOUR[3]
@@ -63,7 +63,7 @@ def test_what_an_interrupted_up_has_moved_already_is_told() -> None:
 
 
 def test_of_many_shards_the_first_are_told() -> None:
-    told = describe_migration(props(*planned_layout(3)), props(*planned_layout(12, planned_layout(3))), Weight())
+    told = describe_migration(props(*planned_layout(3)), props(*planned_layout(12, planned_layout(3))), SlotSizes())
     assert told.startswith("scale out 3 -> 12 shards: migrate 12,286 slots; slots per shard: s0 5461 -> 1366, ")
     assert told.endswith("s7 0 -> 1365 and 4 more")
 
@@ -82,16 +82,16 @@ def test_one_slot_is_one_slot() -> None:
 )
 def test_what_moves_nothing_or_is_not_known_is_not_told(before: dict[str, Any], after: dict[str, Any]) -> None:
     assert not planned_moves(before, after)
-    assert describe_migration(before, after, Weight()) == ""
+    assert describe_migration(before, after, SlotSizes()) == ""
 
 
 def test_slots_that_are_elsewhere_than_declared_are_told_too() -> None:
     assert describe_misplaced_slots(held(SlotSet.span(0, 9))) == (
         "restore the slot layout: migrate 10 slots (20 keys, about 1 MB)"
     )
-    assert describe_misplaced_slots(Weight()) == ""
+    assert describe_misplaced_slots(SlotSizes()) == ""
 
 
 @pytest.mark.parametrize(("keys", "contents"), [(0, "(no keys)"), (1, "(1 key, less than 1 MB)")])
 def test_empty_and_nearly_empty_slots_are_described(keys: int, contents: str) -> None:
-    assert describe_misplaced_slots(Weight({3: keys}, {3: 70.0 * keys})).endswith(contents)
+    assert describe_misplaced_slots(SlotSizes({3: keys}, {3: 70.0 * keys})).endswith(contents)

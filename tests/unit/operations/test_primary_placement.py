@@ -13,8 +13,8 @@ from tests.unit.dataplane.cluster.views import absent, change, formed
 from tests.unit.operations.rollout_world import spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Done, Round
-from valkeyctl.dataplane.steps import Switchover
+from valkeyctl.dataplane.plan import Done, Steps
+from valkeyctl.dataplane.steps import ClusterSwitchover
 from valkeyctl.dataplane.view import ReplicaLink
 from valkeyctl.kube.pods import Placement
 from valkeyctl.operations.primary_placement import ShardRoles, spread, with_spread_primaries
@@ -214,8 +214,8 @@ def test_the_specification_names_who_is_to_be_primary_and_handovers_get_there() 
         spec = with_spread_primaries(SPEC, world.view(), placement, prefer_zero=False)
         if isinstance(what := plan(spec, world.view()), Done):
             break
-        assert isinstance(what, Round)
-        handed = [step for step in what.actions if isinstance(step, Switchover)]
+        assert isinstance(what, Steps)
+        handed = [step for step in what.actions if isinstance(step, ClusterSwitchover)]
         assert len(handed) == 1
         world.take(handed[0])
         world.settle()
@@ -239,6 +239,6 @@ def test_a_role_that_is_named_moves_there_and_the_others_are_spread_around_it() 
 
 def test_no_role_is_spread_to_who_would_refuse_writes() -> None:
     view = formed(SPEC).view()
-    full = change(view, Member(1, 1), disk_trouble="the last AOF write failed")
+    full = change(view, Member(1, 1), disk_problem="the last AOF write failed")
     assert with_spread_primaries(SPEC, view, at(ON_A), prefer_zero=False).primaries[1] == 1
     assert with_spread_primaries(SPEC, full, at(ON_A), prefer_zero=False).primaries[1] == 0

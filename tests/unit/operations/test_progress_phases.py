@@ -14,7 +14,7 @@ from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.operations.progress import PhaseLog, ProgressReporter
-from valkeyctl.operations.props import Place
+from valkeyctl.operations.props import InstanceRef
 
 OLD, NEW, REPLICA = Member(0, 0), Member(1, 0), Member(1, 1)
 ALL, MOVED = SlotSet.span(0, 16383), SlotSet.span(0, 4095)
@@ -26,10 +26,10 @@ class Run:
     def __init__(self) -> None:
         self.now, self.engine = 0.0, Mock()
         self.phases = PhaseLog(lambda: self.now)
-        place = Place("valkey", "sessions")
+        place = InstanceRef("valkey", "sessions")
         self.reporter = ProgressReporter(Mock(), place, self.engine, Mock(), Deadline(0.0), phases=self.phases)
 
-    def apply(self, at: float, *actions: steps.AtMember) -> None:
+    def apply(self, at: float, *actions: steps.BaseStep) -> None:
         self.now = at
         self.reporter.progress(Progress("working", new=tuple(action.completed() for action in actions)))
 
@@ -52,8 +52,8 @@ def run() -> Run:
 
 def test_a_scale_out_prints_one_line_per_phase_and_records_every_step(run: Run) -> None:
     run.observe({OLD: ALL}, isolated=(NEW, REPLICA))
-    run.apply(0.0, steps.Introduce(OLD, NEW), steps.Introduce(OLD, REPLICA), steps.Remind(OLD, NEW))
-    run.apply(1.2, steps.Replicate(REPLICA, NEW, "id"))
+    run.apply(0.0, steps.Meet(OLD, NEW), steps.Meet(OLD, REPLICA), steps.Announce(OLD, NEW))
+    run.apply(1.2, steps.ClusterReplicate(REPLICA, NEW, "id"))
     run.apply(1.5, steps.MigrateSlots(OLD, NEW, "id", MOVED))
     run.observe({OLD: ALL - MOVED})
     run.observe({OLD: ALL - MOVED, NEW: MOVED})
@@ -62,13 +62,13 @@ def test_a_scale_out_prints_one_line_per_phase_and_records_every_step(run: Run) 
         "attached 1 replica (0.3s)",
         "migrated 4,096 slots to shard 1 (1m10s)",
     ]
-    assert run.engine.debug.call_count == len(run.reporter.status.done) == 5
+    assert run.engine.debug.call_count == len(run.reporter.status.applied_steps) == 5
 
 
 def test_a_rollout_is_one_phase_that_includes_the_rejoining_of_its_pods(run: Run) -> None:
-    switchover = steps.Switchover(REPLICA, NEW)
+    switchover = steps.ClusterSwitchover(REPLICA, NEW)
     run.phases.add_replaced([REPLICA])
-    run.apply(2.0, steps.Introduce(OLD, REPLICA), steps.Forget(OLD, "id", "old"), steps.Replicate(REPLICA, NEW, "id"))
+    run.apply(2.0, steps.Meet(OLD, REPLICA), steps.Forget(OLD, "id", "old"), steps.ClusterReplicate(REPLICA, NEW, "id"))
     assert run.ready(3.0, more_to_do=True) == []
     run.apply(3.0, switchover)
     run.phases.add_replaced([NEW])

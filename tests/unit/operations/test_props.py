@@ -6,7 +6,7 @@ import pytest
 from pulumi.runtime import rpc
 
 from valkeyctl.dataplane.model import Migration
-from valkeyctl.operations.props import changed, declaration_of, is_unknown, place_of
+from valkeyctl.operations.props import changed, instance_ref_of, is_unknown, parse_inputs
 from valkeyctl.providers import pulumi_compat
 
 PROPS: dict[str, Any] = {
@@ -27,7 +27,7 @@ PROPS: dict[str, Any] = {
 
 
 def test_floats_become_whole_numbers() -> None:
-    declaration = declaration_of(PROPS)
+    declaration = parse_inputs(PROPS)
     assert (declaration.shards, declaration.replicas, declaration.port) == (3, 1, 6379)
     assert isinstance(declaration.shards, int)
     assert [len(slots) for slots in declaration.layout] == [5461, 5461, 5462]
@@ -38,23 +38,23 @@ def test_floats_become_whole_numbers() -> None:
 
 
 def test_what_is_missing_has_its_default() -> None:
-    declaration = declaration_of({k: PROPS[k] for k in ("shards", "replicas", "layout")})
+    declaration = parse_inputs({k: PROPS[k] for k in ("shards", "replicas", "layout")})
     assert (declaration.port, declaration.timeout_s, declaration.credentials) == (6379, 600.0, None)
     assert not declaration.spread_primaries
     assert not declaration.prefer_ordinal_zero
     assert declaration.spec.node_timeout_ms is None, "a running server's timeout is then left alone"
-    assert place_of({}).transport == "portForward"
+    assert instance_ref_of({}).transport == "portForward"
 
 
 def test_how_slots_are_moved_is_taken_over() -> None:
     told = {"max_parallel": 2.0, "method": "keys", "pipeline": 50.0}
-    assert declaration_of({**PROPS, "migration": told}).migration == Migration(2, "keys", 50)
+    assert parse_inputs({**PROPS, "migration": told}).migration == Migration(2, "keys", 50)
 
 
 def test_no_kubeconfig_is_ever_shown() -> None:
-    declaration = declaration_of(PROPS)
-    assert declaration.place.kubeconfig is not None
-    assert "very-secret" not in f"{declaration}{declaration!r}{declaration.place}"
+    declaration = parse_inputs(PROPS)
+    assert declaration.ref.kubeconfig is not None
+    assert "very-secret" not in f"{declaration}{declaration!r}{declaration.ref}"
 
 
 @pytest.mark.parametrize(

@@ -19,8 +19,8 @@ from valkeyctl.agent.reconcile.heal import ReconcileReporter
 from valkeyctl.cli import collect
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.model import Endpoint, Member, where
-from valkeyctl.dataplane.plan import PlanLine, Round
+from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
+from valkeyctl.dataplane.plan import PlanLine, Steps
 from valkeyctl.dataplane.pool import unreachable
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.reconcile import Deadline
@@ -28,20 +28,20 @@ from valkeyctl.dataplane.steps import AssignSlots, CompletedStep, DropSlots, Tak
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube import pods
 from valkeyctl.kube.client import connect
-from valkeyctl.kube.discovery import Directory
-from valkeyctl.kube.errors import ApiBusy
-from valkeyctl.kube.pod_diagnosis import advice, trouble, why_silent
-from valkeyctl.kube.pods import PodFacts, evict
+from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.errors import ApiBusyError
+from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes, unreachable_reason
+from valkeyctl.kube.pods import PodState, evict
 from valkeyctl.kube.status import FailureDetails, InstanceStatus, read_status
 from valkeyctl.operations import update
 from valkeyctl.operations.progress import ProgressReporter
-from valkeyctl.operations.props import Place
+from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.switchover import LeaseMode, SentinelMode
 
 TEXT = "any text"
 FIRST, SECOND = Member(0, 0), Member(0, 1)
-PLACE = Place("valkey", "sessions", "owner")
-BAD_IMAGE = PodFacts(FIRST, "sessions-s0-0", "Pending", reason="ErrImagePull")
+PLACE = InstanceRef("valkey", "sessions", "owner")
+BAD_IMAGE = PodState(FIRST, "sessions-s0-0", "Pending", reason="ErrImagePull")
 
 
 @pytest.fixture
@@ -79,11 +79,11 @@ def test_up_warns_about_data_loss_when_slots_are_reassigned(account: Any, step_t
 
 
 def test_up_stores_the_pod_problems_of_a_failure_separately(account: Any) -> None:
-    account.fail(errors.Blocked(TEXT, remedy="Fix it."), Phase.DEGRADED, [BAD_IMAGE])
+    account.fail(errors.BlockedError(TEXT, remedy="Fix it."), Phase.DEGRADED, [BAD_IMAGE])
     status = read_status(account.api, "valkey", "sessions")
     assert status is not None
     assert status.failure_details == FailureDetails(
-        pod_problems=tuple(trouble([BAD_IMAGE])), summary=f"{TEXT}. Fix it."
+        pod_problems=tuple(describe_pod_problems([BAD_IMAGE])), summary=f"{TEXT}. Fix it."
     )
 
 
@@ -105,7 +105,7 @@ def test_the_agent_marks_only_its_own_failures(attending: Any, monkeypatch: pyte
 @pytest.mark.parametrize("reason", [WaitReason.PRIMARY_UNDECIDED, WaitReason.OTHER])
 def test_sentinels_are_checked_only_while_the_primary_is_undecided(reason: WaitReason) -> None:
     sentinels = Mock(**{"_stand_down_stalled.return_value": []})
-    SentinelMode.admit(sentinels, Round((), (Wait(FIRST, TEXT, reason),)))
+    SentinelMode.adapt_plan(sentinels, Steps((), (Wait(FIRST, TEXT, reason),)))
     assert sentinels._stand_down_stalled.called is (reason is WaitReason.PRIMARY_UNDECIDED)
 
 
@@ -117,7 +117,7 @@ def test_the_lease_is_freed_only_while_the_primary_is_undecided(
     free = Mock()
     monkeypatch.setattr(authority, "_vacate_if_abandoned", free)
     monkeypatch.setattr(authority, "_ignores_leases", lambda _member: False)
-    authority.admit(Round((), (Wait(SECOND, TEXT, reason),)))
+    authority.adapt_plan(Steps((), (Wait(SECOND, TEXT, reason),)))
     assert free.called is (reason is WaitReason.PRIMARY_UNDECIDED)
 
 
@@ -130,34 +130,36 @@ def test_status_omits_waits_for_pods_that_cannot_start() -> None:
 
 def test_status_shows_the_cause_of_an_unreachable_member_without_its_address() -> None:
     endpoint = Endpoint(FIRST, "sessions-s0-0", "host", "10.0.0.1")
-    outcome = replace(unreachable(endpoint, errors.NoAnswer("timed out", where=where(endpoint))), detail=TEXT)
-    assert why_silent(PodFacts(FIRST, "sessions-s0-0", "Running"), outcome) == "timed out"
+    outcome = replace(
+        unreachable(endpoint, errors.ReplyTimeoutError("timed out", where=describe_endpoint(endpoint))), detail=TEXT
+    )
+    assert unreachable_reason(PodState(FIRST, "sessions-s0-0", "Running"), outcome) == "timed out"
 
 
 @pytest.mark.parametrize("reason", ["OOMKilled", "Error"])
 def test_more_memory_is_advised_only_after_an_oom_kill(reason: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pods, "_describe_exit", lambda _terminated: TEXT)
     last = {"terminated": {"exitCode": 137, "reason": reason}}
-    fact = pods.facts_of(FIRST, pod(0, containerStatuses=waiting("CrashLoopBackOff", lastState=last)), workload(0))
-    (line,) = advice([fact])
+    fact = pods.pod_state_of(FIRST, pod(0, containerStatuses=waiting("CrashLoopBackOff", lastState=last)), workload(0))
+    (line,) = suggest_fixes([fact])
     assert ("resources.limits" in line) is (reason == "OOMKilled")
 
 
 def test_a_pause_that_times_out_does_not_list_terminating_pods_as_problems(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(update, "trouble", lambda facts: [f"problem of {fact.pod}" for fact in facts])
+    monkeypatch.setattr(update, "describe_pod_problems", lambda facts: [f"problem of {fact.pod}" for fact in facts])
     terminating, crashing = pod(0, 0), pod(0, 1, containerStatuses=waiting("CrashLoopBackOff"))
     terminating["metadata"]["deletionTimestamp"] = "2026-11-30T12:00:00Z"
     fake.put(f"{SETS}/sessions-s0", workload(0))
     fake.put(f"{PODS}/sessions-s0-0", terminating)
     fake.put(f"{PODS}/sessions-s0-1", crashing)
-    directory = Directory(connect(fake.kubeconfig, None), "valkey", "sessions")
+    directory = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
     error = update._pause_timed_out(directory, [terminating, crashing])
     assert "problem of sessions-s0-0" not in error.problem
     assert "problem of sessions-s0-1" in error.problem
 
 
 def test_a_refused_eviction_returns_the_message_of_the_api_server() -> None:
-    api = Mock(**{"create.side_effect": ApiBusy(TEXT, status=429, server_message="budget exhausted")})
+    api = Mock(**{"create.side_effect": ApiBusyError(TEXT, status=429, server_message="budget exhausted")})
     assert evict(api, "valkey", "sessions-s0-0", uid="uid") == "budget exhausted"

@@ -12,7 +12,7 @@ from tests.unit.dataplane.cluster.views import absent, change, formed, unreachab
 from tests.unit.operations.rollout_world import Scene, scene, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.view import View
 from valkeyctl.operations.rollout_plan import (
@@ -21,13 +21,13 @@ from valkeyctl.operations.rollout_plan import (
     ObservedCluster,
     Refuse,
     Replace,
+    RolloutOptions,
     RolloutPod,
     RolloutStep,
     SwitchPrimaries,
-    Terms,
-    at_risk,
-    forecast,
     plan_rollout,
+    preview_rollout,
+    restart_warning,
 )
 
 S00, S01, S10, S11, S20, S21 = spec_of(3, 1).members
@@ -132,7 +132,7 @@ def test_of_many_that_do_not_answer_no_more_go_at_a_time_than_is_declared() -> N
     s12, s22 = Member(1, 2), Member(2, 2)
     view = unreachable(unreachable(unreachable(made.world.view(), S11), s12), s22)
     assert following(made, view) == Replace((s12,))
-    made.terms = Terms(parallel_shards=2)
+    made.terms = RolloutOptions(parallel_shards=2)
     assert following(made, view) == Replace((s12, s22))
     away = {"terminating": True}
     assert isinstance(following(made, view, s1_2=away, s2_2=away), Await), "the first are back before the next go"
@@ -160,15 +160,15 @@ def test_shards_that_leave_are_emptied_first_and_are_no_part_of_the_roll() -> No
     world.become(replace(spec_of(3, 1), layout=planned_layout(3, before.layout)))
     pods = {member: RolloutPod(member, outdated=True) for member in world.spec.members}
     waited: set[int] = set()
-    while isinstance(what := plan(world.spec, world.view()), Round):
-        step = plan_rollout(ObservedCluster(world.spec, world.view()), pods, Terms())
+    while isinstance(what := plan(world.spec, world.view()), Steps):
+        step = plan_rollout(ObservedCluster(world.spec, world.view()), pods, RolloutOptions())
         assert isinstance(step, Await)
         waited |= {action.member.shard for action in what.actions}
         for action in sorted(what.actions, key=lambda action: action.member.shard)[:2]:
             world.take(action)
         world.settle()
     assert waited > {3, 4, 5}
-    assert plan_rollout(ObservedCluster(world.spec, world.view()), pods, Terms()) == Replace((S01,))
+    assert plan_rollout(ObservedCluster(world.spec, world.view()), pods, RolloutOptions()) == Replace((S01,))
 
 
 def test_a_shard_without_slots_is_rolled_without_a_handover() -> None:
@@ -218,7 +218,7 @@ def versions(made: Scene, told: str, *members: Member) -> View:
 
 def test_no_older_server_is_given_the_data_of_a_newer_one() -> None:
     made = scene(spec_of(3, 1))
-    made.terms = Terms(version=(8, 1))
+    made.terms = RolloutOptions(version=(8, 1))
     step = following(made)
     assert isinstance(step, Refuse)
     assert "from Valkey 9.1.2 to 8.1" in step.what
@@ -230,7 +230,7 @@ def test_an_upgrade_that_only_reached_a_replica_is_taken_back_unless_its_volume_
     refused: bool,  # noqa: FBT001
 ) -> None:
     made = scene(spec_of(3, 1, persistent=persistent))
-    made.terms = Terms(version=(8, 1))
+    made.terms = RolloutOptions(version=(8, 1))
     older = versions(made, "8.1.8", S00, S10, S11, S20, S21)
     assert isinstance(following(made, older), Refuse if refused else Replace)
 
@@ -251,47 +251,47 @@ def test_a_former_primary_that_cannot_follow_the_newer_one_is_replaced() -> None
 def test_who_would_not_come_up_again_is_named_with_the_last_copies_first() -> None:
     made = scene(spec_of(3, 1))
     pods = {**made.pods, S11: replace(made.pods[S11], outdated=False, running=False)}
-    told = at_risk(ObservedCluster(made.spec, absent(made.world.view(), S11)), pods)
+    told = restart_warning(ObservedCluster(made.spec, absent(made.world.view(), S11)), pods)
     assert "s1-0 (only reachable copy), s0-0 (primary), s2-0 (primary), s0-1, s2-1" in told
-    assert at_risk(ObservedCluster(made.spec, made.world.view()), made.pods) == "", "no new Pod has failed"
+    assert restart_warning(ObservedCluster(made.spec, made.world.view()), made.pods) == "", "no new Pod has failed"
 
 
 def test_a_forecast_names_pods_in_order_and_the_roles_that_move() -> None:
     made = scene(spec_of(3, 2))
     pods = {**made.pods, Member(2, 1): replace(made.pods[Member(2, 1)], running=False)}
-    assert forecast(ObservedCluster(made.spec, made.world.view()), pods) == (
+    assert preview_rollout(ObservedCluster(made.spec, made.world.view()), pods) == (
         "replace Pods that are not running: s2-1",
         "replace Pods of shard 2: s2-2, then switch over from s2-0 to s2-1, then s2-0",
         "replace Pods of shard 0: s0-2, then s0-1, then switch over from s0-0 to s0-1, then s0-0",
         "replace Pods of shard 1: s1-2, then s1-1, then switch over from s1-0 to s1-1, then s1-0",
     )
     begun = {**made.pods, Member(2, 2): RolloutPod(Member(2, 2))}
-    assert forecast(ObservedCluster(made.spec, made.world.view()), begun)[0].startswith(
+    assert preview_rollout(ObservedCluster(made.spec, made.world.view()), begun)[0].startswith(
         "replace Pods of shard 2: s2-1, then switch over"
     )
     current = {m: RolloutPod(m) for m in made.spec.members}
-    assert forecast(ObservedCluster(made.spec, made.world.view()), current) == ()
+    assert preview_rollout(ObservedCluster(made.spec, made.world.view()), current) == ()
     placed = replace(made.spec, primaries={0: 0, 1: 2})
-    assert forecast(ObservedCluster(placed, made.world.view()), current) == ("switch over from s1-0 to s1-2",)
+    assert preview_rollout(ObservedCluster(placed, made.world.view()), current) == ("switch over from s1-0 to s1-2",)
 
 
 def test_a_forecast_of_a_roll_tells_where_declared_roles_end_up() -> None:
     made = scene(spec_of(3, 1))
     placed = replace(made.spec, primaries={0: 0, 1: 1, 2: 1})
     pods = {**made.pods, S20: RolloutPod(S20)}
-    assert forecast(ObservedCluster(placed, made.world.view()), pods) == (
+    assert preview_rollout(ObservedCluster(placed, made.world.view()), pods) == (
         "replace Pods of shard 2: s2-1",
         "replace Pods of shard 0: s0-1, then switch over from s0-0 to s0-1, then s0-0, then switch back to s0-0",
         "replace Pods of shard 1: s1-1, then switch over from s1-0 to s1-1, then s1-0",
         "switch over from s2-0 to s2-1",
     )
     alone = scene(spec_of(2, 0, primaries={0: 0}, persistent=True))
-    assert forecast(ObservedCluster(alone.spec, alone.world.view()), alone.pods) == (
+    assert preview_rollout(ObservedCluster(alone.spec, alone.world.view()), alone.pods) == (
         "replace Pods of shard 0: s0-0",
         "replace Pods of shard 1: s1-0",
     )
     loses = replace(alone.spec, persistent=False, accept_data_loss=True)
-    told = forecast(ObservedCluster(loses, alone.world.view()), alone.pods)
+    told = preview_rollout(ObservedCluster(loses, alone.world.view()), alone.pods)
     assert all(line.endswith(" keys)") and "DATA LOSS" in line for line in told), told
 
 
@@ -392,8 +392,8 @@ def test_whatever_is_wrong_nothing_that_serves_goes(made: Scene, data: st.DataOb
 
 def test_of_many_shards_each_is_told() -> None:
     made = scene(spec_of(20, 1))
-    told = forecast(ObservedCluster(made.spec, made.world.view()), made.pods)
+    told = preview_rollout(ObservedCluster(made.spec, made.world.view()), made.pods)
     assert [line.partition(":")[0] for line in told] == [f"replace Pods of shard {shard}" for shard in range(20)]
     stuck = {**made.pods, S01: replace(made.pods[S01], outdated=False, running=False)}
-    risk = at_risk(ObservedCluster(made.spec, made.world.view()), stuck)
+    risk = restart_warning(ObservedCluster(made.spec, made.world.view()), stuck)
     assert all(str(member) in risk for member in made.spec.members if member != S01)

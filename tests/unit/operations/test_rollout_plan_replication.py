@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from tests.unit.dataplane.replication.test_plan_rules import change, formed, gone, silent
 from tests.unit.dataplane.replication.world import World
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Switchover, plan
 from valkeyctl.dataplane.view import Role
@@ -21,13 +21,13 @@ from valkeyctl.operations.rollout_plan import (
     ObservedGroup,
     Refuse,
     Replace,
+    RolloutOptions,
     RolloutPod,
     RolloutStep,
     SwitchPrimaries,
-    Terms,
-    at_risk,
-    forecast,
     plan_rollout,
+    preview_rollout,
+    restart_warning,
 )
 from valkeyctl.operations.topology.replication import target_disk_problem
 
@@ -41,7 +41,7 @@ def pods(*outdated: Member, spec: ReplicationSpec = SPEC, **more: RolloutPod) ->
 
 
 def decide(view: ReplicationView, states: dict[Member, RolloutPod], spec: ReplicationSpec = SPEC) -> RolloutStep:
-    return plan_rollout(ObservedGroup(spec, view), states, Terms(version=(9, 1)))
+    return plan_rollout(ObservedGroup(spec, view), states, RolloutOptions(version=(9, 1)))
 
 
 def test_where_nothing_is_outdated_it_is_finished() -> None:
@@ -70,19 +70,19 @@ def test_the_role_goes_to_who_is_to_have_it_in_the_end() -> None:
 
 
 def test_the_role_does_not_go_to_who_would_refuse_writes() -> None:
-    view = change(formed().view(), B, disk_trouble="the last AOF write failed")
+    view = change(formed().view(), B, disk_problem="the last AOF write failed")
     assert decide(view, pods(A)) == SwitchPrimaries({0: C.ordinal})
-    both = change(view, C, disk_trouble="the last RDB save failed")
+    both = change(view, C, disk_problem="the last RDB save failed")
     assert isinstance(decide(both, pods(A)), Await)
-    assert decide(change(both, A, disk_trouble="the last RDB save failed"), pods(A)) == SwitchPrimaries({0: B.ordinal})
+    assert decide(change(both, A, disk_problem="the last RDB save failed"), pods(A)) == SwitchPrimaries({0: B.ordinal})
 
 
 def test_whose_disk_keeps_a_role_from_moving_where_it_is_wished_for() -> None:
     full = "the last AOF write failed"
-    view = change(formed().view(), B, disk_trouble=full)
+    view = change(formed().view(), B, disk_problem=full)
     assert target_disk_problem(view, A, B) == full
     assert target_disk_problem(view, A, C) == ""
-    assert target_disk_problem(change(view, A, disk_trouble=full), A, B) == "", "it is no worse than now"
+    assert target_disk_problem(change(view, A, disk_problem=full), A, B) == "", "it is no worse than now"
 
 
 def test_what_does_not_run_goes_at_once() -> None:
@@ -114,51 +114,55 @@ def test_the_only_copy_is_kept() -> None:
     alone = ReplicationSpec("t", 0, formed=True)
     view = formed(alone).view()
     outdated = {A: RolloutPod(A, outdated=True)}
-    assert isinstance(plan_rollout(ObservedGroup(alone, view), outdated, Terms()), Refuse)
-    assert plan_rollout(ObservedGroup(replace(alone, persistent=True), view), outdated, Terms()) == Replace((A,))
-    assert plan_rollout(
-        ObservedGroup(replace(alone, persistent=True), change(view, A, writes_log=True)), outdated, Terms()
-    ) == Await("s0-0 is still writing its AOF")
-    assert plan_rollout(ObservedGroup(replace(alone, accept_data_loss=True), view), outdated, Terms()) == Replace(
-        (A,), loses_data=True
+    assert isinstance(plan_rollout(ObservedGroup(alone, view), outdated, RolloutOptions()), Refuse)
+    assert plan_rollout(ObservedGroup(replace(alone, persistent=True), view), outdated, RolloutOptions()) == Replace(
+        (A,)
     )
+    assert plan_rollout(
+        ObservedGroup(replace(alone, persistent=True), change(view, A, writes_log=True)), outdated, RolloutOptions()
+    ) == Await("s0-0 is still writing its AOF")
+    assert plan_rollout(
+        ObservedGroup(replace(alone, accept_data_loss=True), view), outdated, RolloutOptions()
+    ) == Replace((A,), loses_data=True)
 
 
 def test_an_older_line_is_refused() -> None:
-    refused = plan_rollout(ObservedGroup(SPEC, formed().view()), pods(A, B, C), Terms(version=(8, 1)))
+    refused = plan_rollout(ObservedGroup(SPEC, formed().view()), pods(A, B, C), RolloutOptions(version=(8, 1)))
     assert isinstance(refused, Refuse)
     assert "from Valkey 9.1.2 to 8.1" in refused.what
 
 
 def test_who_would_not_come_up_again_is_named() -> None:
     new = RolloutPod(C, running=False)
-    told = at_risk(ObservedGroup(SPEC, gone(formed().view(), C)), pods(A, B, c=new))
+    told = restart_warning(ObservedGroup(SPEC, gone(formed().view(), C)), pods(A, B, c=new))
     assert told.endswith(": s0-0 (primary), s0-1")
-    assert at_risk(ObservedGroup(SPEC, formed().view()), pods(A, B)) == ""
+    assert restart_warning(ObservedGroup(SPEC, formed().view()), pods(A, B)) == ""
 
 
 def test_a_preview_says_what_will_be_done_in_its_order() -> None:
     view = formed().view()
-    assert forecast(ObservedGroup(SPEC, view), pods()) == ()
-    assert forecast(ObservedGroup(SPEC, view), pods(A, B, C)) == (
+    assert preview_rollout(ObservedGroup(SPEC, view), pods()) == ()
+    assert preview_rollout(ObservedGroup(SPEC, view), pods(A, B, C)) == (
         "replace Pods: s0-2, then s0-1, then switch over from s0-0 to s0-1, then s0-0",
     )
-    assert forecast(ObservedGroup(replace(SPEC, primary=2), view), pods()) == ("switch over from s0-0 to s0-2",)
-    assert forecast(ObservedGroup(replace(SPEC, primary=0), view), pods(A)) == (
+    assert preview_rollout(ObservedGroup(replace(SPEC, primary=2), view), pods()) == ("switch over from s0-0 to s0-2",)
+    assert preview_rollout(ObservedGroup(replace(SPEC, primary=0), view), pods(A)) == (
         "replace Pods: switch over from s0-0 to s0-1, then s0-0, then switch back to s0-0",
     )
     # The same `up` makes the member that is to have the role, before it replaces any.
     more = replace(SPEC, replicas=3, primary=3)
-    assert forecast(ObservedGroup(more, view), pods(A)) == ("replace Pods: switch over from s0-0 to s0-3, then s0-0",)
+    assert preview_rollout(ObservedGroup(more, view), pods(A)) == (
+        "replace Pods: switch over from s0-0 to s0-3, then s0-0",
+    )
     alone = ReplicationSpec("t", 0, formed=True, persistent=True)
-    assert forecast(ObservedGroup(alone, formed(alone).view()), {A: RolloutPod(A, outdated=True)}) == (
+    assert preview_rollout(ObservedGroup(alone, formed(alone).view()), {A: RolloutPod(A, outdated=True)}) == (
         "replace Pods: s0-0",
     )
     loses = replace(alone, persistent=False, accept_data_loss=True)
-    assert forecast(ObservedGroup(loses, formed(alone).view()), {A: RolloutPod(A, outdated=True)}) == (
+    assert preview_rollout(ObservedGroup(loses, formed(alone).view()), {A: RolloutPod(A, outdated=True)}) == (
         "replace Pods: s0-0 (DATA LOSS: only copy of 3 keys)",
     )
-    assert forecast(ObservedGroup(SPEC, gone(view, C)), pods(c=RolloutPod(C, outdated=True, running=False))) == (
+    assert preview_rollout(ObservedGroup(SPEC, gone(view, C)), pods(c=RolloutPod(C, outdated=True, running=False))) == (
         "replace Pods that are not running: s0-2",
     )
 
@@ -179,7 +183,7 @@ class Scene:
         """What the data plane's converge does: until its plan has nothing more to do."""
         for _ in range(20):
             what = plan(replace(self.spec, primary=None), self.world.view())
-            if not isinstance(what, Round) or not what.actions:
+            if not isinstance(what, Steps) or not what.actions:
                 break
             for step in what.actions:
                 self.world.take(step)
@@ -224,7 +228,7 @@ def test_a_roll_ends_with_every_pod_new_once_and_nothing_lost(
         if number == stop:
             # Begun anew by another run, which knows nothing of the one before.
             scene = Scene(spec, world, dict(scene.pods), scene.replaced)
-        step = plan_rollout(ObservedGroup(spec, world.view()), scene.pods, Terms(version=(9, 1)))
+        step = plan_rollout(ObservedGroup(spec, world.view()), scene.pods, RolloutOptions(version=(9, 1)))
         if isinstance(step, Finished):
             break
         scene.take(step)

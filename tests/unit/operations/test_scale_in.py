@@ -24,11 +24,13 @@ def test_each_role_that_moves_after_the_first_has_its_own_time(
 ) -> None:
     spec = Spec("t", SHARDS, 2, planned_layout(SHARDS), formed=True)
     view = formed(replace(spec, primaries=dict.fromkeys(range(leaving), 2))).view()
-    found: Any = SimpleNamespace(api=None, directory=None, dialer=None, spec=spec, look=lambda: view)
+    found: Any = SimpleNamespace(api=None, directory=None, dialer=None, spec=spec, observe=lambda: view)
     given = list[float]()
-    monkeypatch.setattr(scale_in, "present", lambda *_a, **_k: found)
-    monkeypatch.setattr(scale_in, "hold_for_up", lambda *_a: nullcontext())
-    monkeypatch.setattr(scale_in, "converge", lambda *_a, deadline_s, **_k: given.append(deadline_s))
+    monkeypatch.setattr(scale_in, "find_cluster", lambda *_a, **_k: found)
+    monkeypatch.setattr(scale_in, "hold_update_lease", lambda *_a: nullcontext())
+    monkeypatch.setattr(scale_in, "reconcile_cluster", lambda *_a, deadline_s, **_k: given.append(deadline_s))
     anything: Any = None
-    scale_in.retreat(anything, scale_in.ReplicaScaleIn(replicas=1), anything, lambda _line: None)
+    scale_in.move_primaries_off_departing_members(
+        anything, scale_in.ReplicaScaleIn(replicas=1), anything, lambda _line: None
+    )
     assert given == [scale_in.SCALE_IN_TIMEOUT_S + more * EXTRA_SWITCHOVER_S]

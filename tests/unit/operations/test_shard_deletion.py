@@ -17,17 +17,17 @@ from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.view import NodeView, Role, View
-from valkeyctl.kube.errors import ApiUnreachable
+from valkeyctl.kube.errors import ApiUnreachableError
 from valkeyctl.kube.status import InstanceStatus
-from valkeyctl.operations.props import Place
+from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.scale_in import (
     ShardState,
-    ShardStillNeeded,
+    ShardStillNeededError,
     deletion_blocker,
-    require_release,
+    require_shard_drained,
     shard_state_of,
     status_permits_deletion,
 )
@@ -136,7 +136,7 @@ def cut_short(*, since_9: bool) -> World:
     world.phases = lambda: 3  # slots are opened and their keys sent, and none is given over
     while True:
         what = plan(world.spec, world.view())
-        assert isinstance(what, Round)
+        assert isinstance(what, Steps)
         for step in what.actions:
             world.take(step)
         if any(node.importing or node.is_migrating_slots for node in world.view().nodes.values()):
@@ -204,13 +204,13 @@ def test_a_shard_that_is_gone_already_goes() -> None:
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
 
 
-def place(fake: FakeApi) -> Place:
-    return Place("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
+def place(fake: FakeApi) -> InstanceRef:
+    return InstanceRef("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
 
 
-def release(where: Place) -> None:
+def release(where: InstanceRef) -> None:
     """Of shard 2, by one look."""
-    require_release(where, 2, None, waiting=pytest.fail, patience_s=0)
+    require_shard_drained(where, 2, None, on_retry=pytest.fail, timeout_s=0)
 
 
 def formed(fake: FakeApi, **data: str) -> None:
@@ -221,7 +221,7 @@ def test_a_silent_shard_of_a_formed_instance_is_kept_with_the_way_out(fake: Fake
     formed(fake)
     fake.put(f"{SETS}/sessions-s2", workload(2))
     fake.put(f"{PODS}/sessions-s2-0", pod(2, podIP=None))
-    with pytest.raises(ShardStillNeeded) as raised:
+    with pytest.raises(ShardStillNeededError) as raised:
         release(place(fake))
     told = str(raised.value)
     assert told.startswith("valkey/sessions-s2: ")
@@ -234,28 +234,28 @@ def test_silence_is_waited_out_for_a_while_and_that_is_told(fake: FakeApi) -> No
     formed(fake)
     fake.put(f"{SETS}/sessions-s2", workload(2))
     told: list[str] = []
-    with pytest.raises(ShardStillNeeded, match="s2-0, s2-1 did not respond"):
-        require_release(place(fake), 2, None, waiting=lambda _: None, patience_s=1)
+    with pytest.raises(ShardStillNeededError, match="s2-0, s2-1 did not respond"):
+        require_shard_drained(place(fake), 2, None, on_retry=lambda _: None, timeout_s=1)
 
     def give_up(line: str) -> None:
         told.append(line)
         formed(fake, destroying="true")
 
-    require_release(place(fake), 2, None, waiting=give_up)  # each look is a whole new one
+    require_shard_drained(place(fake), 2, None, on_retry=give_up)  # each look is a whole new one
     assert told == ["shard s2 may still hold data: s2-0, s2-1 did not respond; retrying for up to 30 s"]
 
 
 def test_a_shard_that_somebody_scaled_to_nothing_is_kept(fake: FakeApi) -> None:
     formed(fake)
     fake.put(f"{SETS}/sessions-s2", workload(2, replicas=0))
-    with pytest.raises(ShardStillNeeded, match="s2-0 did not respond"):
+    with pytest.raises(ShardStillNeededError, match="s2-0 did not respond"):
         release(place(fake))
 
 
 def test_a_shard_of_a_paused_instance_is_kept_though_nobody_is_silent(fake: FakeApi) -> None:
     formed(fake, declared='{"shards": 3, "replicas": 1, "paused": true}')
     fake.put(f"{SETS}/sessions-s2", workload(2, replicas=0))
-    with pytest.raises(ShardStillNeeded, match="shard s2 may still hold data: the instance is paused"):
+    with pytest.raises(ShardStillNeededError, match="shard s2 may still hold data: the instance is paused"):
         release(place(fake))
     formed(fake, declared='{"shards": 3, "replicas": 1, "paused": true}', destroying="true")
     release(place(fake))
@@ -271,12 +271,12 @@ def test_it_goes_when_the_instance_is_being_destroyed(fake: FakeApi) -> None:
 
 def test_it_goes_when_its_statefulset_is_gone(fake: FakeApi) -> None:
     formed(fake)
-    require_release(place(fake), 2, {"secretName": "gone", "key": "password"}, waiting=pytest.fail)
+    require_shard_drained(place(fake), 2, {"secretName": "gone", "key": "password"}, on_retry=pytest.fail)
     assert all(method == "GET" for method, _ in fake.seen)
 
 
 def test_an_api_that_does_not_answer_lets_nothing_go(fake: FakeApi) -> None:
     closed = place(fake)
     fake.close()
-    with pytest.raises(ApiUnreachable):
+    with pytest.raises(ApiUnreachableError):
         release(closed)

@@ -9,13 +9,13 @@ from tests.unit.kube.pod_builders import SETS, workload
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.dataplane.view import Absent, View
 from valkeyctl.kube.client import connect
-from valkeyctl.kube.discovery import Directory
-from valkeyctl.operations.pod_wait import drained_shards, put_back_sizes, scale_down_drained_shards
+from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.operations.pod_wait import drained_shards, restore_replica_counts, scale_down_drained_shards
 
 MEMBERS = [Member(shard, ordinal) for shard in range(3) for ordinal in range(2)]
 
@@ -23,8 +23,8 @@ MEMBERS = [Member(shard, ordinal) for shard in range(3) for ordinal in range(2)]
 def test_only_what_asks_for_fewer_is_written(fake: FakeApi) -> None:
     for shard, replicas in enumerate((2, 0, 1, 1)):  # the last of them is leaving
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard, replicas=replicas))
-    directory = Directory(connect(fake.kubeconfig, None), "valkey", "sessions")
-    restored = put_back_sizes(directory, MEMBERS)
+    directory = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
+    restored = restore_replica_counts(directory, MEMBERS)
     assert [step.shards for step in restored] == [{1}, {2}]
     assert [step.message for step in restored] == [
         "scaled StatefulSet sessions-s1 from 0 back to 2 Pods",
@@ -32,21 +32,21 @@ def test_only_what_asks_for_fewer_is_written(fake: FakeApi) -> None:
     ]
     assert [fake.objects[f"{SETS}/sessions-s{shard}"]["spec"]["replicas"] for shard in range(4)] == [2, 2, 2, 1]
     asked = len(fake.seen)
-    assert put_back_sizes(directory, MEMBERS) == []
+    assert restore_replica_counts(directory, MEMBERS) == []
     assert {method for method, _ in fake.seen[asked:]} == {"GET"}
 
 
 def test_a_shard_makes_room_once_it_has_left(fake: FakeApi) -> None:
     for shard in range(3):
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard))
-    directory = Directory(connect(fake.kubeconfig, None), "valkey", "sessions")
+    directory = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
     world = World(Spec("t", 3, 1, planned_layout(3)))
     finish(world)
     world.become(Spec("t", 2, 1, planned_layout(2, planned_layout(3)), formed=True))
     told: list[CompletedStep] = []
     while not told:
         what = plan(world.spec, world.view())
-        assert isinstance(what, Round)
+        assert isinstance(what, Steps)
         advance(world, what)
         world.settle()
         told = scale_down_drained_shards(directory, ClusterState(world.spec, world.view()))
@@ -67,7 +67,7 @@ def test_a_shard_has_left_though_one_of_its_pods_never_found_a_place() -> None:
     assert drained_shards(ClusterState(world.spec, world.view())) == ()
     for _ in range(20):
         what = plan(world.spec, world.view())
-        assert isinstance(what, Round)
+        assert isinstance(what, Steps)
         advance(world, what)
         world.settle()
     assert drained_shards(ClusterState(world.spec, world.view())) == (3,)

@@ -14,11 +14,11 @@ from tests.unit.dataplane.sentinel import views
 from tests.unit.dataplane.sentinel.world import address
 from tests.unit.dataplane.sentinel.world import formed as watched
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.replication.plan import Demote, plan
 from valkeyctl.dataplane.sentinel.model import SentinelOutcome, SentinelsView
-from valkeyctl.dataplane.sentinel.state import word_of
-from valkeyctl.operations.switchover import SentinelMode, informed_of
+from valkeyctl.dataplane.sentinel.state import primary_reported_by
+from valkeyctl.operations.switchover import SentinelMode, spec_with_fresh_primary
 
 BEFORE = watched().view()
 
@@ -29,8 +29,8 @@ class Watched(SentinelMode):
     def __init__(self, now: SentinelsView) -> None:
         nobody: Any = None
         side: Any = SimpleNamespace(spec=views.SPEC)
-        super().__init__(side, nobody, nobody, nobody, recorded=A.ordinal)
-        self._reported, self._read_at = word_of(views.SPEC, BEFORE.outcomes), time.monotonic()
+        super().__init__(side, nobody, nobody, nobody, last_primary=A.ordinal)
+        self._reported, self._read_at = primary_reported_by(views.SPEC, BEFORE.outcomes), time.monotonic()
         self.now = now
 
     def _query_sentinels(self) -> Mapping[Member, SentinelOutcome]:
@@ -50,11 +50,11 @@ def test_of_two_primaries_none_steps_back_by_an_old_word(now: SentinelsView, dem
     world = formed()
     stray(world, B)
     view = world.view()
-    what = plan(informed_of(view, Watched(now), SPEC), view)
-    steps = what.actions if isinstance(what, Round) else ()
+    what = plan(spec_with_fresh_primary(view, Watched(now), SPEC), view)
+    steps = what.actions if isinstance(what, Steps) else ()
     assert {step.member for step in steps if isinstance(step, Demote)} == demoted
 
 
 def test_with_one_primary_they_are_not_asked_at_every_look() -> None:
-    spec = informed_of(formed().view(), Watched(PROMOTED), SPEC)
-    assert (spec.decided_elsewhere, spec.last_primary) == (True, A.ordinal)
+    spec = spec_with_fresh_primary(formed().view(), Watched(PROMOTED), SPEC)
+    assert (spec.external_election, spec.last_primary) == (True, A.ordinal)

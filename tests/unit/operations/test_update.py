@@ -12,8 +12,8 @@ from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.slots import describe_layout, planned_layout
 from valkeyctl.operations import update
-from valkeyctl.operations.props import Place, declaration_of
-from valkeyctl.operations.session import hold_for_up
+from valkeyctl.operations.props import InstanceRef, parse_inputs
+from valkeyctl.operations.session import hold_update_lease
 from valkeyctl.operations.topology.cluster import ClusterTopology
 from valkeyctl.providers.pulumi_compat import Engine
 
@@ -33,10 +33,10 @@ def test_what_was_there_is_read_under_the_lease(fake: FakeApi, monkeypatch: pyte
         told.append(formed)
         raise ValkeyctlError("far enough")
 
-    monkeypatch.setattr(update, hold_for_up.__name__, held)
+    monkeypatch.setattr(update, hold_update_lease.__name__, held)
     monkeypatch.setattr(ClusterTopology, "connect", opened)
-    place = Place("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
-    desired = declaration_of({**vars(place), "shards": 3, "replicas": 1, "layout": describe_layout(planned_layout(3))})
+    place = InstanceRef("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
+    desired = parse_inputs({**vars(place), "shards": 3, "replicas": 1, "layout": describe_layout(planned_layout(3))})
     with pytest.raises(ValkeyctlError, match="far enough"):
         update.update(ClusterTopology(desired), Engine(None))
     assert told == [True]

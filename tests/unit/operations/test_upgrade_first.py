@@ -12,12 +12,12 @@ from tests.unit.dataplane.cluster.views import change_all
 from tests.unit.dataplane.cluster.world import PHASES
 from tests.unit.operations.rollout_world import Scene, scene, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.rollout import upgraded_first
+from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
-from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
-from valkeyctl.operations.rollout_plan import Finished, RolloutPod, slots_come_last
+from valkeyctl.dataplane.steps import MigrateKeys, MigrateSlots
+from valkeyctl.operations.rollout_plan import Finished, RolloutPod, migration_waits_for_rollout
 
 OLD, NEW = "8.1.8", "9.1.2"
 
@@ -34,9 +34,9 @@ def spec_from(made: Scene, shards: int) -> Spec:
     )
 
 
-def moves(what: object) -> list[MoveKeys | MigrateSlots]:
-    actions = what.actions if isinstance(what, Round) else ()
-    return [step for step in actions if isinstance(step, MoveKeys | MigrateSlots)]
+def moves(what: object) -> list[MigrateKeys | MigrateSlots]:
+    actions = what.actions if isinstance(what, Steps) else ()
+    return [step for step in actions if isinstance(step, MigrateKeys | MigrateSlots)]
 
 
 def up(made: Scene) -> None:
@@ -70,24 +70,26 @@ def test_moves_come_first_where_no_version_changes() -> None:
     made.declare(spec_from(made, 4), OLD)
     made.pods = {m: replace(pod, outdated=m.shard < 3) for m, pod in made.pods.items()}
     view = made.world.view()
-    assert upgraded_first(made.spec, view, outdated=True) == made.spec
-    assert upgraded_first(made.spec, change_all(view, version="8.1.9"), outdated=True) == made.spec
+    assert defer_migration_until_upgraded(made.spec, view, outdated=True) == made.spec
+    assert defer_migration_until_upgraded(made.spec, change_all(view, version="8.1.9"), outdated=True) == made.spec
 
 
 def test_a_preview_knows_that_slots_come_last_before_the_new_shard_is_there() -> None:
     made = older(3)
     four, view = spec_from(made, 4), made.world.view()
     pods = {m: RolloutPod(m, exists=m.shard < 3, outdated=m.shard < 3) for m in four.members}
-    assert slots_come_last(four, view, pods, NEW)
-    assert not slots_come_last(four, view, pods, "8.1.9"), "no other line"
-    assert not slots_come_last(four, view, pods, ""), "an image that tells none"
-    assert not slots_come_last(spec_from(made, 2), view, made.pods, NEW), "a shard that leaves is emptied first"
+    assert migration_waits_for_rollout(four, view, pods, NEW)
+    assert not migration_waits_for_rollout(four, view, pods, "8.1.9"), "no other line"
+    assert not migration_waits_for_rollout(four, view, pods, ""), "an image that tells none"
+    assert not migration_waits_for_rollout(spec_from(made, 2), view, made.pods, NEW), (
+        "a shard that leaves is emptied first"
+    )
     current = {m: replace(pod, outdated=False) for m, pod in pods.items()}
-    assert not slots_come_last(four, view, current, NEW), "nobody is replaced"
+    assert not migration_waits_for_rollout(four, view, current, NEW), "nobody is replaced"
     # After an interruption the new shard runs already.
     made.declare(four, NEW)
     made.heal()
-    assert slots_come_last(made.spec, made.world.view(), made.pods, NEW)
+    assert migration_waits_for_rollout(made.spec, made.world.view(), made.pods, NEW)
 
 
 def test_a_shard_that_leaves_is_emptied_before_anybody_is_upgraded() -> None:
@@ -103,7 +105,7 @@ def test_a_shard_that_leaves_is_emptied_before_anybody_is_upgraded() -> None:
 
 def test_slots_that_stay_are_no_fault_and_those_without_an_owner_are_given_away() -> None:
     made = older(3)
-    spec = replace(spec_from(made, 4), slots_stay=True)
+    spec = replace(spec_from(made, 4), keep_slots=True)
     made.world.become(spec)
     assert not moves(plan(made.world.spec, made.world.view()))
     made.world.at(Member(0, 0)).slots -= SlotSet.span(0, 9)
@@ -113,7 +115,7 @@ def test_slots_that_stay_are_no_fault_and_those_without_an_owner_are_given_away(
 
 def up_to_done(made: Scene) -> None:
     for _ in range(50):
-        if not isinstance(what := plan(made.world.spec, made.world.view()), Round):
+        if not isinstance(what := plan(made.world.spec, made.world.view()), Steps):
             break
         for step in what.actions:
             made.world.take(step)
@@ -142,7 +144,7 @@ def test_whatever_is_declared_after_an_interruption_the_next_run_ends_it(
             case _:
                 made.declare(spec_from(made, data.draw(st.integers(1, 4), "shards")), NEW)
                 continue
-        if isinstance(what, Round):
+        if isinstance(what, Steps):
             steps = some_of(data, what).actions if len(what.actions) < 50 else what.actions
             for step in steps:
                 made.world.take(step)

@@ -15,7 +15,7 @@ USER_ERROR = ValkeyctlError("the Secret is missing", where="sessions", remedy="C
 class ScriptedProvider(Provider):
     """Fails or logs as `action` says, runs for `steps` steps of 0.2 s, and deletes `file`."""
 
-    def create_it(self, props: Props) -> CreateResult:
+    def on_create(self, props: Props) -> CreateResult:
         action = props.get("action")
         if action == "user error":
             raise USER_ERROR
@@ -29,9 +29,9 @@ class ScriptedProvider(Provider):
             time.sleep(0.2)
         return CreateResult("id", {})
 
-    def diff_it(self, olds: Props, news: Props) -> DiffResult:  # noqa: ARG002
-        engine().to_do("switch over")
+    def on_diff(self, olds: Props, news: Props) -> DiffResult:  # noqa: ARG002
+        engine().log_planned("switch over")
         return DiffResult(changes=False)
 
-    def delete_it(self, props: Props) -> None:
+    def on_delete(self, props: Props) -> None:
         Path(props["file"]).unlink()

@@ -12,7 +12,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OTHER, OWNER, props
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.errors import OwnedByOthers
+from valkeyctl.kube.errors import OwnershipError
 from valkeyctl.providers.agent_bundle import BUNDLE_FILE, AgentCodeProvider, agent_bundle
 
 CONFIG_MAP = "/api/v1/namespaces/valkey/configmaps/sessions-agent"
@@ -138,7 +138,7 @@ def test_an_unavailable_api_server_changes_nothing(fake: FakeApi) -> None:
 
 def test_a_config_map_of_another_stack_is_neither_written_nor_deleted(fake: FakeApi) -> None:
     fake.put(CONFIG_MAP, owned(OTHER))
-    with pytest.raises(OwnedByOthers, match=OTHER):
+    with pytest.raises(OwnershipError, match=OTHER):
         create(fake)
     AgentCodeProvider().delete("id", inputs(fake))
     assert "binaryData" not in fake.objects[CONFIG_MAP]

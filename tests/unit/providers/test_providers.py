@@ -14,11 +14,11 @@ from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.slots import describe_layout, planned_layout
 from valkeyctl.kube.desired_state import DesiredState
-from valkeyctl.kube.errors import ApiUnreachable, OwnedByOthers
+from valkeyctl.kube.errors import ApiUnreachableError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
 from valkeyctl.kube.status import InstanceStatus, parse_status, render_status
-from valkeyctl.operations.preflight.immutable import ChangeRefused
-from valkeyctl.operations.teardown import REMEMBERED_ANNOTATION
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION
 from valkeyctl.providers import assignment
 from valkeyctl.providers.agent_bundle import AgentCodeProvider
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider, ShardGuardProvider, SlotAssignmentProvider
@@ -82,7 +82,7 @@ def test_prepare_refuses_at_preview_and_again_before_the_first_write(fake: FakeA
     failures = PreflightProvider().check({}, news).failures
     assert len(failures) == 1
     assert f"Secret sessions-auth (owned by {OTHER})" in failures[0].reason
-    with pytest.raises(OwnedByOthers):
+    with pytest.raises(OwnershipError):
         PreflightProvider().create(news)
     assert {method for method, _ in fake.seen} == {"GET"}
 
@@ -387,7 +387,7 @@ def test_a_dataset_comes_back_with_the_volume_of_its_last_primary(fake: FakeApi)
     claims = [f"data-sessions-s0-{ordinal}" for ordinal in range(2)]
     note = json.dumps({"formed": "true", "primaries": json.dumps({"s0": "sessions-s0-1"})})
     for claim in claims:
-        annotations = {OWNER_ANNOTATION: OWNER, REMEMBERED_ANNOTATION: note}
+        annotations = {OWNER_ANNOTATION: OWNER, RETAINED_STATE_ANNOTATION: note}
         fake.put(f"{NAMESPACE}/persistentvolumeclaims/{claim}", {"metadata": {"annotations": annotations}})
 
     def refusals(replicas: int) -> list[str]:
@@ -454,8 +454,7 @@ def test_namespace_and_password_come_and_go(fake: FakeApi) -> None:
 
 
 RUNS, RESTS = (
-    InstanceStatus(phase, declared=DesiredState(shards=1, replicas=0, persistent=False))
-    for phase in ("Ready", "Paused")
+    InstanceStatus(phase, desired=DesiredState(shards=1, replicas=0, persistent=False)) for phase in ("Ready", "Paused")
 )
 
 
@@ -591,7 +590,7 @@ def test_topology_goes_by_saying_so(fake: FakeApi) -> None:
     SlotAssignmentProvider().delete("id", props(fake, **DECLARED))
     assert fake.objects[STATUS]["data"]["destroying"] == "true"
     fake.close()
-    with pytest.raises(ApiUnreachable):
+    with pytest.raises(ApiUnreachableError):
         SlotAssignmentProvider().delete("id", props(fake, **DECLARED))
 
 
@@ -601,7 +600,7 @@ def test_an_instance_that_was_handed_over_is_not_deleted_by_its_former_stack(
 ) -> None:
     fake.put(STATUS, owned(OTHER))
     state = props(fake, architecture="replica", **DECLARED)
-    with pytest.raises(ChangeRefused, match=f"belongs to {OTHER} now.*pulumi state delete"):
+    with pytest.raises(ChangeRefusedError, match=f"belongs to {OTHER} now.*pulumi state delete"):
         provider().delete("id", state)
     assert "data" not in fake.objects[STATUS]
     # The same stack by a new name, which an `up` has written here already, but not into all of Pulumi's state.

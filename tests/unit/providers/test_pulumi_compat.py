@@ -23,7 +23,7 @@ from pulumi.runtime.proto import engine_pb2_grpc, provider_pb2, provider_pb2_grp
 
 from tests.unit.components.recording import record
 from tests.unit.providers.scripted_provider import USER_ERROR, ScriptedProvider
-from valkeyctl.dataplane.errors import Interrupted
+from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.providers import pulumi_compat
 from valkeyctl.providers.pulumi_compat import (
     Engine,
@@ -304,7 +304,7 @@ def test_an_engine_that_refuses_connections_interrupts_work() -> None:
         client = Engine(f"127.0.0.1:{listener.getsockname()[1]}")
         assert client.alive()
     time.sleep(0.3)
-    with pytest.raises(Interrupted):
+    with pytest.raises(ReconcileInterruptedError):
         client.require()
     client.info("this line is lost without an error")
 

@@ -8,7 +8,7 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OBJECTS, OWNER, SECRET, SET, STATUS, props
-from valkeyctl.operations.preflight.immutable import ChangeRefused
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.providers import base, preflight
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.password import PasswordProvider
@@ -53,7 +53,7 @@ def test_without_a_refresh_its_former_self_is_not_deleted(fake: FakeApi, as_urn:
     as_urn(LATTER)
     assert SlotAssignmentProvider().check({}, state).failures == []
     as_urn(FORMER)
-    with pytest.raises(ChangeRefused, match="pulumi state delete"):
+    with pytest.raises(ChangeRefusedError, match="pulumi state delete"):
         SlotAssignmentProvider().delete("valkey/sessions", state)
     assert STATUS not in fake.objects
 
@@ -85,7 +85,7 @@ def test_a_replacement_at_another_api_server_address_refuses_the_delete(
         as_urn(FORMER)
         fake.put(SET, {**owned(OWNER), "spec": {}})
         assert PreflightProvider().check({}, props(other_address, objects=OBJECTS)).failures == []
-        with pytest.raises(ChangeRefused, match="pulumi stack export"):
+        with pytest.raises(ChangeRefusedError, match="pulumi stack export"):
             PreflightProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))
         assert SET in fake.objects
     finally:

@@ -10,7 +10,7 @@ from pulumi.runtime import rpc
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OBJECTS, OTHER, SECRET, props
-from valkeyctl.operations.preflight.immutable import ChangeRefused
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.replace_guard import refuse_replaced_provider
 
@@ -30,7 +30,7 @@ MOVED = kubeconfig("https://two")
 
 
 def test_an_address_for_which_pulumi_would_replace_every_object_is_refused() -> None:
-    with pytest.raises(ChangeRefused, match="cluster_identifier"):
+    with pytest.raises(ChangeRefusedError, match="cluster_identifier"):
         refuse_replaced_provider(inputs(), inputs(MOVED))
 
 
@@ -58,7 +58,7 @@ def test_a_provider_that_pulumi_takes_for_another_cluster_is_refused(
 ) -> None:
     """As when a program gives a running instance a provider of its own. A first identifier replaces nothing."""
     olds, news = inputs(provider="one", cluster_identifier=had), inputs(provider="two", cluster_identifier=has)
-    with pytest.raises(ChangeRefused, match="cluster_identifier='valkey'") if refused else nullcontext():
+    with pytest.raises(ChangeRefusedError, match="cluster_identifier='valkey'") if refused else nullcontext():
         refuse_replaced_provider(olds, news)
 
 

@@ -131,17 +131,17 @@ def test_everything_that_can_be_said_of_datasets() -> None:
     assert isinstance(orders, FailoverArgs)
     assert orders.handover is not None
     assert (orders.handover.to, orders.handover.token) == (1, "20261130")
-    assert (orders.sentinel.members, orders.sentinel.votes) == (5, 4)
+    assert (orders.sentinel.members, orders.sentinel.effective_quorum) == (5, 4)
     assert isinstance(sharing, FailoverArgs)
     # How many there are follows from whom they belong to.
-    assert (sharing.sentinel.members, sharing.sentinel.votes) == (5, 3)
+    assert (sharing.sentinel.members, sharing.sentinel.effective_quorum) == (5, 3)
     assert sharing.sentinel.owner_of("sharing") == "orders"
 
 
 def test_sentinels_of_another_program() -> None:
     args = read({"a": {"architecture": "failover", "sentinel": {"reference": {"name": "theirs"}}}}).instances["a"]
     assert isinstance(args, FailoverArgs)
-    assert (args.sentinel.members, args.sentinel.votes) == (3, 2)
+    assert (args.sentinel.members, args.sentinel.effective_quorum) == (3, 2)
 
 
 @pytest.mark.parametrize(

@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import TypeVar
 
-from valkeyctl.agent.client import ErrorReply, Link, MalformedReply
+from valkeyctl.agent.client import MalformedReplyError, ReplyError, ServerConnection
 from valkeyctl.agent.config.files import AppliedConfig, Passwords, read_shared, replace_file
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.monitor import Watch, of_dataset
+from valkeyctl.agent.monitor import ServerPoller, replication_state
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.replication.model import ANNOUNCED
-from valkeyctl.dataplane.sentinel.model import SENTINEL, SENTINELS_AT_SERVERS
+from valkeyctl.dataplane.replication.model import GET_ANNOUNCE_IP
+from valkeyctl.dataplane.sentinel.model import SENTINEL, SENTINEL_RULES_ON_SERVERS
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -54,7 +54,7 @@ def users_file(passwords: Passwords, sentinels: Sequence[str] = (), *, replicas:
         users.append(f"user {replicas} {' '.join(replica_rule(passwords))}")
     if sentinels:
         users.append(
-            f"user {SENTINEL} on {' '.join(f'#{digest}' for digest in sentinels)} {' '.join(SENTINELS_AT_SERVERS)}"
+            f"user {SENTINEL} on {' '.join(f'#{digest}' for digest in sentinels)} {' '.join(SENTINEL_RULES_ON_SERVERS)}"
         )
     return "".join(f"{user}\n" for user in users)
 
@@ -63,7 +63,9 @@ def write_acl_file(environment: Environment) -> None:
     """Write the ACL file from the `AppliedConfig`. Idempotent and thread-safe. Raises OSError or ValueError."""
     replicas = "" if environment.architecture == CLUSTER else replica_user(environment)
     with _file_lock:
-        users = users_file(AppliedConfig(environment.run).passwords, wanted(environment), replicas=replicas)
+        users = users_file(
+            AppliedConfig(environment.run).passwords, desired_sentinel_hashes(environment), replicas=replicas
+        )
         replace_file(environment.run / ACL_FILE, users.encode())
 
 
@@ -78,39 +80,43 @@ def _hashes(passwords: Passwords) -> tuple[str, ...]:
 # restarts them. The applied hashes are stored on the memory volume, so they survive an agent restart.
 
 SENTINEL_PASSWORDS_FILE = "sentinels.accepted"
-MOST = 8
+MAX_SENTINEL_PASSWORDS = 8
 """The maximum number of Sentinel passwords accepted at once, however often the password changes."""
 
 Password = TypeVar("Password", str, bytes)
 
 
-def told(environment: Environment) -> tuple[str, ...]:
+def applied_sentinel_hashes(environment: Environment) -> tuple[str, ...]:
     """Return the hashes that the server currently accepts, newest first. Raises OSError."""
     file = environment.run / SENTINEL_PASSWORDS_FILE
     return tuple(read_shared(file).decode().split()) if file.exists() else ()
 
 
-def wanted(environment: Environment) -> tuple[str, ...]:
+def desired_sentinel_hashes(environment: Environment) -> tuple[str, ...]:
     """Return the hashes that the server should accept: the mounted password's, then the earlier ones.
 
     The result is empty in topologies without Sentinels. Raises OSError.
     """
     if environment.architecture != FAILOVER:
         return ()
-    known, mounted = told(environment), _mounted_hash(environment)
-    return with_former(mounted, known) if mounted else known
+    known, mounted = applied_sentinel_hashes(environment), _mounted_hash(environment)
+    return with_previous_passwords(mounted, known) if mounted else known
 
 
-def with_former(current: Password, known: tuple[Password, ...]) -> tuple[Password, ...]:
+def with_previous_passwords(current: Password, known: tuple[Password, ...]) -> tuple[Password, ...]:
     """Return the password `current` followed by the `known` ones, limited to `MOST` entries.
 
     The oldest is always kept, because Sentinels that have not restarted still use it.
     """
     passwords = (current, *(password for password in known if password != current))
-    return passwords if len(passwords) <= MOST else (*passwords[: MOST - 1], passwords[-1])
+    return (
+        passwords
+        if len(passwords) <= MAX_SENTINEL_PASSWORDS
+        else (*passwords[: MAX_SENTINEL_PASSWORDS - 1], passwords[-1])
+    )
 
 
-def note(environment: Environment, hashes: tuple[str, ...]) -> None:
+def record_sentinel_hashes(environment: Environment, hashes: tuple[str, ...]) -> None:
     """Record the hashes that the server accepts. Raises OSError."""
     replace_file(environment.run / SENTINEL_PASSWORDS_FILE, "\n".join(hashes).encode())
 
@@ -135,14 +141,14 @@ class SentinelUserSync:
     def __init__(
         self,
         environment: Environment,
-        own_server: Callable[[], Link],
+        own_server: Callable[[], ServerConnection],
         all_sentinels_updated: Callable[[], bool],
         log: Log,
     ) -> None:
         """Create the loop.
 
         Args:
-            own_server: Returns an authenticated connection, or raises OSError or MalformedReply.
+            own_server: Returns an authenticated connection, or raises OSError or MalformedReplyError.
             all_sentinels_updated: Checks whether every Sentinel in the spec accepts the mounted password.
         """
         self._environment = environment
@@ -155,38 +161,38 @@ class SentinelUserSync:
         while not stopping.wait(SENTINEL_USER_POLL_S):
             beat()
             with suppress(OSError):  # A transient volume error is retried on the next pass.
-                self.look()
+                self.sync()
 
-    def look(self) -> None:
+    def sync(self) -> None:
         """Add a changed password to the accepted ones, and drop the old ones once no Sentinel needs them.
 
         Raises OSError.
         """
-        applied, desired = told(self._environment), wanted(self._environment)
+        applied, desired = applied_sentinel_hashes(self._environment), desired_sentinel_hashes(self._environment)
         if desired != applied:
             if self._reload_acl():
-                note(self._environment, desired)
+                record_sentinel_hashes(self._environment, desired)
                 self._log.info(
                     "sentinels",
                     "added the new Sentinel password; the previous ones stay valid until all Sentinels use it",
                 )
         elif len(applied) > 1 and self._all_sentinels_updated():
             # Record first, because the ACL file is rendered from the recorded hashes.
-            note(self._environment, applied[:1])
+            record_sentinel_hashes(self._environment, applied[:1])
             if self._reload_acl():
                 self._log.info("sentinels", "removed the previous Sentinel passwords: all Sentinels use the new one")
             else:
-                note(self._environment, applied)
+                record_sentinel_hashes(self._environment, applied)
 
     def _reload_acl(self) -> bool:
         """Render the ACL file, run `ACL LOAD`, and return whether both succeeded."""
         try:
             with self._own_server() as link:
                 write_acl_file(self._environment)
-                reply = link.ask(("ACL", "LOAD"))[0]
-        except (OSError, MalformedReply, ValueError):
+                reply = link.execute(("ACL", "LOAD"))[0]
+        except (OSError, MalformedReplyError, ValueError):
             return False  # A server that is down gets the current passwords when it starts.
-        if isinstance(reply, ErrorReply):
+        if isinstance(reply, ReplyError):
             self._log.warning("sentinels", f"ACL LOAD failed: {reply.text}")
             return False
         return True
@@ -207,9 +213,9 @@ class ReplicationUserSync:
     def __init__(
         self,
         environment: Environment,
-        watch: Watch,
+        watch: ServerPoller,
         member_at: Callable[[str], Member | None],
-        server_at: Callable[[str, int], Link],
+        server_at: Callable[[str, int], ServerConnection],
         log: Log,
     ) -> None:
         """Create the loop. `server_at` returns a connection as the `default` user, or raises OSError."""
@@ -223,14 +229,14 @@ class ReplicationUserSync:
         """Call `look` periodically until `stopping` is set."""
         while not stopping.wait(REPLICATION_USER_POLL_S):
             beat()
-            self.look()
+            self.sync()
 
-    def look(self) -> None:
+    def sync(self) -> None:
         """Create the user on the primary if the replication link is down and the user is missing.
 
         Connection errors are ignored.
         """
-        live = of_dataset(self._watch.state)
+        live = replication_state(self._watch.state)
         if live is None or live.upstream is None or live.link_up:
             return
         primary = self._member_at(live.upstream.host)
@@ -240,18 +246,18 @@ class ReplicationUserSync:
             # Use the host name that the local server uses, since the agent may not know the address yet.
             with self._server_at(live.upstream.host, live.upstream.port) as link:
                 self._ensure_user(primary, link)
-        except (OSError, MalformedReply):
+        except (OSError, MalformedReplyError):
             pass  # The server is down or belongs to another instance. The next pass retries.
 
-    def _ensure_user(self, primary: Member, link: Link) -> None:
+    def _ensure_user(self, primary: Member, link: ServerConnection) -> None:
         user = replica_user(self._environment)
-        existing, announced = link.ask(("ACL", "GETUSER", user), ANNOUNCED)
+        existing, announced = link.execute(("ACL", "GETUSER", user), GET_ANNOUNCE_IP)
         # Verify the announced name: another instance with the same password may have reused the address.
         if existing or not isinstance(announced, list) or self._environment.host_of(primary).encode() not in announced:
             return
         rule = replica_rule(AppliedConfig(self._environment.run).passwords)
-        reply = link.ask(("ACL", "SETUSER", user, *rule))[0]
-        if isinstance(reply, ErrorReply):
+        reply = link.execute(("ACL", "SETUSER", user, *rule))[0]
+        if isinstance(reply, ReplyError):
             self._log.warning("replication", f"ACL SETUSER {user} failed on {primary}: {reply.text}")
         else:
             self._log.info("replication", f"recreated the replication user {user} on {primary}: it was missing")
@@ -270,18 +276,18 @@ CHECK_INTERVAL_S = 1.0
 
 
 @dataclass(frozen=True)
-class Pace:
+class RotationTimeouts:
     """The time limits of a password rotation, in seconds.
 
     Attributes:
-        old_s: How long the old password stays valid after all members accept the new one.
-        move_s: How long to wait for other members before using the new password for replication anyway.
-        give_up_s: How long after the change the old password is dropped in any case.
+        grace_s: How long the old password stays valid after all members accept the new one.
+        switch_s: How long to wait for other members before using the new password for replication anyway.
+        deadline_s: How long after the change the old password is dropped in any case.
     """
 
-    old_s: float = 120.0
-    move_s: float = 30.0
-    give_up_s: float = 600.0
+    grace_s: float = 120.0
+    switch_s: float = 30.0
+    deadline_s: float = 600.0
 
 
 class Rotation:
@@ -289,66 +295,66 @@ class Rotation:
 
     def __init__(
         self,
-        kept: Passwords,
+        applied: Passwords,
         *,
-        tell: Callable[[Passwords], bool],
-        missing: Callable[[bytes], Collection[str]],
-        note: Callable[[str], None],
-        pace: Pace = Pace(),
+        apply: Callable[[Passwords], bool],
+        members_without: Callable[[bytes], Collection[str]],
+        log: Callable[[str], None],
+        timeouts: RotationTimeouts = RotationTimeouts(),
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         """Resume from the passwords that were last applied.
 
         Args:
-            kept: The passwords that were last applied to the server.
-            tell: Applies and stores passwords, and returns whether that succeeded.
-            missing: Returns the names of the members that reject a password or are unreachable.
-            note: Logs a line.
-            pace: The time limits.
+            applied: The passwords that were last applied to the server.
+            apply: Applies and stores passwords, and returns whether that succeeded.
+            members_without: Returns the names of the members that reject a password or are unreachable.
+            log: Logs a line.
+            timeouts: The time limits.
             now: A monotonic clock in seconds.
         """
-        self._applied, self._apply_to_server, self._missing, self._log = kept, tell, missing, note
-        self._pace, self._now = pace, now
+        self._applied, self._apply_to_server, self._missing, self._log = applied, apply, members_without, log
+        self._pace, self._now = timeouts, now
         self._began_at = now()
         self._agreed_at: float | None = None
         self._pending: Collection[str] = ()
         self._checked_at = float("-inf")
 
     @property
-    def kept(self) -> Passwords:
+    def applied(self) -> Passwords:
         """Return the passwords that were last applied to the server."""
         return self._applied
 
     @property
-    def open(self) -> bool:
+    def in_progress(self) -> bool:
         """Return whether a rotation is in progress."""
-        return bool(self._applied.former) or self._applied.primary != self._applied.current
+        return bool(self._applied.previous) or self._applied.primary != self._applied.current
 
     def change(self, password: bytes) -> None:
         """Start a rotation to `password`, the value in the Secret. Does nothing if it is the current password."""
         applied = self._applied
         if password == applied.current:
             return
-        former = tuple(old for old in (applied.current, *applied.former) if old != password)
+        former = tuple(old for old in (applied.current, *applied.previous) if old != password)
         if self._apply(Passwords(password, former, applied.primary)):
             self._began_at, self._agreed_at, self._checked_at = self._now(), None, float("-inf")
             self._log("password rotation started: the server accepts the new and the previous password")
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Take the next step of the rotation if it is due. Call it about once a second while `open`."""
-        if not self.open:
+        if not self.in_progress:
             return
         applied, now = self._applied, self._now()
         waited_s = now - self._began_at
         pending = self._pending_members(applied.current, now)
         if applied.primary != applied.current:
-            if (not pending or waited_s >= self._pace.move_s) and self._apply(
-                Passwords(applied.current, applied.former, applied.current)
+            if (not pending or waited_s >= self._pace.switch_s) and self._apply(
+                Passwords(applied.current, applied.previous, applied.current)
             ):
                 self._log("password rotation: set primaryauth to the new password")
             return
         agreed_s = None if self._agreed_at is None else now - self._agreed_at
-        if (agreed_s is not None and agreed_s >= self._pace.old_s) or waited_s >= self._pace.give_up_s:
+        if (agreed_s is not None and agreed_s >= self._pace.grace_s) or waited_s >= self._pace.deadline_s:
             unconfirmed = f"; {', '.join(pending)} never confirmed the new one" if pending else ""
             if self._apply(Passwords(applied.current, (), applied.current)):
                 self._log(f"password rotation finished: removed the previous password{unconfirmed}")

@@ -20,23 +20,23 @@ READ_TIMEOUT_S = 0.1
 RETRY_S = 0.01
 
 
-class Swapped(OSError):  # noqa: N818
+class MountChangedError(OSError):
     """An error raised when files change while they are being read."""
 
 
-def read_together(paths: Iterable[Path], *, patience_s: float = READ_TIMEOUT_S) -> dict[Path, bytes]:
-    """Read the files as one consistent snapshot, retrying for up to `patience_s` seconds.
+def read_consistent(paths: Iterable[Path], *, timeout_s: float = READ_TIMEOUT_S) -> dict[Path, bytes]:
+    """Read the files as one consistent snapshot, retrying for up to `timeout_s` seconds.
 
     Raises Swapped if the files keep changing, and another OSError, such as FileNotFoundError, if one cannot be read.
     """
-    all_paths, deadline = tuple(paths), time.monotonic() + patience_s
+    all_paths, deadline = tuple(paths), time.monotonic() + timeout_s
     while True:
         try:
             before = [_fingerprint(path) for path in all_paths]
             contents = {path: path.read_bytes() for path in all_paths}
             if [_fingerprint(path) for path in all_paths] == before:
                 return contents
-            raise Swapped("the mounted files changed while they were being read")
+            raise MountChangedError("the mounted files changed while they were being read")
         except OSError:
             if time.monotonic() >= deadline:
                 raise
@@ -79,27 +79,27 @@ class Passwords:
 
     Attributes:
         current: The password in the Secret.
-        former: Old passwords that are still accepted during a rotation.
+        previous: Old passwords that are still accepted during a rotation.
         primary: The password with which this server authenticates to its primary.
     """
 
     current: bytes = field(repr=False)
-    former: tuple[bytes, ...] = field(default=(), repr=False)
+    previous: tuple[bytes, ...] = field(default=(), repr=False)
     primary: bytes = field(default=b"", repr=False)
 
     @property
     def accepted(self) -> tuple[bytes, ...]:
         """Return all passwords that the server accepts, the current one first."""
-        return (self.current, *self.former)
+        return (self.current, *self.previous)
 
 
 @dataclass(frozen=True)
 class AppliedConfig:
-    """The stored passwords and directives of the local server. `begin` must have run once in this Pod."""
+    """The stored passwords and directives of the local server. `initialize` must have run once in this Pod."""
 
     run: Path
 
-    def begin(self, config: Path, secret: Path) -> None:
+    def initialize(self, config: Path, secret: Path) -> None:
         """Initialize the files from the mounted ConfigMap and password file. Existing files are left unchanged.
 
         Raises OSError if a mount is missing, and ValueError if the password is empty, which would leave the server open
@@ -111,7 +111,7 @@ class AppliedConfig:
                 raise ValueError(f"the password is empty: {secret}")
             self.write_passwords(Passwords(password, primary=password))
         if not (self._settings / _BASE).exists():
-            settings = read_together((config / LIVE, config / BASE))
+            settings = read_consistent((config / LIVE, config / BASE))
             self.write_live(settings[config / LIVE].decode())
             # Written last, because its existence marks both files as complete.
             replace_file(self._settings / _BASE, settings[config / BASE], durable=True)
@@ -141,30 +141,30 @@ class AppliedConfig:
         former = read_shared(self.run / _FORMER).decode().split() if (self.run / _FORMER).exists() else []
         return Passwords(
             current=read_shared(self.run / _CURRENT),
-            former=tuple(bytes.fromhex(line) for line in former),
+            previous=tuple(bytes.fromhex(line) for line in former),
             primary=read_shared(self.run / _PRIMARY),
         )
 
     @property
-    def signs_in_with(self) -> bytes:
-        """Return the value for `primaryauth`. While `is_apart`, it is a random one that no primary accepts."""
-        return read_shared(self.run / (_ISOLATED if self.is_apart else _PRIMARY))
+    def primary_auth(self) -> bytes:
+        """Return the value for `primaryauth`. While `is_isolated`, it is a random one that no primary accepts."""
+        return read_shared(self.run / (_ISOLATED if self.is_isolated else _PRIMARY))
 
     @property
-    def is_apart(self) -> bool:
+    def is_isolated(self) -> bool:
         """Return whether the server is isolated, which means that it must not replicate any primary."""
         return (self.run / _ISOLATED).exists()
 
-    def keep_apart(self, *, apart: bool) -> None:
-        """Store whether the server is isolated. See `is_apart`."""
-        if apart:
+    def set_isolated(self, *, isolated: bool) -> None:
+        """Store whether the server is isolated. See `is_isolated`."""
+        if isolated:
             replace_file(self.run / _ISOLATED, secrets.token_hex(16).encode())
         else:
             (self.run / _ISOLATED).unlink(missing_ok=True)
 
     def write_passwords(self, passwords: Passwords) -> None:
         """Store the passwords. The previous ones go first, so a concurrent reader always finds an accepted one."""
-        replace_file(self.run / _FORMER, "\n".join(password.hex() for password in passwords.former).encode())
+        replace_file(self.run / _FORMER, "\n".join(password.hex() for password in passwords.previous).encode())
         replace_file(self.run / _PRIMARY, passwords.primary)
         replace_file(self.run / _CURRENT, passwords.current)
 

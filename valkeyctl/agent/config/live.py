@@ -11,9 +11,9 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
 
-from valkeyctl.agent.client import ErrorReply, Link, fields_of
-from valkeyctl.agent.config.files import read_together
-from valkeyctl.dataplane.info import BUFFERS, differing, listed_replicas, pairs_of
+from valkeyctl.agent.client import ReplyError, ServerConnection, info_fields
+from valkeyctl.agent.config.files import read_consistent
+from valkeyctl.dataplane.info import OUTPUT_BUFFER_LIMIT, changed_settings, listed_replicas, parse_config_get
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Directives. They are applied in a single `CONFIG SET`, so either all of them change or none does.
@@ -23,12 +23,12 @@ MIN_REPLICAS = "min-replicas-to-write"
 _LINE = re.compile(r'(?P<name>[\w-]+) (?:"(?P<quoted>(?:[^"\\]|\\.)*)"|(?P<plain>.+))')
 
 
-class Refused(Exception):  # noqa: N818
+class ConfigRejectedError(Exception):
     """An error raised when the server rejects a configuration command. The message gives the reason."""
 
 
 @dataclass(frozen=True)
-class Wanted:
+class DesiredConfig:
     """The directives that the local server should have.
 
     Attributes:
@@ -36,15 +36,15 @@ class Wanted:
         text: The same configuration as a file, for the next start in this Pod.
         postponed: The reason for each directive that this Pod cannot apply now. Such a directive keeps its previous
             value in `settings` and `text`.
-        forgotten: Removed directives whose default is unknown. They keep their values until the next start.
-        awaited: The number of in-sync replicas that a postponed `min-replicas-to-write` waits for, or 0.
+        without_default: Removed directives whose default is unknown. They keep their values until the next start.
+        awaited_replicas: The number of in-sync replicas that a postponed `min-replicas-to-write` waits for, or 0.
     """
 
     settings: Mapping[str, str]
     text: str
     postponed: Mapping[str, str] = field(default_factory=dict[str, str])
-    forgotten: tuple[str, ...] = ()
-    awaited: int = 0
+    without_default: tuple[str, ...] = ()
+    awaited_replicas: int = 0
 
 
 def read_directives(text: str) -> dict[str, str]:
@@ -58,7 +58,7 @@ def read_directives(text: str) -> dict[str, str]:
     return directives
 
 
-def newer_than(version: str, newer: Mapping[str, str]) -> set[str]:
+def unsupported_directives(version: str, newer: Mapping[str, str]) -> set[str]:
     """Return the directives that a server of `version`, such as "8.1.8", does not support. Pure.
 
     `newer` is the content of `files.NEWER`. An unlisted minor version is treated like the next newer listed one. The
@@ -72,7 +72,7 @@ def _minor_version(version: str) -> tuple[int, ...]:
     return tuple(int(part) for part in version.split(".")[:2])
 
 
-def replicas_in_touch(info: Mapping[str, str]) -> float:
+def count_in_sync_replicas(info: Mapping[str, str]) -> float:
     """Return the number of in-sync replicas in `INFO`, or infinity for a replica, which needs none. Pure."""
     if info.get("role") == "slave":
         return math.inf
@@ -80,16 +80,16 @@ def replicas_in_touch(info: Mapping[str, str]) -> float:
     return sum(one.online and one.offset > 0 and one.lag_s in (0, 1) for one in listed_replicas(info))
 
 
-def wanted(
+def desired_config(
     text: str,
     applied: str,
     defaults: Mapping[str, str],
     *,
     memory_limit: int | None = None,
-    declared_limit: int = 0,
+    new_memory_limit: int = 0,
     too_new: Collection[str] = (),
-    in_touch: float = math.inf,
-) -> Wanted:
+    in_sync: float = math.inf,
+) -> DesiredConfig:
     """Compute the directives that this Pod can apply from the spec. Pure.
 
     A directive that was removed from the spec returns to its default.
@@ -99,10 +99,11 @@ def wanted(
         applied: The live directives that were last applied.
         defaults: The server's default values.
         memory_limit: The memory limit of this Pod's server container in bytes, or None if it has none.
-        declared_limit: The memory limit of a new Pod. If it is larger, directives that need more memory are postponed.
+        new_memory_limit: The memory limit of a new Pod. If it is larger, directives that need more memory are
+            postponed.
         too_new: The directives to postpone until the Pod has a newer server.
-        in_touch: The result of `replicas_in_touch`. An increase of `min-replicas-to-write` is postponed until enough
-            replicas are in sync, because the primary would refuse all writes meanwhile.
+        in_sync: The result of `count_in_sync_replicas`. An increase of `min-replicas-to-write` is postponed until
+            enough replicas are in sync, because the primary would refuse all writes meanwhile.
     """
     desired, before = read_directives(text), read_directives(applied)
     removed = {name: defaults[name] for name in before if name not in desired and name in defaults}
@@ -115,16 +116,16 @@ def wanted(
     }
     maxmemory = settings.get(MAXMEMORY, "")
     if memory_limit is not None and maxmemory.isdigit():
-        limit_grows = declared_limit > memory_limit
+        limit_grows = new_memory_limit > memory_limit
         increases = limit_grows and 0 < int(before.get(MAXMEMORY, "0")) < int(maxmemory)
         if increases or not 0 < int(maxmemory) < memory_limit:
             postponed[MAXMEMORY] = (
                 f"{maxmemory} is too high for this Pod's memory limit, {memory_limit}; it applies to the next Pod"
             )
-        if limit_grows and BUFFERS in desired:
-            postponed[BUFFERS] = "it is sized for the new memory limit; it applies when the Pod is replaced"
+        if limit_grows and OUTPUT_BUFFER_LIMIT in desired:
+            postponed[OUTPUT_BUFFER_LIMIT] = "it is sized for the new memory limit; it applies when the Pod is replaced"
     min_replicas, awaited = desired.get(MIN_REPLICAS, ""), 0
-    if min_replicas.isdigit() and int(min_replicas) > max(in_touch, int(before.get(MIN_REPLICAS, "0"))):
+    if min_replicas.isdigit() and int(min_replicas) > max(in_sync, int(before.get(MIN_REPLICAS, "0"))):
         awaited = int(min_replicas)
         postponed[MIN_REPLICAS] = (
             f"{min_replicas!r} applies once that many replicas are in sync; the primary would reject writes now"
@@ -133,7 +134,7 @@ def wanted(
         settings = {name: value for name, value in settings.items() if name not in postponed}
         settings |= {name: before[name] for name in postponed if name in before}
         text = _with_previous_values(text, applied, postponed)
-    return Wanted(settings, text, postponed, forgotten, awaited)
+    return DesiredConfig(settings, text, postponed, forgotten, awaited)
 
 
 def _with_previous_values(text: str, applied: str, names: Collection[str]) -> str:
@@ -143,36 +144,36 @@ def _with_previous_values(text: str, applied: str, names: Collection[str]) -> st
     return "\n".join([*lines, *previous, ""])
 
 
-def version_of(link: Link) -> str:
-    """Return the server's version, such as "8.1.8". Raises MalformedReply, and as `Link.ask`."""
-    return fields_of(link.ask(("INFO", "server"))[0]).get("valkey_version", "")
+def version_of(link: ServerConnection) -> str:
+    """Return the server's version, such as "8.1.8". Raises MalformedReplyError, and as `Link.ask`."""
+    return info_fields(link.execute(("INFO", "server"))[0]).get("valkey_version", "")
 
 
-def found_in(link: Link, names: Mapping[str, str]) -> dict[str, str]:
-    """Return the server's values of the directives, by `CONFIG GET`. Raises Refused, and as `Link.ask`."""
+def config_get(link: ServerConnection, names: Mapping[str, str]) -> dict[str, str]:
+    """Return the server's values of the directives, by `CONFIG GET`. Raises AccessDeniedError, and as `Link.ask`."""
     if not names:
         return {}
-    reply = link.ask(("CONFIG", "GET", *names))[0]
-    if isinstance(reply, ErrorReply):
-        raise Refused(reply.text)
-    return pairs_of(list(reply)) if isinstance(reply, list) else {}
+    reply = link.execute(("CONFIG", "GET", *names))[0]
+    if isinstance(reply, ReplyError):
+        raise ConfigRejectedError(reply.text)
+    return parse_config_get(list(reply)) if isinstance(reply, list) else {}
 
 
-def tell(link: Link, settings: Mapping[str, str]) -> dict[str, str]:
+def config_set(link: ServerConnection, settings: Mapping[str, str]) -> dict[str, str]:
     """Apply the directives that differ with one `CONFIG SET`, and return them. Idempotent.
 
-    Raises Refused if the server rejects the command, in which case nothing changed, or if a value reads back
+    Raises AccessDeniedError if the server rejects the command, in which case nothing changed, or if a value reads back
     differently. Also raises as `Link.ask`, in which case the outcome is unknown.
     """
-    changed = differing(settings, found_in(link, settings))
+    changed = changed_settings(settings, config_get(link, settings))
     if not changed:
         return {}
-    reply = link.ask(("CONFIG", "SET", *(word for pair in changed.items() for word in pair)))[0]
-    if isinstance(reply, ErrorReply):
-        raise Refused(reply.text)
-    actual = found_in(link, changed)
-    for name, value in differing(changed, actual).items():
-        raise Refused(f"CONFIG GET {name} returns {actual.get(name)!r} after it was set to {value!r}")
+    reply = link.execute(("CONFIG", "SET", *(word for pair in changed.items() for word in pair)))[0]
+    if isinstance(reply, ReplyError):
+        raise ConfigRejectedError(reply.text)
+    actual = config_get(link, changed)
+    for name, value in changed_settings(changed, actual).items():
+        raise ConfigRejectedError(f"CONFIG GET {name} returns {actual.get(name)!r} after it was set to {value!r}")
     return changed
 
 
@@ -192,15 +193,15 @@ _Snapshot: TypeAlias = Mapping[str, tuple[str, str]]
 """A consistent snapshot of each TLS directive's path and file digest. Files that the agent cannot read are omitted."""
 
 
-class Certificates:
-    """The certificate reloader of one server. `look` is cheap enough to call every few seconds."""
+class CertificateReloader:
+    """The certificate reloader of one server. `reload_if_changed` is cheap enough to call every few seconds."""
 
     def __init__(self) -> None:
         self._loaded: _Snapshot | None = None
         self._refused: _Snapshot | None = None
         self._previous: _Snapshot | None = None
 
-    def look(self, link: Link) -> bool:
+    def reload_if_changed(self, link: ServerConnection) -> bool:
         """Reload the server's TLS files if they have changed, and return whether they were renewed. Idempotent.
 
         The files must be identical in two consecutive calls, because a writer may have replaced the certificate but not
@@ -215,13 +216,13 @@ class Certificates:
         if not current or not stable or current in (self._loaded, self._refused):
             return False
         # Setting the same paths again makes the server reload the files, all or none.
-        reply = link.ask(("CONFIG", "SET", *(word for name in current for word in (name, files[name]))))[0]
+        reply = link.execute(("CONFIG", "SET", *(word for name in current for word in (name, files[name]))))[0]
         self._previous = self._snapshot(files)
         if self._previous != current:  # The files changed during the reload.
             return False
-        if isinstance(reply, ErrorReply):
+        if isinstance(reply, ReplyError):
             self._refused = current
-            raise Refused(reply.text)
+            raise ConfigRejectedError(reply.text)
         renewed = (self._loaded or self._refused) is not None
         self._loaded = current
         return renewed
@@ -233,15 +234,17 @@ class Certificates:
         if any(name not in readable and before[name][0] == files[name] for name in files.keys() & before.keys()):
             return None
         try:
-            contents = read_together({Path(path) for path in readable.values()})
+            contents = read_consistent({Path(path) for path in readable.values()})
         except OSError:
             return None
         return {name: (path, sha256(contents[Path(path)]).hexdigest()) for name, path in readable.items()}
 
 
-def _files(link: Link) -> dict[str, str]:
+def _files(link: ServerConnection) -> dict[str, str]:
     """Return the paths of the server's TLS files by directive name."""
-    reply = link.ask(("CONFIG", "GET", *_FILES))[0]
-    if isinstance(reply, ErrorReply):
-        raise Refused(reply.text)
-    return {name: path for name, path in pairs_of(list(reply)).items() if path} if isinstance(reply, list) else {}
+    reply = link.execute(("CONFIG", "GET", *_FILES))[0]
+    if isinstance(reply, ReplyError):
+        raise ConfigRejectedError(reply.text)
+    return (
+        {name: path for name, path in parse_config_get(list(reply)).items() if path} if isinstance(reply, list) else {}
+    )

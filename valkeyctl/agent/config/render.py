@@ -10,23 +10,23 @@ import threading
 
 from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, replace_file
-from valkeyctl.agent.datadir import loads_log, persistence
+from valkeyctl.agent.datadir import loads_aof, persistence
 from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.model import Address
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 SERVER_FILE = "valkey.conf"
-FOLLOW_FILE = "follow"
+REPLICAOF_FILE = "follow"
 """The file with the `replicaof` line for the next start in a replication group. It is empty for a primary."""
-PROCESS_FILE = "server.pid"
+PID_FILE = "server.pid"
 """The PID file, which a cluster node writes once its configuration is accepted (see `startup_gate.Attempts`)."""
-NOBODY = Address("127.0.0.1", 1)
+NO_PRIMARY = Address("127.0.0.1", 1)
 """An address at which nothing listens. A replica of it rejects writes and cannot serve a full sync."""
 
 _lock = threading.Lock()
 
 
-class NotRendered(Exception):  # noqa: N818
+class RenderError(Exception):
     """An error raised when a configuration file cannot be written. The message gives the cause."""
 
 
@@ -38,35 +38,35 @@ def write(environment: Environment) -> None:
     applied = AppliedConfig(environment.run)
     with _lock:
         try:
-            applied.begin(environment.config, environment.secret)
-            text = applied.base + applied.live + _pod_lines(environment, applied.signs_in_with)
+            applied.initialize(environment.config, environment.secret)
+            text = applied.base + applied.live + _pod_lines(environment, applied.primary_auth)
             text += _appendonly_override(environment, applied)
             acl.write_acl_file(environment)
             replace_file(environment.run / SERVER_FILE, text.encode())
         except FileNotFoundError as error:
-            raise NotRendered(f"a file is missing: {error.filename}") from error
+            raise RenderError(f"a file is missing: {error.filename}") from error
         except (OSError, ValueError) as error:
-            raise NotRendered(str(error)) from error
+            raise RenderError(str(error)) from error
 
 
-def follow(environment: Environment, upstream: Address | None, *, writable: bool = False) -> None:
+def set_start_role(environment: Environment, upstream: Address | None, *, writable: bool = False) -> None:
     """Record the role with which the server of a replication group starts next.
 
     The server starts as the primary if `writable`, and otherwise as a replica of `upstream`, or of `NOBODY` if that is
     None. Idempotent. Raises NotRendered.
     """
-    primary = upstream or NOBODY
+    primary = upstream or NO_PRIMARY
     line = "" if writable else f'replicaof "{primary.host}" {primary.port}'
     try:
-        replace_file(environment.run / FOLLOW_FILE, line.encode())
+        replace_file(environment.run / REPLICAOF_FILE, line.encode())
     except OSError as error:
-        raise NotRendered(str(error)) from error
+        raise RenderError(str(error)) from error
 
 
 def _appendonly_override(environment: Environment, applied: AppliedConfig) -> str:
     """Return an `appendonly` override if the newest data is not in the file that the configuration selects."""
     configured, _ = persistence(applied.base, applied.live)
-    load_aof = loads_log(environment.data, applied.base, applied.live)
+    load_aof = loads_aof(environment.data, applied.base, applied.live)
     if load_aof is configured:
         return ""
     comment = "# Load the newer of the AOF and the RDB file. The agent sets the configured value after the start."
@@ -81,13 +81,13 @@ def _topology_lines(environment: Environment) -> tuple[str, ...]:
             f'cluster-announce-ip "{environment.address}"',
             f'cluster-announce-hostname "{environment.host}"',
             f'cluster-announce-human-nodename "{environment.pod}"',
-            f'pidfile "{environment.run / PROCESS_FILE}"',
+            f'pidfile "{environment.run / PID_FILE}"',
         )
     try:
-        replicaof = read_shared(environment.run / FOLLOW_FILE).decode()
+        replicaof = read_shared(environment.run / REPLICAOF_FILE).decode()
     except FileNotFoundError:
         # The startup gate has not chosen a role in this Pod yet, so the server must not accept writes.
-        replicaof = f'replicaof "{NOBODY.host}" {NOBODY.port}'
+        replicaof = f'replicaof "{NO_PRIMARY.host}" {NO_PRIMARY.port}'
     # Otherwise, Sentinels could promote an empty or stale replica if the primary fails before the first sync.
     priority = ("replica-priority 0",) if replicaof and environment.architecture == FAILOVER else ()
     # Announce the host name, which survives a change of the Pod's IP address.

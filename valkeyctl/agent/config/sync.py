@@ -18,30 +18,30 @@ from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from typing import Any
 
-from valkeyctl.agent.client import ErrorReply, Link, MalformedReply, connected, fields_of
+from valkeyctl.agent.client import MalformedReplyError, ReplyError, ServerConnection, connect_authenticated, info_fields
 from valkeyctl.agent.config import acl, render
-from valkeyctl.agent.config.acl import Pace, Rotation
+from valkeyctl.agent.config.acl import Rotation, RotationTimeouts
 from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, AppliedConfig, Passwords
 from valkeyctl.agent.config.live import (
-    Certificates,
-    Refused,
-    Wanted,
-    found_in,
-    newer_than,
+    CertificateReloader,
+    ConfigRejectedError,
+    DesiredConfig,
+    config_get,
+    config_set,
+    count_in_sync_replicas,
+    desired_config,
     read_directives,
-    replicas_in_touch,
-    tell,
+    unsupported_directives,
     version_of,
-    wanted,
 )
-from valkeyctl.agent.peers import secure
+from valkeyctl.agent.peers import tls_handshake
 from valkeyctl.agent.runtime import Runtime
-from valkeyctl.dataplane.info import differing
+from valkeyctl.dataplane.info import changed_settings
 from valkeyctl.dataplane.model import Member, pod_name
-from valkeyctl.kube.client import Api, Follow, connect, path_of
-from valkeyctl.kube.errors import ApiForbidden, KubeError
+from valkeyctl.kube.client import Api, ObjectWatch, connect, path_of
+from valkeyctl.kube.errors import ApiForbiddenError, KubeError
 from valkeyctl.kube.labels import CLUSTER, REFUSED_REASON, config_name
-from valkeyctl.kube.status import WARNING, record
+from valkeyctl.kube.status import WARNING, record_event
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Resynchronization of a replica that was writable.
@@ -52,13 +52,13 @@ from valkeyctl.kube.status import WARNING, record
 READ_ONLY = "replica-read-only"
 
 
-def copy_anew(link: Link) -> bool:
+def force_full_sync(link: ServerConnection) -> bool:
     """Force a replica to do a full sync, and return whether nothing remains to be done.
 
     Returns False while the link is down, because the replica may hold the only copy. A primary is left unchanged.
     Raises as `Link.ask`.
     """
-    info = fields_of(link.ask(("INFO", "replication"))[0])
+    info = info_fields(link.execute(("INFO", "replication"))[0])
     if info.get("role") != "slave":
         return True
     if info.get("master_link_status") != "up":
@@ -66,8 +66,8 @@ def copy_anew(link: Link) -> bool:
     # `REPLICAOF NO ONE` starts a new replication history, which rules out a partial sync. The transaction keeps clients
     # from ever seeing the server as a primary.
     upstream = ("REPLICAOF", info["master_host"], info["master_port"])
-    result = link.ask(("MULTI",), ("REPLICAOF", "NO", "ONE"), upstream, ("EXEC",))[-1]
-    return isinstance(result, list) and not any(isinstance(reply, ErrorReply) for reply in result)
+    result = link.execute(("MULTI",), ("REPLICAOF", "NO", "ONE"), upstream, ("EXEC",))[-1]
+    return isinstance(result, list) and not any(isinstance(reply, ReplyError) for reply in result)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -82,7 +82,7 @@ RETRY_S = 60.0
 """Seconds before rejected directives are retried. Whether they are valid may depend on other changes."""
 REPLY_TIMEOUT_S = 2.0
 RECONNECT_S = 30.0
-DEFAULT_TIMEOUTS = Pace()
+DEFAULT_TIMEOUTS = RotationTimeouts()
 CONFIRM_TIMEOUT_S = 1.0
 
 
@@ -98,10 +98,10 @@ class ConfigSync:
         *,
         api: Callable[[], Api] = lambda: connect(None, None),
         variables: Mapping[str, str] = os.environ,
-        pace: Pace = DEFAULT_TIMEOUTS,
+        timeouts: RotationTimeouts = DEFAULT_TIMEOUTS,
         check_s: float = CHECK_S,
     ) -> None:
-        self._runtime, self._connect_api, self._pace, self._check_s = runtime, api, pace, check_s
+        self._runtime, self._connect_api, self._pace, self._check_s = runtime, api, timeouts, check_s
         self._api: Api | None = None
         self._environment = runtime.environment
         self._secret = variables.get("PASSWORD_SECRET", "")
@@ -114,7 +114,7 @@ class ConfigSync:
         self._password: bytes | None = None
         self._rotation: Rotation | None = None
         self._confirmed: tuple[bytes, set[tuple[Member, str]]] = (b"", set())
-        self._certificates = Certificates()
+        self._certificates = CertificateReloader()
         self._tried: dict[str, str] | None = None
         self._tried_at = self._checked_at = float("-inf")
         self._drifted = self._needs_full_sync = False
@@ -124,7 +124,7 @@ class ConfigSync:
 
     def run(self) -> None:
         """Apply changes until the agent stops."""
-        watches: list[Follow] = []
+        watches: list[ObjectWatch] = []
         connect_at = float("-inf")
         try:
             while not self._runtime.stopping.is_set():
@@ -140,7 +140,7 @@ class ConfigSync:
             for watch in watches:
                 watch.stop()
 
-    def _connect(self) -> list[Follow]:
+    def _connect(self) -> list[ObjectWatch]:
         """Start the watches and return them. Without API access, return none; the drift checks still run."""
         try:
             self._api = self._connect_api()
@@ -151,22 +151,22 @@ class ConfigSync:
 
     # --- Watches -------------------------------------------------------------------------------------------------
 
-    def _start_watches(self, api: Api) -> list[Follow]:
+    def _start_watches(self, api: Api) -> list[ObjectWatch]:
         namespace, instance = self._environment.namespace, self._environment.instance
         objects: list[tuple[str, str, Callable[[dict[str, Any] | None], None]]] = [
             ("configmaps", config_name(instance), self._on_config_map)
         ]
         if self._secret:
             objects.append(("secrets", self._secret, self._on_secret))
-        watches: list[Follow] = []
+        watches: list[ObjectWatch] = []
         for plural, name, on_change in objects:
-            watch = Follow(
+            watch = ObjectWatch(
                 api,
                 path_of("v1", plural, namespace),
                 name,
-                seen=on_change,
-                failed=lambda error, name=name: self._log_once(name, f"cannot watch {name}: {error}", warning=True),
-                well=lambda name=name: self._log_once(name, f"watching {name} again"),
+                on_change=on_change,
+                on_error=lambda error, name=name: self._log_once(name, f"cannot watch {name}: {error}", warning=True),
+                on_recovery=lambda name=name: self._log_once(name, f"watching {name} again"),
             )
             threading.Thread(target=watch.run, name=f"follow {name}", daemon=True).start()
             watches.append(watch)
@@ -197,8 +197,8 @@ class ConfigSync:
     def _sync(self) -> None:
         now = time.monotonic()
         check_due = now - self._checked_at >= self._check_s
-        info = self._runtime.server.state.facts
-        run_id, in_touch = info.get("run_id", ""), replicas_in_touch(info)
+        info = self._runtime.server.state.fields
+        run_id, in_touch = info.get("run_id", ""), count_in_sync_replicas(info)
         try:
             self._rotate_password()
             started = run_id != self._run_id
@@ -220,41 +220,41 @@ class ConfigSync:
                         self._checked_at = now
                         self._restore_primary_auth(link)
                         self._reload_certificates(link)
-        except (OSError, MalformedReply) as error:
+        except (OSError, MalformedReplyError) as error:
             # The server has exited or is busy. The monitor reports which, and the next pass retries.
             self._log_once("server", f"cannot query the server: {error}", warning=True)
-        except render.NotRendered as error:
+        except render.RenderError as error:
             # The server has the change, but its file does not. The next pass writes the file again.
             self._log_once("file", f"cannot write the server's configuration files: {error}", warning=True)
         else:
             for topic in ("server", "file"):
                 self._last_logged.pop(topic, None)
 
-    def _link(self) -> Link:
-        return connected(*self._environment.own_server, self._applied.passwords.accepted, REPLY_TIMEOUT_S)
+    def _link(self) -> ServerConnection:
+        return connect_authenticated(*self._environment.local_server, self._applied.passwords.accepted, REPLY_TIMEOUT_S)
 
-    def _apply_directives(self, link: Link, in_touch: float) -> None:
+    def _apply_directives(self, link: ServerConnection, in_touch: float) -> None:
         """Apply all directives of the ConfigMap that this Pod supports, or none if the server rejects one."""
         data = self._config_map or {}
-        desired = wanted(
+        desired = desired_config(
             data[LIVE],
             self._applied.live,
             _parse_string_map(data.get(DEFAULTS, "")),
             memory_limit=self._memory_limit,
-            declared_limit=int(data.get(MEMORY) or 0),
-            too_new=newer_than(version_of(link), _parse_string_map(data.get(NEWER, ""))),
-            in_touch=in_touch,
+            new_memory_limit=int(data.get(MEMORY) or 0),
+            too_new=unsupported_directives(version_of(link), _parse_string_map(data.get(NEWER, ""))),
+            in_sync=in_touch,
         )
         try:
-            changed = tell(link, desired.settings)
-        except Refused as error:
+            changed = config_set(link, desired.settings)
+        except ConfigRejectedError as error:
             self._tried, self._awaited_replicas = data, 0
             self._report(LIVE, f"{self._environment.member}: the server rejected the settings in the spec: {error}")
             return
         self._note_writable(changed)
         self._applied.write_live(desired.text)
         render.write(self._environment)
-        self._tried, self._awaited_replicas = data, desired.awaited
+        self._tried, self._awaited_replicas = data, desired.awaited_replicas
         self._last_logged.pop(LIVE, None)
         if changed:
             self._runtime.log.info(SOURCE, "applied: " + ", ".join(f"{n} {v!r}" for n, v in changed.items()))
@@ -262,26 +262,26 @@ class ConfigSync:
             self._log_once("up to date", "the server's settings are up to date")
         self._log_postponed(desired)
 
-    def _log_postponed(self, desired: Wanted) -> None:
+    def _log_postponed(self, desired: DesiredConfig) -> None:
         for name, reason in desired.postponed.items():
             self._log_once(name, f"postponed {name}: {reason}")
-        if desired.forgotten:
-            names = ", ".join(desired.forgotten)
+        if desired.without_default:
+            names = ", ".join(desired.without_default)
             self._log_once(
                 "default",
                 f"postponed the reset of {names} until the next start: the default of this version is unknown",
             )
 
-    def _revert_drift(self, link: Link, *, started: bool = False) -> None:
+    def _revert_drift(self, link: ServerConnection, *, started: bool = False) -> None:
         """Revert manual changes to directives. This takes two checks, because a change may be meant to be temporary.
 
         A server that has just `started` is corrected at once, since it may have been started with a different
-        `appendonly` (see `datadir.loads_log`).
+        `appendonly` (see `datadir.loads_aof`).
         """
         applied = read_directives(self._applied.live)
         try:
             if started or self._drifted:
-                changed = tell(link, applied)
+                changed = config_set(link, applied)
                 self._drifted = False
                 self._note_writable(changed)
                 names = ", ".join(f"{name} {value!r}" for name, value in changed.items())
@@ -290,8 +290,8 @@ class ConfigSync:
                 elif changed:
                     self._runtime.log.warning(SOURCE, f"reverted a manual change: {names}")
             else:
-                self._drifted = bool(differing(applied, found_in(link, applied)))
-        except Refused as error:
+                self._drifted = bool(changed_settings(applied, config_get(link, applied)))
+        except ConfigRejectedError as error:
             self._drifted = False
             self._log_once("drift", f"cannot revert a manual change: {error}", warning=True)
 
@@ -299,20 +299,20 @@ class ConfigSync:
         """Schedule a full sync if `replica-read-only` was changed. Cluster replicas redirect writes regardless."""
         self._needs_full_sync |= READ_ONLY in changed and self._environment.architecture != CLUSTER
 
-    def _resync_if_needed(self, link: Link) -> None:
+    def _resync_if_needed(self, link: ServerConnection) -> None:
         """Discard the writes that the replica may have accepted while it was writable."""
-        if self._needs_full_sync and copy_anew(link):
+        if self._needs_full_sync and force_full_sync(link):
             self._needs_full_sync = False
             self._runtime.log.warning(
                 SOURCE, "replica-read-only was changed: a replica does a full sync to discard local writes"
             )
 
-    def _reload_certificates(self, link: Link) -> None:
+    def _reload_certificates(self, link: ServerConnection) -> None:
         try:
-            if self._certificates.look(link):
+            if self._certificates.reload_if_changed(link):
                 self._last_logged.pop("certificates", None)
                 self._runtime.log.info(SOURCE, "reloaded the changed TLS certificates")
-        except Refused as error:
+        except ConfigRejectedError as error:
             text = f"{self._environment.member}: the server rejected the changed TLS certificates: {error}"
             self._report("certificates", text)
 
@@ -322,14 +322,14 @@ class ConfigSync:
         if self._rotation is None:
             self._rotation = Rotation(
                 self._applied.passwords,
-                tell=self._apply_passwords,
-                missing=self._members_without,
-                note=lambda line: self._runtime.log.info(SOURCE, line),
-                pace=self._pace,
+                apply=self._apply_passwords,
+                members_without=self._members_without,
+                log=lambda line: self._runtime.log.info(SOURCE, line),
+                timeouts=self._pace,
             )
         if self._password is not None:
             self._rotation.change(self._password)
-        self._rotation.go_on()
+        self._rotation.advance()
 
     def _apply_passwords(self, passwords: Passwords) -> bool:
         """Apply the passwords, and return whether the server accepted them.
@@ -339,29 +339,31 @@ class ConfigSync:
         before = self._applied.passwords
         with self._link() as link:
             self._write_passwords(passwords)
-            replies = link.ask(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._applied.signs_in_with))
-            refused = next((reply for reply in replies if isinstance(reply, ErrorReply)), None)
+            replies = link.execute(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._applied.primary_auth))
+            refused = next((reply for reply in replies if isinstance(reply, ReplyError)), None)
             if refused is None:
                 try:
-                    connected(*self._environment.own_server, (passwords.current,), REPLY_TIMEOUT_S).close()
+                    connect_authenticated(
+                        *self._environment.local_server, (passwords.current,), REPLY_TIMEOUT_S
+                    ).close()
                 except PermissionError as error:
-                    refused = ErrorReply(str(error))
+                    refused = ReplyError(str(error))
             if refused is None:
                 return True
             self._write_passwords(before)
-            link.ask(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._applied.signs_in_with))
+            link.execute(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._applied.primary_auth))
         self._log_once("password", f"the server rejected the new password: {refused.text}", warning=True)
         return False
 
-    def _restore_primary_auth(self, link: Link) -> None:
+    def _restore_primary_auth(self, link: ServerConnection) -> None:
         """Revert manual changes to `primaryauth` and `primaryuser`, without which a replica cannot reconnect."""
-        expected = {"primaryauth": self._applied.signs_in_with}
+        expected = {"primaryauth": self._applied.primary_auth}
         if self._environment.architecture != CLUSTER:
             expected["primaryuser"] = acl.replica_user(self._environment).encode()
         for name, value in expected.items():
-            reply = link.ask(("CONFIG", "GET", name))[0]
+            reply = link.execute(("CONFIG", "GET", name))[0]
             if isinstance(reply, list) and value not in reply:
-                link.ask(("CONFIG", "SET", name, value))
+                link.execute(("CONFIG", "SET", name, value))
                 self._runtime.log.warning(SOURCE, f"reverted a manual change: {name}")
 
     def _write_passwords(self, passwords: Passwords) -> None:
@@ -378,9 +380,9 @@ class ConfigSync:
 
         def is_settled(member: Member, address: str) -> bool:
             try:
-                target, handshake = (address, self._environment.client_port), secure(self._environment)
-                connected(*target, (password,), CONFIRM_TIMEOUT_S, secure=handshake).close()
-            except (OSError, MalformedReply):
+                target, handshake = (address, self._environment.client_port), tls_handshake(self._environment)
+                connect_authenticated(*target, (password,), CONFIRM_TIMEOUT_S, tls=handshake).close()
+            except (OSError, MalformedReplyError):
                 return self._is_removed(member)
             return True
 
@@ -399,8 +401,8 @@ class ConfigSync:
         env = self._environment
         path = path_of("v1", "pods", env.namespace, pod_name(env.instance, member))
         try:
-            return self._api is not None and self._api.hasty(CONFIRM_TIMEOUT_S).find(path) is None
-        except ApiForbidden as error:  # The agent's Role names only the Pods in the spec.
+            return self._api is not None and self._api.with_timeout(CONFIRM_TIMEOUT_S).find(path) is None
+        except ApiForbiddenError as error:  # The agent's Role names only the Pods in the spec.
             return error.status == HTTPStatus.FORBIDDEN
         except KubeError:
             return False
@@ -424,7 +426,7 @@ class ConfigSync:
         path = path_of("v1", "pods", self._environment.namespace, self._environment.pod)
         try:
             pod = {"apiVersion": "v1", "kind": "Pod", **api.get(path)}
-            record(api, pod, kind=WARNING, reason=REFUSED_REASON, message=line, create_only=True)
+            record_event(api, pod, kind=WARNING, reason=REFUSED_REASON, message=line, create_only=True)
         except KubeError as error:
             self._log_once("event", f"cannot record the Event: {error.problem}", warning=True)
 

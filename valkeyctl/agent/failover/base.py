@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.dataplane.candidates import Kind
+from valkeyctl.dataplane.candidates import DataKind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.desired_state import DesiredState
 
@@ -18,7 +18,7 @@ from valkeyctl.kube.desired_state import DesiredState
 # There are three modes: manual (the `replica` topology without automatic failover), Lease (`replica` with automatic
 # failover) and Sentinel (the `failover` topology).
 
-Told = Mapping[Member, MemberStatus]
+PeerStatuses = Mapping[Member, MemberStatus]
 """The latest status of each peer that answered. No status is older than a second."""
 
 
@@ -27,39 +27,39 @@ class StartAs:
     """Permission to start the server, and its initial role.
 
     Attributes:
-        why: The reason, for the log.
-        follow: The member to replicate from. If it is None and `writable` is false, the server starts as a replica
+        reason: The reason, for the log.
+        replica_of: The member to replicate from. If it is None and `writable` is false, the server starts as a replica
             without a primary: it rejects writes, keeps its data, and serves no full sync.
-        writable: Whether the server starts as the primary. Combining this with `follow` raises ValueError.
+        writable: Whether the server starts as the primary. Combining this with `replica_of` raises ValueError.
         warning: Whether starting may lose newer data.
     """
 
-    why: str
-    follow: Member | None = None
+    reason: str
+    replica_of: Member | None = None
     writable: bool = False
     warning: bool = False
 
     def __post_init__(self) -> None:
-        if self.writable and self.follow is not None:
+        if self.writable and self.replica_of is not None:
             raise ValueError("a server cannot start both writable and as a replica")
 
     def __str__(self) -> str:
         """Return a log message."""
-        replica = f"a replica of {self.follow}" if self.follow else "a replica without a primary"
+        replica = f"a replica of {self.replica_of}" if self.replica_of else "a replica without a primary"
         role = "the primary" if self.writable else replica
-        return f"starting the server as {role}: {self.why}"
+        return f"starting the server as {role}: {self.reason}"
 
 
 @dataclass(frozen=True)
 class Wait:
     """A decision not to start the server yet. The wait ends at the latest when `waited_s` reaches `until_s`."""
 
-    why: str
+    reason: str
     until_s: float
 
     def __str__(self) -> str:
         """Return a log message."""
-        return f"delaying server start for up to {self.until_s:g}s: {self.why}"
+        return f"delaying server start for up to {self.until_s:g}s: {self.reason}"
 
 
 class FailoverMode(Protocol):
@@ -73,14 +73,14 @@ class FailoverMode(Protocol):
         """
         ...
 
-    def confirms(self, since: float) -> bool:
+    def confirm_primary(self, since: float) -> bool:
         """Return whether a decision made after `since` confirms the local primary.
 
         `since` is a `time.monotonic` value. May block on requests for up to two seconds.
         """
         ...
 
-    def start_as(self, me: MemberStatus, peers: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | Wait:
         """Decide whether the stopped local server may start, and in which role.
 
         `waited_s` is the number of seconds since the start was requested. The server starts writable only if no other
@@ -88,14 +88,14 @@ class FailoverMode(Protocol):
         """
         ...
 
-    def hand_over(self, deadline: float) -> str:
+    def switch_over(self, deadline: float) -> str:
         """Switch over if the local server, which is about to stop, is the primary.
 
         Waits at most until `deadline`, a `time.monotonic` value, and returns the result as a log message. Never raises.
         """
         ...
 
-    def rest(self) -> None:
+    def prepare_shutdown(self) -> None:
         """Prepare the local server to stop without a switchover. Never raises.
 
         The server does not respond while it saves its data, and fencing must not kill it during that time.
@@ -117,11 +117,11 @@ PEER_WAIT_S = 1.0
 
 
 def start_as(  # noqa: PLR0911  (one return per case)
-    declared: DesiredState | None, me: MemberStatus, peers: Told, waited_s: float, *, followed: bool
+    desired: DesiredState | None, me: MemberStatus, peers: PeerStatuses, waited_s: float, *, was_replica: bool
 ) -> StartAs | Wait:
     """Decide how a server starts in manual mode. Pure.
 
-    `followed` is whether this Pod's server was a replica when it was last observed.
+    `was_replica` is whether this Pod's server was a replica when it was last observed.
     """
     primaries = sorted(member for member, status in peers.items() if status.is_primary)
     if primaries:
@@ -129,24 +129,24 @@ def start_as(  # noqa: PLR0911  (one return per case)
         if len(primaries) > 1:
             return StartAs(f"{names} are primaries, and the reconciler has not chosen one yet")
         return StartAs(f"{names} is the primary", primaries[0])
-    if declared is None or not declared.formed:
+    if desired is None or not desired.formed:
         return StartAs("the first primary has not been chosen yet")
-    if declared.members == (me.member,) and not followed:
-        return _start_single_member(declared, me)
+    if desired.members == (me.member,) and not was_replica:
+        return _start_single_member(desired, me)
     upstreams = {status.upstream for status in peers.values() if status.linked and status.upstream is not None} - {
         me.member
     }
     if len(upstreams) == 1:
         return StartAs("other replicas are connected to it", upstreams.pop())
-    silent = [str(member) for member in declared.members if member != me.member and member not in peers]
+    silent = [str(member) for member in desired.members if member != me.member and member not in peers]
     if silent and waited_s < PEER_WAIT_S:
         return Wait(f"no status yet from {', '.join(silent)}", PEER_WAIT_S)
     return StartAs("no member reports a primary")
 
 
-def _start_single_member(declared: DesiredState, me: MemberStatus) -> StartAs:
+def _start_single_member(desired: DesiredState, me: MemberStatus) -> StartAs:
     """Start the only member as the primary, unless its persistent volume has lost its data."""
-    if declared.persistent and me.data.kind is Kind.NOTHING:
+    if desired.persistent and me.data.kind is DataKind.NONE:
         return StartAs("its volume is empty, but the instance was Ready before")
     return StartAs("it is the only member", writable=True)
 
@@ -156,40 +156,40 @@ class ManualMode:
 
     def __init__(
         self,
-        declared: Callable[[], DesiredState | None],
-        followed: Callable[[], bool],
-        hand_over: Callable[[float], str],
+        desired: Callable[[], DesiredState | None],
+        was_replica: Callable[[], bool],
+        switch_over: Callable[[float], str],
     ) -> None:
         """Store the callbacks.
 
         Args:
-            declared: Returns the desired state, or None while it is unknown.
-            followed: Returns whether this Pod's server was a replica when it was last observed.
-            hand_over: Switches over to the best replica; see `FailoverMode.hand_over`.
+            desired: Returns the desired state, or None while it is unknown.
+            was_replica: Returns whether this Pod's server was a replica when it was last observed.
+            switch_over: Switches over to the best replica; see `FailoverMode.hand_over`.
         """
-        self._declared = declared
-        self._followed = followed
-        self._hand_over = hand_over
+        self._desired = desired
+        self._was_replica = was_replica
+        self._switch_over = switch_over
 
     @property
     def primary(self) -> Member | None:
         """Return None: this mode keeps no record of the primary."""
         return None
 
-    def confirms(self, since: float) -> bool:
+    def confirm_primary(self, since: float) -> bool:
         """Return False: this mode has no record with which to confirm a primary."""
         del since
         return False
 
-    def start_as(self, me: MemberStatus, peers: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | Wait:
         """Apply the module's `start_as` to the current desired state."""
-        return start_as(self._declared(), me, peers, waited_s, followed=self._followed())
+        return start_as(self._desired(), me, peers, waited_s, was_replica=self._was_replica())
 
-    def hand_over(self, deadline: float) -> str:
+    def switch_over(self, deadline: float) -> str:
         """Switch over to the best replica; see `FailoverMode.hand_over`."""
-        return self._hand_over(deadline)
+        return self._switch_over(deadline)
 
-    def rest(self) -> None:
+    def prepare_shutdown(self) -> None:
         """Do nothing, because this mode has no fencing."""
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:

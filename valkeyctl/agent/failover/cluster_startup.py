@@ -17,18 +17,18 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
-from valkeyctl.agent.member_status import MemberStatus, Owner, Server
-from valkeyctl.dataplane.candidates import CandidateRanking, Kind
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.dataplane.candidates import CandidateRanking, DataKind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import Role
 
-Told = Mapping[Member, MemberStatus]
+PeerStatuses = Mapping[Member, MemberStatus]
 """The latest status of each peer that answered. Statuses older than a second may be outdated and must be left out."""
 
 
 @dataclass(frozen=True)
-class Rules:
+class Timeouts:
     """Timeouts of the startup and takeover rules, in seconds. Every wait is bounded.
 
     Attributes:
@@ -38,11 +38,11 @@ class Rules:
         alive_s: Wait for such a member whose server is serving and is about to be promoted.
         loading_s: Wait for such a member whose server is loading, which takes longer the more data there is. It is
             shorter than the startup probe allows, because a restart by the kubelet would reset every wait.
-        log_s: Replaces `absent_s` for a primary that has its AOF and was not failed over. Others have little more.
+        with_aof_s: Replaces `absent_s` for a primary that has its AOF and was not failed over. Others have little more.
         silent_s: Replaces `absent_s` for an in-sync replica that is about to take over.
         force_s: Time after which a forced election counts as failed.
-        again_s: Time after which a failed election is retried.
-        former_s: Wait for running nodes to confirm that this node has not been removed from the cluster.
+        retry_s: Time after which a failed election is retried.
+        membership_s: Wait for running nodes to confirm that this node has not been removed from the cluster.
         disk_s: Wait for an unreadable data directory.
     """
 
@@ -50,25 +50,25 @@ class Rules:
     stuck_s: float = 60.0
     alive_s: float = 600.0
     loading_s: float = 3000.0
-    log_s: float = 3.0
+    with_aof_s: float = 3.0
     silent_s: float = 1.0
     force_s: float = 2.0
-    again_s: float = 10.0
-    former_s: float = 5.0
+    retry_s: float = 10.0
+    membership_s: float = 5.0
     disk_s: float = 5.0
 
     @classmethod
-    def for_node_timeout(cls, node_timeout_s: float) -> Rules:
+    def for_node_timeout(cls, node_timeout_s: float) -> Timeouts:
         """Return the timeouts for servers whose `cluster-node-timeout` is `node_timeout_s` seconds."""
         return cls(absent_s=max(cls.absent_s, 2 * node_timeout_s + 5.0))
 
-    def patience_s(self, status: MemberStatus) -> float:
+    def wait_s(self, status: MemberStatus) -> float:
         """Return the seconds to wait for a member that has newer data or knows of a node that does."""
-        waits_s = {Server.DOWN: self.stuck_s, Server.LOADING: self.loading_s, Server.UP: self.alive_s}
+        waits_s = {ProcessState.DOWN: self.stuck_s, ProcessState.LOADING: self.loading_s, ProcessState.UP: self.alive_s}
         return waits_s[status.server]
 
 
-RULES = Rules()
+DEFAULT_TIMEOUTS = Timeouts()
 
 
 @dataclass(frozen=True)
@@ -76,39 +76,41 @@ class Start:
     """Permission to start the server.
 
     Attributes:
-        why: The reason, for the log.
+        reason: The reason, for the log.
         warning: Whether starting may lose newer data.
-        anew: Start as a new node. The files on disk belong to a former member and must be moved aside first.
-        cedes: Other nodes now own this node's slots, so it must stop claiming them.
-        heir_id: With `cedes`, the node to replicate from; "" if no new owner is in this shard.
+        as_new_node: Start as a new node. The files on disk belong to a former member and must be moved aside first.
+        release_slots: Other nodes now own this node's slots, so it must stop claiming them.
+        new_primary_id: With `release_slots`, the node to replicate from; "" if no new owner is in this shard.
         without_data: Keep the node identity, but move the data files aside.
     """
 
-    why: str
+    reason: str
     warning: bool = False
-    anew: bool = False
-    cedes: bool = False
-    heir_id: str = ""
+    as_new_node: bool = False
+    release_slots: bool = False
+    new_primary_id: str = ""
     without_data: bool = False
 
     def __str__(self) -> str:
         """Return a log message."""
-        return f"starting the server: {self.why}"
+        return f"starting the server: {self.reason}"
 
 
 @dataclass(frozen=True)
 class Hold:
     """A decision not to start the server yet. The wait ends at the latest when `waited_s` reaches `until_s`."""
 
-    why: str
+    reason: str
     until_s: float
 
     def __str__(self) -> str:
         """Return a log message."""
-        return f"delaying server start for up to {self.until_s:g}s: {self.why}"
+        return f"delaying server start for up to {self.until_s:g}s: {self.reason}"
 
 
-def decide(me: MemberStatus, peers: Told, waited_s: float, *, rules: Rules = RULES) -> Start | Hold:
+def decide(
+    me: MemberStatus, peers: PeerStatuses, waited_s: float, *, timeouts: Timeouts = DEFAULT_TIMEOUTS
+) -> Start | Hold:
     """Decide whether the stopped server of `me` may start now.
 
     `peers` should include members of other shards, because they may know of newer slot owners. `waited_s` is the number
@@ -118,7 +120,7 @@ def decide(me: MemberStatus, peers: Told, waited_s: float, *, rules: Rules = RUL
         return Start("it is a new node")
     if me.role is Role.REPLICA:
         return Start("it is a replica and syncs from its primary")
-    if not me.entrusted:
+    if not me.may_hold_keys:
         return Start("it owns no slots")
     running = _running(peers)
     new_owners = (*newer_owners(me.node_id, me.slots, me.config_epoch, running), *_promoted(me, running))
@@ -127,11 +129,15 @@ def decide(me: MemberStatus, peers: Told, waited_s: float, *, rules: Rules = RUL
             owner for owner in new_owners if owner.member is not None and owner.member.shard == me.member.shard
         ]
         heir_id = max(same_shard, key=lambda owner: owner.config_epoch).node_id if same_shard else ""
-        return Start(f"{_names(new_owners)} now owns its slots, so it joins as a replica", cedes=True, heir_id=heir_id)
-    return _decide_from_peers(me, peers, waited_s, _known_replicas(me), rules)
+        return Start(
+            f"{_names(new_owners)} now owns its slots, so it joins as a replica",
+            release_slots=True,
+            new_primary_id=heir_id,
+        )
+    return _decide_from_peers(me, peers, waited_s, _known_replicas(me), timeouts)
 
 
-def newer_owners(node_id: str, slots: SlotSet, epoch: int, peers: Told) -> Iterator[Owner]:
+def newer_owners(node_id: str, slots: SlotSet, epoch: int, peers: PeerStatuses) -> Iterator[SlotOwner]:
     """Yield the other nodes that, according to any peer, own some of `slots` with a config epoch above `epoch`."""
     for status in peers.values():
         for owner in status.claims:
@@ -139,20 +145,20 @@ def newer_owners(node_id: str, slots: SlotSet, epoch: int, peers: Told) -> Itera
                 yield owner
 
 
-def _promoted(me: MemberStatus, peers: Told) -> Iterator[Owner]:
+def _promoted(me: MemberStatus, peers: PeerStatuses) -> Iterator[SlotOwner]:
     """Yield this node's former replicas that have taken over since it stopped.
 
     A replica has taken over if it is a primary with some of this node's slots or, if this node was only importing
     slots, if it is a primary at all. Epochs are ignored: a primary that raises its epoch to resolve a collision does
     not announce that immediately, so a replica can be elected with a lower one.
     """
-    replicas = {follower.node_id for follower in me.followers if follower.primary_id == me.node_id}
+    replicas = {follower.node_id for follower in me.shard_replicas if follower.primary_id == me.node_id}
     for status in peers.values():
         if status.node_id in replicas and status.role is Role.PRIMARY and (status.slots & me.slots or not me.slots):
-            yield Owner(status.node_id, status.member, status.config_epoch, status.slots)
+            yield SlotOwner(status.node_id, status.member, status.config_epoch, status.slots)
 
 
-def follows(status: MemberStatus, primary_id: str) -> bool:
+def is_replica_of(status: MemberStatus, primary_id: str) -> bool:
     """Return whether a member is a replica of the node `primary_id`."""
     return status.role is Role.REPLICA and status.primary_id == primary_id
 
@@ -162,22 +168,22 @@ class _WaitCause:
     """A reason to wait for a member that has or may have newer data, and the timeout in seconds."""
 
     why: str
-    patience_s: float
+    timeout_s: float
 
 
 def _decide_from_peers(
-    me: MemberStatus, peers: Told, waited_s: float, replicas: Collection[Member], rules: Rules
+    me: MemberStatus, peers: PeerStatuses, waited_s: float, replicas: Collection[Member], timeouts: Timeouts
 ) -> Start | Hold:
     """Decide from the peers' data and node tables. `replicas` are the members whose statuses are required."""
     own_data = f"the local data ({_describe(me)})"
-    newer = [*_offline_owners(me, peers, rules), *_replicas_ahead(me, peers, own_data, rules)]
-    awaited = [entry for entry in newer if waited_s < entry.patience_s]
+    newer = [*_offline_owners(me, peers, timeouts), *_replicas_ahead(me, peers, own_data, timeouts)]
+    awaited = [entry for entry in newer if waited_s < entry.timeout_s]
     if awaited:
-        return Hold("; ".join(entry.why for entry in awaited), max(entry.patience_s for entry in awaited))
+        return Hold("; ".join(entry.why for entry in awaited), max(entry.timeout_s for entry in awaited))
     silent = sorted(replica for replica in replicas if replica not in peers)
-    unnamed = sum(1 for entry in me.followers if entry.primary_id == me.node_id and entry.member is None)
+    unnamed = sum(1 for entry in me.shard_replicas if entry.primary_id == me.node_id and entry.member is None)
     missing = ", ".join([*map(str, silent), *(["a replica with an unknown hostname"] * unnamed)])
-    timeout_s = rules.log_s if _was_not_failed_over(me, peers) else rules.absent_s
+    timeout_s = timeouts.with_aof_s if _was_not_failed_over(me, peers) else timeouts.absent_s
     if missing and waited_s < timeout_s:
         return Hold(f"no status yet from {missing}", timeout_s)
     if newer:
@@ -191,7 +197,7 @@ def _decide_from_peers(
     return Start(f"no other member of its shard has newer data than {own_data}")
 
 
-def _offline_owners(me: MemberStatus, peers: Told, rules: Rules) -> Iterator[_WaitCause]:
+def _offline_owners(me: MemberStatus, peers: PeerStatuses, timeouts: Timeouts) -> Iterator[_WaitCause]:
     """Yield a reason to wait for each newer slot owner that only stopped or loading servers know about.
 
     Any of those servers announces the new owner once it is serving, so wait for them and for the owner itself.
@@ -208,48 +214,48 @@ def _offline_owners(me: MemberStatus, peers: Told, rules: Rules) -> Iterator[_Wa
                 for claim in newer_owners(me.node_id, unresolved, me.config_epoch, {me.member: status})
             )
         ]
-        patience_s = max(map(rules.patience_s, reporters))
+        patience_s = max(map(timeouts.wait_s, reporters))
         if all(status.node_id != node_id for status in peers.values()):
-            patience_s = max(patience_s, rules.absent_s)
+            patience_s = max(patience_s, timeouts.absent_s)
         sources = ", ".join(f"{status.member} (server {status.server})" for status in reporters)
         yield _WaitCause(
             f"{_names([owner])} owns some of its slots with a newer epoch, known only to {sources}", patience_s
         )
 
 
-def _replicas_ahead(me: MemberStatus, peers: Told, own: str, rules: Rules) -> Iterator[_WaitCause]:
+def _replicas_ahead(me: MemberStatus, peers: PeerStatuses, own: str, timeouts: Timeouts) -> Iterator[_WaitCause]:
     """Yield a reason to wait for each replica that has newer data. An unresponsive server may have some too."""
-    replicas = [status for status in peers.values() if follows(status, me.node_id)]
+    replicas = [status for status in peers.values() if is_replica_of(status, me.node_id)]
     ranking = CandidateRanking(replicas)
     for status in sorted(replicas, key=lambda status: status.member):
         if not ranking.is_ahead(status, me):
             continue
-        if status.data.kind is Kind.UNKNOWN:
+        if status.data.kind is DataKind.UNKNOWN:
             what = "has unknown data, which may be newer"
         else:
             what = f"has data ({_describe(status)}) that is newer"
-        yield _WaitCause(f"{status.member} (server {status.server}) {what} than {own}", rules.patience_s(status))
+        yield _WaitCause(f"{status.member} (server {status.server}) {what} than {own}", timeouts.wait_s(status))
 
 
-def _running(peers: Told) -> Told:
+def _running(peers: PeerStatuses) -> PeerStatuses:
     """Return the statuses of members whose servers are serving. A starting server learns their view immediately."""
-    return {member: status for member, status in peers.items() if status.server is Server.UP}
+    return {member: status for member, status in peers.items() if status.server is ProcessState.UP}
 
 
-def _was_not_failed_over(me: MemberStatus, peers: Told) -> bool:
+def _was_not_failed_over(me: MemberStatus, peers: PeerStatuses) -> bool:
     """Return whether a primary with an AOF can rule out that it was failed over while it was down.
 
     An election needs a majority of the primaries. If the primaries that did not answer are too few for a majority, at
     least one that answered would have voted. That voter either reports the new owner, which the caller handles, or
     missed the result and reports a current epoch that no slot owner has.
     """
-    if me.data.kind not in (Kind.LOG, Kind.FULL_LOG):
+    if me.data.kind not in (DataKind.AOF, DataKind.COMPLETE_AOF):
         return False
     newest_epoch = max(owner.config_epoch for status in (me, *peers.values()) for owner in status.claims)
     if any(status.current_epoch > max(newest_epoch, me.current_epoch) for status in peers.values()):
         return False
     voters = {owner.node_id for owner in me.owners if owner.slots} | {me.node_id}
-    answered = sum(1 for status in peers.values() if status.node_id in voters and status.server is Server.UP)
+    answered = sum(1 for status in peers.values() if status.node_id in voters and status.server is ProcessState.UP)
     majority = len(voters) // 2 + 1
     return answered > len(voters) - majority
 
@@ -258,7 +264,7 @@ def _known_replicas(me: MemberStatus) -> set[Member]:
     """Return the members that were last known as this node's replicas and may have a copy of its data."""
     followed = {
         follower.member
-        for follower in me.followers
+        for follower in me.shard_replicas
         if follower.primary_id == me.node_id and follower.member is not None
     }
     return followed - {me.member}
@@ -269,5 +275,5 @@ def _describe(status: MemberStatus) -> str:
     return f"{status.data.kind}{at}"
 
 
-def _names(owners: Collection[Owner]) -> str:
+def _names(owners: Collection[SlotOwner]) -> str:
     return ", ".join(sorted({str(owner.member or f"node {owner.node_id[:8]}") for owner in owners}))

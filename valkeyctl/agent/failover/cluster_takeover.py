@@ -1,7 +1,7 @@
 """Forced failover when a primary's server is down, and protection against replication from the wrong primary.
 
-`decide_takeover` decides whether a replica takes over (pure), and `Promotion` runs it on a thread. `Upstream` blocks
-replication while another node may have the primary's address.
+`decide_takeover` decides whether a replica takes over (pure), and `TakeoverLoop` runs it on a thread.
+`UpstreamVerifier` blocks replication while another node may have the primary's address.
 """
 
 from __future__ import annotations
@@ -13,17 +13,23 @@ from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 
-from valkeyctl.agent.client import ErrorReply, Link, MalformedReply
+from valkeyctl.agent.client import MalformedReplyError, ReplyError, ServerConnection
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.datadir import node_table
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.failover.cluster_startup import RULES, Rules, Told, follows, newer_owners
-from valkeyctl.agent.member_status import MemberStatus, Owner, Server
-from valkeyctl.agent.monitor import ServerState, Watch
-from valkeyctl.agent.peers import Peers, RecentStatusCache, loads
-from valkeyctl.agent.prestop import must_not_take_over
+from valkeyctl.agent.failover.cluster_startup import (
+    DEFAULT_TIMEOUTS,
+    PeerStatuses,
+    Timeouts,
+    is_replica_of,
+    newer_owners,
+)
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.monitor import ServerPoller, ServerState
+from valkeyctl.agent.peers import Peers, RecentStatusCache, is_server_loading
+from valkeyctl.agent.prestop import failover_disabled
 from valkeyctl.agent.self_report import StatusReporter
-from valkeyctl.dataplane.candidates import NO_DATA_RANK, CandidateRanking, Kind
+from valkeyctl.dataplane.candidates import NO_DATA_RANK, CandidateRanking, DataKind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import union
 from valkeyctl.dataplane.view import Role
@@ -52,13 +58,13 @@ class FailoverOption(StrEnum):
 class Promote:
     """A decision to promote the replica now. `warning` is set if newer data may be lost."""
 
-    how: FailoverOption
+    option: FailoverOption
     why: str
     warning: bool = False
 
     def __str__(self) -> str:
         """Return a log message."""
-        return f"promoting self (CLUSTER FAILOVER {self.how}): {self.why}"
+        return f"promoting self (CLUSTER FAILOVER {self.option}): {self.why}"
 
 
 @dataclass(frozen=True)
@@ -73,7 +79,12 @@ class Stay:
 
 
 def decide_takeover(
-    me: MemberStatus, peers: Told, down_s: float, *, forced_s: float | None = None, rules: Rules = RULES
+    me: MemberStatus,
+    peers: PeerStatuses,
+    down_s: float,
+    *,
+    forced_s: float | None = None,
+    timeouts: Timeouts = DEFAULT_TIMEOUTS,
 ) -> Promote | Stay:
     """Decide whether to promote the replica `me` now, and how. Pure; acting twice on one result is harmless.
 
@@ -83,42 +94,46 @@ def decide_takeover(
             safety of a takeover depends on it.
         down_s: Seconds since the primary was first reported down.
         forced_s: Seconds since `CLUSTER FAILOVER FORCE` was last sent during this outage; None if it was not.
-        rules: The timeouts.
+        timeouts: The timeouts.
     """
     primary_entry = next((owner for owner in me.owners if owner.node_id == me.primary_id), None)
     refusal = _why_ineligible(me, primary_entry)
     if refusal or primary_entry is None:
         return Stay(refusal)
-    takeover = _Takeover(me, primary_entry, peers, rules)
+    takeover = _Takeover(me, primary_entry, peers, timeouts)
     refusal = takeover.why_primary_stays() or takeover.why_defer(down_s)
     return Stay(refusal) if refusal else takeover.promotion(forced_s)
 
 
-def _why_ineligible(me: MemberStatus, primary_entry: Owner | None) -> str:
+def _why_ineligible(me: MemberStatus, primary_entry: SlotOwner | None) -> str:
     """Return why this replica cannot take over regardless of its peers, or "" if it can."""
-    if me.server is not Server.UP or me.role is not Role.REPLICA:
+    if me.server is not ProcessState.UP or me.role is not Role.REPLICA:
         return "the local server is not a running replica"
     if primary_entry is None or not (primary_entry.slots or me.importing):
         return "the primary owns no slots"
-    if me.data.kind is Kind.NOTHING:
+    if me.data.kind is DataKind.NONE:
         return "this replica never completed a full sync"
-    if me.data.kind is Kind.UNKNOWN:
+    if me.data.kind is DataKind.UNKNOWN:
         return "the state of the local data is unknown"
     return ""
 
 
 def _has_comparable_data(status: MemberStatus) -> bool:
     """Return whether a replica's data can be compared. Data in the memory of an unresponsive server cannot."""
-    return status.data.kind is not Kind.UNKNOWN and (status.server is Server.UP or status.data.kind is not Kind.LIVE)
+    return status.data.kind is not DataKind.UNKNOWN and (
+        status.server is ProcessState.UP or status.data.kind is not DataKind.IN_MEMORY
+    )
 
 
 class _Takeover:
     """The inputs of one takeover decision: a replica, its primary's node table entry, and the peers' statuses."""
 
-    def __init__(self, me: MemberStatus, primary_entry: Owner, peers: Told, rules: Rules) -> None:
-        self.me, self.primary_entry, self.peers, self.rules = me, primary_entry, peers, rules
+    def __init__(self, me: MemberStatus, primary_entry: SlotOwner, peers: PeerStatuses, timeouts: Timeouts) -> None:
+        self.me, self.primary_entry, self.peers, self.timeouts = me, primary_entry, peers, timeouts
         others = [
-            status for status in peers.values() if follows(status, primary_entry.node_id) and status.member != me.member
+            status
+            for status in peers.values()
+            if is_replica_of(status, primary_entry.node_id) and status.member != me.member
         ]
         other_replicas = [status for status in others if _has_comparable_data(status)]
         self.unresponsive = {status.member for status in others} - {status.member for status in other_replicas}
@@ -142,7 +157,7 @@ class _Takeover:
         return self._why_primary_can_restart(primary)
 
     def _why_primary_can_restart(self, primary: MemberStatus) -> str:
-        if primary.role is not Role.PRIMARY or not primary.entrusted:
+        if primary.role is not Role.PRIMARY or not primary.may_hold_keys:
             return "the primary no longer owns slots"
         if primary.running:
             return f"the primary's server is {primary.server}"
@@ -155,11 +170,11 @@ class _Takeover:
     def why_defer(self, down_s: float) -> str:
         """Return which other replica to wait for, or "" if this replica should proceed."""
         for other in self._better_candidates():
-            if down_s < self.rules.patience_s(other):
+            if down_s < self.timeouts.wait_s(other):
                 return f"{other.member} is a better candidate, and its server is {other.server}"
         silent = ", ".join(map(str, self._silent()))
-        in_sync = self.me.data.kind is Kind.LIVE and self.me.synced
-        if silent and down_s < (self.rules.silent_s if in_sync else self.rules.absent_s):
+        in_sync = self.me.data.kind is DataKind.IN_MEMORY and self.me.synced
+        if silent and down_s < (self.timeouts.silent_s if in_sync else self.timeouts.absent_s):
             return f"no status yet from {silent}"
         return ""
 
@@ -174,11 +189,11 @@ class _Takeover:
             return Promote(FailoverOption.TAKEOVER, f"{why}; most primaries are down", bool(missed))
         if forced_s is None:
             return Promote(FailoverOption.FORCE, why, bool(missed))
-        if forced_s < self.rules.force_s:
+        if forced_s < self.timeouts.force_s:
             return Stay("waiting for the election result")
         if not stale_reason:
             return Promote(FailoverOption.TAKEOVER, f"{why}; not elected within {forced_s:.1f}s", bool(missed))
-        if forced_s < self.rules.again_s:
+        if forced_s < self.timeouts.retry_s:
             return Stay(f"the election failed, and TAKEOVER is unsafe: {stale_reason}")
         return Promote(FailoverOption.FORCE, f"{why}; the last election failed", bool(missed))
 
@@ -204,7 +219,7 @@ class _Takeover:
         followers = {
             node.member
             for status in reporters
-            for node in status.followers
+            for node in status.shard_replicas
             if node.primary_id == self.primary_entry.node_id
         }
         answered = {self.me.member, *self.peers}
@@ -242,7 +257,7 @@ class _Takeover:
 
 PEER_TIMEOUT_S = 0.3
 """Timeout of a request to the other agents, in seconds."""
-ACT_S = 0.8
+MAX_STATUS_AGE_S = 0.8
 """Maximum age, in seconds, of a status that is acted on.
 
 It is shorter than `startup_gate.PROMISE_S`, the time for which the primary's agent keeps its server down after
@@ -259,23 +274,23 @@ IDLE_INTERVAL_S = 1.0
 """Seconds between checks while the link is up or the primary is reported to be running."""
 
 
-class Promotion:
+class TakeoverLoop:
     """The loop that queries the peers when the replication link breaks, and runs the forced failover."""
 
     def __init__(
         self,
-        watch: Watch,
-        telling: StatusReporter,
+        watch: ServerPoller,
+        reporter: StatusReporter,
         peers: Peers,
         log: Log,
         *,
-        connect: Callable[[], Link],
-        rules: Callable[[], Rules],
+        connect: Callable[[], ServerConnection],
+        timeouts: Callable[[], Timeouts],
     ) -> None:
         """Store the dependencies. `connect` returns a new connection to the local server or raises OSError."""
-        self._rules = rules
+        self._timeouts = timeouts
         self._watch = watch
-        self._reporter = telling
+        self._reporter = reporter
         self._peers = peers
         self._connect = connect
         self._log = log
@@ -284,10 +299,10 @@ class Promotion:
         self._silent_at: float | None = None
         self._forced_at: float | None = None
         self._linked = False
-        self._recent = RecentStatusCache[MemberStatus](loads)
+        self._recent = RecentStatusCache[MemberStatus](is_server_loading)
         self._last_message = ""
 
-    def hint(self, status: MemberStatus) -> None:
+    def on_peer_status(self, status: MemberStatus) -> None:
         """Trigger a check if a peer reports that its server is held down, because it may be this replica's primary."""
         if status.held:
             self._hint.set()
@@ -299,7 +314,7 @@ class Promotion:
             beat()
             hinted = self._hint.wait(pause_s)
             self._hint.clear()
-            state = self._watch.look_again(PEER_TIMEOUT_S) if hinted else self._watch.state
+            state = self._watch.refresh(PEER_TIMEOUT_S) if hinted else self._watch.state
             if state.serving and state.is_replica and not state.link_up and self._evaluate():
                 pause_s = RETRY_INTERVAL_S
             else:
@@ -307,7 +322,7 @@ class Promotion:
                 self._down_at = self._silent_at = self._forced_at = None
                 self._last_message = ""
 
-    def note(self, state: ServerState) -> None:
+    def on_poll(self, state: ServerState) -> None:
         """Trigger a check if the replication link has just broken. Call this after every poll."""
         broken = state.serving and state.is_replica and not state.link_up
         if broken and self._linked:
@@ -317,23 +332,27 @@ class Promotion:
     def _evaluate(self) -> bool:
         """Query the peers, decide and act. Return False if the primary is still running."""
         queried_at = time.monotonic()
-        me = self._reporter.or_nothing()
-        members = {node.member for node in (*me.owners, *me.followers)}
-        statuses = self._peers.ask([member for member in members if member], PEER_TIMEOUT_S)
+        me = self._reporter.current_or_placeholder()
+        members = {node.member for node in (*me.owners, *me.shard_replicas)}
+        statuses = self._peers.query([member for member in members if member], PEER_TIMEOUT_S)
         primary = next((status for status in statuses.values() if status.node_id == me.primary_id), None)
         if primary is not None and primary.running:
             # The primary is running. If a poll made after its answer still shows the link down, writes are missed.
-            if not self._watch.look_again(PEER_TIMEOUT_S).link_up:
-                self._reporter.missed_some()
+            if not self._watch.refresh(PEER_TIMEOUT_S).link_up:
+                self._reporter.mark_out_of_sync()
             return False
         self._record_primary_answer(me, statuses, queried_at)
         down_s = queried_at - (self._down_at or queried_at)
         forced_s = None if self._forced_at is None else queried_at - self._forced_at
-        self._watch.look_again(PEER_TIMEOUT_S)
-        me, rules, with_silent = self._reporter.or_nothing(), self._rules(), self._recent.added_to(statuses)
-        decision = decide_takeover(me, statuses, down_s, forced_s=forced_s, rules=rules)
+        self._watch.refresh(PEER_TIMEOUT_S)
+        me, rules, with_silent = (
+            self._reporter.current_or_placeholder(),
+            self._timeouts(),
+            self._recent.with_cached(statuses),
+        )
+        decision = decide_takeover(me, statuses, down_s, forced_s=forced_s, timeouts=rules)
         if isinstance(decision, Promote) and len(with_silent) > len(statuses):
-            cautious = decide_takeover(me, with_silent, down_s, forced_s=forced_s, rules=rules)
+            cautious = decide_takeover(me, with_silent, down_s, forced_s=forced_s, timeouts=rules)
             decision = cautious if isinstance(cautious, Stay) else decision
         if not isinstance(decision, Promote):
             self._log_once(str(decision))
@@ -351,27 +370,27 @@ class Promotion:
             return
         self._silent_at = self._silent_at or queried_at
         if queried_at - self._silent_at > SILENT_S:
-            self._reporter.missed_some()
+            self._reporter.mark_out_of_sync()
 
     def _act(self, decision: Promote, queried_at: float) -> None:
-        """Send `CLUSTER FAILOVER`, unless the statuses are older than `ACT_S`; the next pass then decides again."""
+        """Send `CLUSTER FAILOVER`, unless the statuses are older than `MAX_STATUS_AGE_S`."""
         try:
             with self._connect() as link:
-                if must_not_take_over(link):
+                if failover_disabled(link):
                     self._log_once("not failing over: cluster-replica-no-failover is enabled, as during a pause")
                     return
-                if time.monotonic() - queried_at >= ACT_S:
+                if time.monotonic() - queried_at >= MAX_STATUS_AGE_S:
                     return
                 self._log.warning("failover", str(decision))
-                if decision.how is FailoverOption.FORCE:
+                if decision.option is FailoverOption.FORCE:
                     self._forced_at = time.monotonic()
-                reply = link.ask(("CLUSTER", "FAILOVER", decision.how.value))[0]
-        except (OSError, MalformedReply) as error:
+                reply = link.execute(("CLUSTER", "FAILOVER", decision.option.value))[0]
+        except (OSError, MalformedReplyError) as error:
             self._log.error("failover", f"cannot send CLUSTER FAILOVER to the local server: {error}")
             return
-        if isinstance(reply, ErrorReply):
+        if isinstance(reply, ReplyError):
             self._log.error("failover", f"the local server rejected CLUSTER FAILOVER: {reply.text}")
-        self._watch.poke()
+        self._watch.request_poll()
 
     def _log_once(self, text: str) -> None:
         if text != self._last_message:
@@ -397,49 +416,49 @@ CHECK_INTERVAL_S = 1.0
 BLOCKED_MESSAGE = "blocking replication: the node ID at the primary's address is not verified"
 
 
-class Upstream:
+class UpstreamVerifier:
     """The loop that sets `primaryauth` to allow replication only from the expected node."""
 
     def __init__(
         self,
-        kept: AppliedConfig,
-        watch: Watch,
-        connect: Callable[[str, int], Link],
-        own_server: Callable[[], Link],
+        config: AppliedConfig,
+        watch: ServerPoller,
+        connect: Callable[[str, int], ServerConnection],
+        connect_local: Callable[[], ServerConnection],
         log: Log,
     ) -> None:
         """Store the dependencies.
 
-        `connect` returns an authenticated connection to the server at an address and port, and `own_server` one to the
-        local server. Both may raise OSError.
+        `connect` returns an authenticated connection to the server at an address and port, and `connect_local` one to
+        the local server. Both may raise OSError.
         """
-        self._config = kept
+        self._config = config
         self._watch = watch
         self._connect = connect
-        self._own_server = own_server
-        self._own: Link | None = None
+        self._connect_local = connect_local
+        self._own: ServerConnection | None = None
         self._log = log
 
-    def judge(self, nodes_conf: str) -> None:
+    def check_before_start(self, nodes_conf: str) -> None:
         """Block or allow replication before a start, given the node table ("" for a new node). Raises OSError."""
         apart = not self._finds_primary(nodes_conf)
         if apart:
             self._log.info("upstream", BLOCKED_MESSAGE)
-        self._config.keep_apart(apart=apart)
+        self._config.set_isolated(isolated=apart)
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Call `look` periodically until `stopping` is set."""
-        while not stopping.wait(BLOCKED_INTERVAL_S if self._config.is_apart else CHECK_INTERVAL_S):
+        while not stopping.wait(BLOCKED_INTERVAL_S if self._config.is_isolated else CHECK_INTERVAL_S):
             beat()
-            self.look()
+            self.check()
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Block replication once the primary is lost, and allow it again when the expected node answers."""
-        state, blocked = self._watch.state, self._config.is_apart
+        state, blocked = self._watch.state, self._config.is_isolated
         if state.serving and state.is_replica:
-            with suppress(OSError, MalformedReply):
+            with suppress(OSError, MalformedReplyError):
                 self._own_link()
-        if not state.serving or not (blocked or state.misses_primary):
+        if not state.serving or not (blocked or state.primary_unreachable):
             return
         expected = self._upstream_is_expected(state)
         # The check can take seconds. If the server exited meanwhile, `judge` decides before its next start.
@@ -458,7 +477,7 @@ class Upstream:
 
     def _upstream_is_expected(self, state: ServerState) -> bool:
         """Return whether the upstream is the expected node. True for a primary, which may be demoted at any time."""
-        facts = state.facts
+        facts = state.fields
         return not state.is_replica or self._is_node(
             facts.get("master_host", ""), int(facts.get("master_port") or 0), state.primary_id
         )
@@ -468,32 +487,32 @@ class Upstream:
             return False
         try:
             with self._connect(address, port) as link:
-                return link.ask(("CLUSTER", "MYID"))[0] == node_id.encode()
-        except (OSError, MalformedReply):
+                return link.execute(("CLUSTER", "MYID"))[0] == node_id.encode()
+        except (OSError, MalformedReplyError):
             return False
 
     def _set_blocked(self, *, apart: bool) -> None:
-        self._config.keep_apart(apart=apart)
+        self._config.set_isolated(isolated=apart)
         try:
-            self._own_link().ask(("CONFIG", "SET", "primaryauth", self._config.signs_in_with))
-        except (OSError, MalformedReply) as error:
+            self._own_link().execute(("CONFIG", "SET", "primaryauth", self._config.primary_auth))
+        except (OSError, MalformedReplyError) as error:
             self._disconnect()
-            self._config.keep_apart(apart=not apart)
+            self._config.set_isolated(isolated=not apart)
             self._log.warning("upstream", f"cannot set primaryauth on the local server: {error}")
             return
         self._log.info(
             "upstream", BLOCKED_MESSAGE if apart else "allowing replication: the primary's node ID is verified"
         )
 
-    def _own_link(self) -> Link:
+    def _own_link(self) -> ServerConnection:
         """Return a persistent connection to the local server.
 
         It is opened in advance: a replica that loses its primary receives that primary's clients, which may exhaust
         `maxclients`.
         """
-        if self._own is None or self._own.gone():
+        if self._own is None or self._own.is_closed():
             self._disconnect()
-            self._own = self._own_server()
+            self._own = self._connect_local()
         return self._own
 
     def _disconnect(self) -> None:

@@ -14,21 +14,21 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply
-from valkeyctl.agent.config.acl import with_former
-from valkeyctl.agent.config.render import NOBODY
+from valkeyctl.agent.client import Command, MalformedReplyError, ReplyError, ServerConnection
+from valkeyctl.agent.config.acl import with_previous_passwords
+from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover import sentinel_client
-from valkeyctl.agent.failover.base import StartAs, Told, Wait
+from valkeyctl.agent.failover.base import PeerStatuses, StartAs, Wait
 from valkeyctl.agent.failover.sentinel_client import SentinelAddresses, SentinelQuorum, StuckFailovers
 from valkeyctl.agent.failover.sentinel_rules import StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.monitor import DatasetState, Watch, in_sync, of_dataset
-from valkeyctl.agent.peers import Peers, RecentStatusCache, loads, secure
+from valkeyctl.agent.monitor import ReplicationServerState, ServerPoller, in_sync_replicas, replication_state
+from valkeyctl.agent.peers import Peers, RecentStatusCache, is_server_loading, tls_handshake
 from valkeyctl.agent.runtime import DesiredStateCache
 from valkeyctl.agent.self_report import ReplicationStatusReporter
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, asks_another
+from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected
 from valkeyctl.kube.desired_state import SentinelConfig
 
 PRIORITY = "replica-priority"
@@ -47,39 +47,39 @@ REPLY_EXPIRY_S = 30.0
 
 
 @dataclass(frozen=True)
-class Parts:
-    """The dependencies of `SentinelMode`. `telling` builds the local status, and `known` caches the desired state."""
+class SentinelModeDeps:
+    """The dependencies of `SentinelMode`. `reporter` builds the local status; `desired` caches the spec."""
 
     environment: Environment
-    watch: Watch
-    telling: ReplicationStatusReporter
+    watch: ServerPoller
+    reporter: ReplicationStatusReporter
     peers: Peers
-    known: DesiredStateCache
+    desired: DesiredStateCache
     log: Log
-    own_server: Callable[[], Link]
+    connect_local: Callable[[], ServerConnection]
 
 
 class SentinelMode:
     """The `FailoverMode` in which the Sentinels choose the primary."""
 
-    def __init__(self, parts: Parts, hand_over: Callable[[float], str]) -> None:
-        """Store the dependencies. `hand_over` switches over to the best replica and waits for the Sentinels."""
-        self._parts = parts
-        self._hand_over = hand_over
+    def __init__(self, deps: SentinelModeDeps, switch_over: Callable[[float], str]) -> None:
+        """Store the dependencies. `switch_over` switches over to the best replica and waits for the Sentinels."""
+        self._deps = deps
+        self._switch_over = switch_over
         self._lock = threading.Lock()
-        self._addresses = SentinelAddresses(lambda host: secure(parts.environment, host))
+        self._addresses = SentinelAddresses(lambda host: tls_handshake(deps.environment, host))
         self._quorum = SentinelQuorum()
-        self._failovers = StuckFailovers(self._connect, parts.log)
+        self._failovers = StuckFailovers(self._connect, deps.log)
         self._queried_at = self._query_started_at = float("-inf")
         """When the last query to the Sentinels finished, and when it started."""
         self._unsettled_since: float | None = None
         self._leaderless_since: float | None = None
         self._deprioritized_since: float | None = None
-        self._recent = RecentStatusCache[MemberStatus](loads)
+        self._recent = RecentStatusCache[MemberStatus](is_server_loading)
         self._last_message = ""
         self._confirmed_epoch: int | None = None
         self._mounted: tuple[bytes, ...] = ()
-        self.troubles: tuple[str, ...] = ()
+        self.problems: tuple[str, ...] = ()
         """The Sentinel problems that the primary's agent last found; empty on replicas."""
 
     @property
@@ -92,80 +92,84 @@ class SentinelMode:
         returns the local member. The Sentinels notice within a second, and clients need not wait for that.
         """
         reported = self._reported_primary(self._quorum)
-        if reported is None or not self._quorum.is_sure:
+        if reported is None or not self._quorum.has_majority:
             return None
-        server, own = of_dataset(self._parts.watch.state), self._parts.environment.member
-        if server is not None and reported != own and reported in in_sync(server, self._parts.known.member_at):
+        server, own = replication_state(self._deps.watch.state), self._deps.environment.member
+        if (
+            server is not None
+            and reported != own
+            and reported in in_sync_replicas(server, self._deps.desired.member_at)
+        ):
             return own
         if server is not None and server.is_primary and self._restarted_since_query(server):
             return None
         matches = server is not None and self._matches(server, reported)
         return reported if matches or time.monotonic() - self._queried_at < REPLY_EXPIRY_S else None
 
-    def confirms(self, since: float) -> bool:
+    def confirm_primary(self, since: float) -> bool:
         """Confirm the local primary as `FailoverMode.confirms` describes.
 
         Queries the Sentinels unless the last query started after `since`.
         """
-        own = self._parts.environment.member
+        own = self._deps.environment.member
         if self.primary != own:
             return False
         with self._lock:
             quorum, asked_from = self._quorum, self._query_started_at
         if asked_from < since:
-            quorum = self.ask()
-        reported = self._parts.known.member_at(quorum.certain_host)
+            quorum = self.query()
+        reported = self._deps.desired.member_at(quorum.certain_host)
         if reported is None or reported == own:
             return reported == own
         # Query the reported primary whether it now follows this server. The local replica list is not proof: a server
         # that was frozen still lists replicas that have left it.
-        status = self._parts.peers.ask([reported], PEER_TIMEOUT_S).get(reported)
+        status = self._deps.peers.query([reported], PEER_TIMEOUT_S).get(reported)
         return status is not None and status.linked and status.upstream == own
 
     @property
-    def decides(self) -> bool:
+    def is_authoritative(self) -> bool:
         """Return whether the Sentinels are responsible for choosing the primary, even if they are unreachable.
 
         This is False only if they have lost their state. Queries them unless the last replies are fresh.
         """
-        quorum = self._quorum if time.monotonic() - self._queried_at < REPLY_FRESH_S else self.ask()
-        return not quorum.is_blank
+        quorum = self._quorum if time.monotonic() - self._queried_at < REPLY_FRESH_S else self.query()
+        return not quorum.has_lost_state
 
-    def ask(self, *, try_previous: bool = True) -> SentinelQuorum:
+    def query(self, *, try_previous: bool = True) -> SentinelQuorum:
         """Query the Sentinels now and cache their replies.
 
         `try_previous` also tries previous passwords, because the Sentinels get a new one only from `pulumi up`.
         """
         spec = self._sentinel_spec
-        addresses = self._parts.environment.sentinels if spec is None else spec.addresses
+        addresses = self._deps.environment.sentinels if spec is None else spec.addresses
         size = 0 if spec is None else len(spec.addresses)
         passwords = self._passwords()
         began_at = time.monotonic()
-        quorum = sentinel_client.ask(
+        quorum = sentinel_client.query_all(
             addresses, self._name, passwords if try_previous else passwords[:1], self._addresses, size=size
         )
         with self._lock:
             self._quorum, self._queried_at, self._query_started_at = quorum, time.monotonic(), began_at
         return quorum
 
-    def all_answer(self) -> bool:
+    def all_accept_password(self) -> bool:
         """Return whether every Sentinel in the spec answers and accepts the currently mounted password."""
-        quorum = self.ask(try_previous=False)
-        return quorum.size > 0 and len(quorum.words) == quorum.size
+        quorum = self.query(try_previous=False)
+        return quorum.size > 0 and len(quorum.replies) == quorum.size
 
-    def start_as(self, me: MemberStatus, peers: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | Wait:
         """Query the Sentinels, abort a stuck failover, and apply `sentinel_rules.start_as`."""
-        state = self._startup_state(me, peers, waited_s, self.ask())
+        state = self._startup_state(me, peers, waited_s, self.query())
         if self._sentinel_spec is not None:
             timeout_ms = self._sentinel_spec.failover_timeout_ms
-            self._failovers.end(self._name, state.quorum, timeout_ms, stuck=is_failover_stuck(state))
+            self._failovers.abort_if_stuck(self._name, state.quorum, timeout_ms, stuck=is_failover_stuck(state))
         return start_as(state)
 
-    def hand_over(self, deadline: float) -> str:
+    def switch_over(self, deadline: float) -> str:
         """Switch over to the best replica; see `FailoverMode.hand_over`."""
-        return self._hand_over(deadline)
+        return self._switch_over(deadline)
 
-    def rest(self) -> None:
+    def prepare_shutdown(self) -> None:
         """Do nothing, because this mode has no fencing."""
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
@@ -173,9 +177,9 @@ class SentinelMode:
         number, pause_s = -1, FAST_POLL_S
         while not stopping.is_set():
             beat()
-            state = self._parts.watch.wait(after=number, timeout_s=pause_s)
+            state = self._deps.watch.wait(after=number, timeout_s=pause_s)
             number = state.number
-            server = of_dataset(state)
+            server = replication_state(state)
             if server is None:
                 self._unsettled_since = self._leaderless_since = None
                 pause_s = SLOW_POLL_S
@@ -184,9 +188,9 @@ class SentinelMode:
             if stopping.wait(min(pause_s, FAST_POLL_S)):
                 return
 
-    def _step_as_replica(self, server: DatasetState) -> float:
+    def _step_as_replica(self, server: ReplicationServerState) -> float:
         """Run one pass for a replica and return the seconds until the next one."""
-        self.troubles = ()
+        self.problems = ()
         if server.linked or not server.is_candidate:
             self._confirmed_epoch = None
         if server.linked and not server.is_candidate:
@@ -201,7 +205,7 @@ class SentinelMode:
             self._allow_promotion("the switchover that changed its priority has ended")
         if self._is_settled(server):
             self._unsettled_since = self._leaderless_since = None
-            self._failovers.forget()
+            self._failovers.reset()
             return SLOW_POLL_S
         self._unsettled_since = self._unsettled_since or time.monotonic()
         quorum = self._query_if_due(FAST_POLL_S)
@@ -209,14 +213,14 @@ class SentinelMode:
             self._handle_link_down(server, quorum, self._waited_s)
         return FAST_POLL_S
 
-    def _step_as_primary(self, server: DatasetState) -> float:
+    def _step_as_primary(self, server: ReplicationServerState) -> float:
         """Run one pass for a primary and return the seconds until the next one."""
         epoch = self._quorum.epoch  # read first: another thread may store a newer epoch at any time
         settled = self._is_settled(server)
         steady = settled and not self._misses_replicas(server)
         self._unsettled_since = None if steady else self._unsettled_since or time.monotonic()
         if settled:
-            self._failovers.forget()
+            self._failovers.reset()
             self._confirmed_epoch = epoch
         quorum = self._query_if_due(STEADY_POLL_S if steady else REPLY_FRESH_S if settled else FAST_POLL_S)
         if quorum is not None:
@@ -233,46 +237,46 @@ class SentinelMode:
     def _query_if_due(self, pause_s: float) -> SentinelQuorum | None:
         """Query the Sentinels if the last query is `pause_s` old (`SLOW_POLL_S` in a long change); else return None."""
         due_s = pause_s if self._waited_s < BACKOFF_AFTER_S else SLOW_POLL_S
-        return self.ask() if time.monotonic() - self._queried_at >= due_s else None
+        return self.query() if time.monotonic() - self._queried_at >= due_s else None
 
-    def _is_settled(self, server: DatasetState) -> bool:
+    def _is_settled(self, server: ReplicationServerState) -> bool:
         """Return whether the local server's role matches the Sentinels' last replies."""
         reported = self._reported_primary(self._quorum)
-        return self._quorum.is_sure and reported is not None and self._matches(server, reported)
+        return self._quorum.has_majority and reported is not None and self._matches(server, reported)
 
-    def _restarted_since_query(self, server: DatasetState) -> bool:
+    def _restarted_since_query(self, server: ReplicationServerState) -> bool:
         """Return whether the server came back after the last query, and so may have been failed over."""
         return self._queried_at < server.since
 
-    def _misses_replicas(self, server: DatasetState) -> bool:
+    def _misses_replicas(self, server: ReplicationServerState) -> bool:
         """Return whether any member is not in sync with the local primary, which may indicate a failover."""
-        return len(in_sync(server, self._parts.known.member_at)) < len(self._parts.known.others)
+        return len(in_sync_replicas(server, self._deps.desired.member_at)) < len(self._deps.desired.others)
 
-    def _matches(self, server: DatasetState, reported: Member) -> bool:
+    def _matches(self, server: ReplicationServerState, reported: Member) -> bool:
         if server.is_primary:
-            return reported == self._parts.environment.member and not self._restarted_since_query(server)
+            return reported == self._deps.environment.member and not self._restarted_since_query(server)
         upstream = server.upstream
-        return server.linked and upstream is not None and self._parts.known.member_at(upstream.host) == reported
+        return server.linked and upstream is not None and self._deps.desired.member_at(upstream.host) == reported
 
-    def _handle_link_down(self, server: DatasetState, quorum: SentinelQuorum, waited_s: float) -> None:
+    def _handle_link_down(self, server: ReplicationServerState, quorum: SentinelQuorum, waited_s: float) -> None:
         """Handle a replica whose link is down: request a failover, repoint it, or promote it if it is the primary."""
         if server.linked:
             return
         if server.is_candidate:
-            self._failovers.begin(self._name, quorum, lambda: self._may_replace(quorum))
+            self._failovers.start_if_overdue(self._name, quorum, lambda: self._may_replace(quorum))
         elif self._may_replace(quorum):
             self._allow_promotion("the primary is down, and no peer reports newer data")
-        if not quorum.is_sure or quorum.failing_over:
+        if not quorum.has_majority or quorum.failing_over:
             return
-        env, upstream = self._parts.environment, server.upstream
+        env, upstream = self._deps.environment, server.upstream
         reported = self._reported_primary(quorum)
         if reported is None or upstream is None:
             return
         if reported != env.member:
-            if self._parts.known.member_at(upstream.host) != reported:
+            if self._deps.desired.member_at(upstream.host) != reported:
                 self._replicate(reported, f"replicating from {reported}: the Sentinels report it as the primary")
             return
-        if upstream != NOBODY:
+        if upstream != NO_PRIMARY:
             # The server was pointed at a member, so either that command or the Sentinels' reply is about to be
             # outdated.
             return
@@ -280,9 +284,9 @@ class SentinelMode:
         if isinstance(decision, StartAs) and decision.writable:
             decision = with_silent
         if isinstance(decision, StartAs) and decision.writable:
-            self._send(f"promoting self: {decision.why}", ("REPLICAOF", "NO", "ONE"), warning=decision.warning)
+            self._send(f"promoting self: {decision.reason}", ("REPLICAOF", "NO", "ONE"), warning=decision.warning)
         else:
-            self._log_once(f"remaining a replica without a primary: {decision.why}")
+            self._log_once(f"remaining a replica without a primary: {decision.reason}")
 
     def _may_replace(self, quorum: SentinelQuorum) -> bool:
         """Query the peers and apply `sentinel_rules.may_replace`."""
@@ -294,7 +298,7 @@ class SentinelMode:
         waited_s = now - (self._leaderless_since or now)
         return all(may_replace(replace(state, waited_s=waited_s)) for state in states)
 
-    def _is_left_deprioritized(self, server: DatasetState) -> bool:
+    def _is_left_deprioritized(self, server: ReplicationServerState) -> bool:
         """Return whether a switchover has left this replica's priority changed for more than `PRIORITY_RESET_S`.
 
         The Sentinels would then prefer another replica even if that one has older data.
@@ -318,37 +322,39 @@ class SentinelMode:
         """
         reported = self._reported_primary(quorum)
         if (
-            not quorum.is_sure
+            not quorum.has_majority
             or reported is None
             or self._confirmed_epoch is None
             or quorum.epoch <= self._confirmed_epoch
         ):
             return
-        statuses = self._parts.peers.ask([reported], PEER_TIMEOUT_S)
+        statuses = self._deps.peers.query([reported], PEER_TIMEOUT_S)
         if reported in statuses and statuses[reported].is_primary:
             # Writes that this server accepted since the failover are discarded by its next sync.
             why = f"demoting self and discarding unreplicated writes: the Sentinels promoted {reported}"
             self._replicate(reported, why, warning=True)
 
     def _replicate(self, reported: Member, why: str, *, warning: bool = False) -> None:
-        env = self._parts.environment
+        env = self._deps.environment
         self._send(why, ("REPLICAOF", env.host_of(reported), env.client_port), warning=warning)
 
     def _query_peers(self, quorum: SentinelQuorum, waited_s: float) -> tuple[StartupState, StartupState]:
         """Query the peers and return two states: with their replies only, and with recently loading peers added."""
-        statuses = self._parts.peers.ask(self._parts.known.others, PEER_TIMEOUT_S)
-        current = self._startup_state(self._parts.telling.or_nothing(), statuses, waited_s, quorum)
-        return current, replace(current, peers=self._recent.added_to(statuses))
+        statuses = self._deps.peers.query(self._deps.desired.others, PEER_TIMEOUT_S)
+        current = self._startup_state(self._deps.reporter.current_or_placeholder(), statuses, waited_s, quorum)
+        return current, replace(current, peers=self._recent.with_cached(statuses))
 
-    def _startup_state(self, me: MemberStatus, peers: Told, waited_s: float, quorum: SentinelQuorum) -> StartupState:
-        declared = self._parts.known.declared
+    def _startup_state(
+        self, me: MemberStatus, peers: PeerStatuses, waited_s: float, quorum: SentinelQuorum
+    ) -> StartupState:
+        declared = self._deps.desired.current
         timing = {} if self._sentinel_spec is None else {"down_after_s": self._sentinel_spec.down_after_ms / 1000}
         return StartupState(
             me,
             peers,
             quorum,
             self._reported_primary(quorum),
-            self._parts.known.members,
+            self._deps.desired.members,
             formed=declared is not None and declared.formed,
             persistent=declared is not None and declared.persistent,
             waited_s=waited_s,
@@ -357,78 +363,78 @@ class SentinelMode:
 
     @property
     def _sentinel_spec(self) -> SentinelConfig | None:
-        declared = self._parts.known.declared
-        return None if declared is None else declared.watch
+        declared = self._deps.desired.current
+        return None if declared is None else declared.sentinel_config
 
     @property
     def _name(self) -> str:
         """Return the name under which the Sentinels monitor the primary."""
         spec = self._sentinel_spec
-        return self._parts.environment.sentinel_name if spec is None else spec.name
+        return self._deps.environment.sentinel_name if spec is None else spec.name
 
     def _passwords(self) -> tuple[bytes, ...]:
         """Return the mounted password, followed by the previously mounted ones."""
         with suppress(OSError):
-            mounted = self._parts.environment.sentinel_secret.read_bytes()
+            mounted = self._deps.environment.sentinel_secret.read_bytes()
             with self._lock:
-                self._mounted = with_former(mounted, self._mounted)
+                self._mounted = with_previous_passwords(mounted, self._mounted)
         return self._mounted
 
-    def _connect(self, at: Address) -> Link:
+    def _connect(self, at: Address) -> ServerConnection:
         return sentinel_client.connect(at, self._passwords(), self._addresses)
 
     def _reported_primary(self, quorum: SentinelQuorum) -> Member | None:
-        return None if quorum.named is None else self._parts.known.member_at(quorum.named.host)
+        return None if quorum.primary is None else self._deps.desired.member_at(quorum.primary.host)
 
     def _check(self, quorum: SentinelQuorum) -> None:
-        self.troubles = tuple(self._find_problems(quorum)) or tuple(self._find_misdirected(quorum))
+        self.problems = tuple(self._find_problems(quorum)) or tuple(self._find_misdirected(quorum))
 
     def _find_problems(self, quorum: SentinelQuorum) -> Iterator[str]:
-        env, declared = self._parts.environment, self._parts.known.declared
-        if declared is None or declared.watch is None:
+        env, declared = self._deps.environment, self._deps.desired.current
+        if declared is None or declared.sentinel_config is None:
             return
-        replies = {reply.sentinel: reply for reply in quorum.words}
-        for at in declared.watch.addresses:
+        replies = {reply.sentinel: reply for reply in quorum.replies}
+        for at in declared.sentinel_config.addresses:
             reply = replies.get(at)
             if reply is None:
                 yield f"Sentinel {at} does not respond"
-            elif reply.named is None:
+            elif reply.primary is None:
                 yield f"Sentinel {at} does not monitor this instance"
-            elif self._parts.known.member_at(reply.named.host) != env.member:
-                yield f"Sentinel {at} reports {reply.named} as the primary"
-            elif reply.others != len(declared.watch.addresses) - 1:
+            elif self._deps.desired.member_at(reply.primary.host) != env.member:
+                yield f"Sentinel {at} reports {reply.primary} as the primary"
+            elif reply.others != len(declared.sentinel_config.addresses) - 1:
                 yield f"Sentinel {at} knows {reply.others} other Sentinels"
-            elif reply.refused:
+            elif reply.rejected:
                 yield f"Sentinel {at} is rejected by a replica or another Sentinel"
 
     def _find_misdirected(self, quorum: SentinelQuorum) -> Iterator[str]:
         """Yield a message for each Sentinel that is connected to the wrong server for a member."""
-        own = self._parts.telling.or_nothing()
-        statuses = {**self._parts.peers.ask(self._parts.known.others, PEER_TIMEOUT_S), own.member: own}
-        for reply in quorum.words:
-            for host, run_id, info_age_ms in reply.runs:
-                status = None if (member := self._parts.known.member_at(host)) is None else statuses.get(member)
+        own = self._deps.reporter.current_or_placeholder()
+        statuses = {**self._deps.peers.query(self._deps.desired.others, PEER_TIMEOUT_S), own.member: own}
+        for reply in quorum.replies:
+            for host, run_id, info_age_ms in reply.run_ids:
+                status = None if (member := self._deps.desired.member_at(host)) is None else statuses.get(member)
                 if (
                     status is not None
                     and status.running
-                    and asks_another(run_id, info_age_ms, status.run_id, status.uptime_s)
+                    and is_misdirected(run_id, info_age_ms, status.run_id, status.uptime_s)
                 ):
                     yield f"Sentinel {reply.sentinel} is connected to the wrong server for {status.member}"
 
     def _send(self, why: str, command: Command, *, warning: bool = False) -> None:
         what = " ".join(map(str, command))
-        (self._parts.log.warning if warning else self._parts.log.info)("sentinels", f"{why} ({what})")
+        (self._deps.log.warning if warning else self._deps.log.info)("sentinels", f"{why} ({what})")
         try:
-            with self._parts.own_server() as link:
-                reply = link.ask(command)[0]
-        except (OSError, MalformedReply) as error:
-            self._parts.log.warning("sentinels", f"cannot send {command[0]} to the local server: {error}")
+            with self._deps.connect_local() as link:
+                reply = link.execute(command)[0]
+        except (OSError, MalformedReplyError) as error:
+            self._deps.log.warning("sentinels", f"cannot send {command[0]} to the local server: {error}")
             return
-        if isinstance(reply, ErrorReply):
-            self._parts.log.error("sentinels", f"the local server rejected {command[0]}: {reply.text}")
-        self._parts.watch.poke()
+        if isinstance(reply, ReplyError):
+            self._deps.log.error("sentinels", f"the local server rejected {command[0]}: {reply.text}")
+        self._deps.watch.request_poll()
 
     def _log_once(self, text: str) -> None:
         if text != self._last_message:
             self._last_message = text
-            self._parts.log.info("sentinels", text)
+            self._deps.log.info("sentinels", text)

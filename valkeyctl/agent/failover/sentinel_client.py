@@ -11,10 +11,19 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from valkeyctl.agent.client import Command, DnsCache, ErrorReply, Link, MalformedReply, Reply, Secure, connected
+from valkeyctl.agent.client import (
+    Command,
+    DnsCache,
+    MalformedReplyError,
+    Reply,
+    ReplyError,
+    ServerConnection,
+    TlsHandshake,
+    connect_authenticated,
+)
 from valkeyctl.agent.env import Log
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.sentinel.model import OPERATOR, is_refused, majority, named_by
+from valkeyctl.dataplane.sentinel.model import OPERATOR, is_rejected, majority, reported_primary_entry
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The Sentinels' addresses.
@@ -24,7 +33,7 @@ from valkeyctl.dataplane.sentinel.model import OPERATOR, is_refused, majority, n
 class SentinelAddresses:
     """The cached addresses of the Sentinels, and `secure`, which returns a host's TLS setup or None for plaintext."""
 
-    secure: Callable[[str], Secure | None] = lambda _: None
+    secure: Callable[[str], TlsHandshake | None] = lambda _: None
     dns: DnsCache = field(default_factory=DnsCache)
 
 
@@ -42,57 +51,57 @@ class SentinelReply:
 
     Attributes:
         sentinel: The Sentinel's address.
-        named: The primary that it reports; None if it does not monitor the name.
+        primary: The primary that it reports; None if it does not monitor the name.
         epoch: Its config epoch. If two Sentinels disagree, the higher epoch is newer.
         failing_over: Whether it is leading a failover.
         down: Whether it flags the primary as `s_down` or `o_down`.
-        agreed: Whether it flags the primary as `o_down`, so that a failover is due.
+        objectively_down: Whether it flags the primary as `o_down`, so that a failover is due.
         silent_s: Seconds since the primary's last valid reply to its `PING`.
-        refused: Whether a replica or another Sentinel answers it only with errors.
-        runs: For each monitored server: the host, the run ID from the last `INFO`, and that reply's age in
+        rejected: Whether a replica or another Sentinel answers it only with errors.
+        run_ids: For each monitored server: the host, the run ID from the last `INFO`, and that reply's age in
             milliseconds.
         others: The number of other Sentinels that it knows.
         id: Its Sentinel ID.
     """
 
     sentinel: Address
-    named: Address | None = None
+    primary: Address | None = None
     epoch: int = 0
     failing_over: bool = False
     down: bool = False
-    agreed: bool = False
+    objectively_down: bool = False
     silent_s: float = 0.0
-    refused: bool = False
-    runs: tuple[tuple[str, str, int], ...] = ()
+    rejected: bool = False
+    run_ids: tuple[tuple[str, str, int], ...] = ()
     others: int = 0
     id: str = ""
 
 
 @dataclass(frozen=True)
 class SentinelQuorum:
-    """The replies of the Sentinels that answered (`words`), and the number in the spec (`size`, 0 if unknown)."""
+    """The replies of the Sentinels that answered (`replies`), and the number in the spec (`size`, 0 if unknown)."""
 
-    words: tuple[SentinelReply, ...] = ()
+    replies: tuple[SentinelReply, ...] = ()
     size: int = 0
 
     @cached_property
     def monitoring(self) -> tuple[SentinelReply, ...]:
         """Return the replies of the Sentinels that monitor the name."""
-        return tuple(reply for reply in self.words if reply.named is not None)
+        return tuple(reply for reply in self.replies if reply.primary is not None)
 
     @property
-    def is_sure(self) -> bool:
+    def has_majority(self) -> bool:
         """Return whether a majority monitors the name and answered, so that no newer election can have been missed."""
-        size = self.size or 1 + max((reply.others for reply in self.words), default=0)
+        size = self.size or 1 + max((reply.others for reply in self.replies), default=0)
         return len(self.monitoring) >= majority(size)
 
     @property
-    def is_blank(self) -> bool:
+    def has_lost_state(self) -> bool:
         """Return whether a majority answered and none monitors the name, so that no failover is possible.
 
         This happens when all Sentinels have lost their state.
         """
-        return not self.monitoring and 0 < majority(self.size) <= len(self.words) and self.size > 0
+        return not self.monitoring and 0 < majority(self.size) <= len(self.replies) and self.size > 0
 
     @property
     def epoch(self) -> int:
@@ -102,23 +111,23 @@ class SentinelQuorum:
     @property
     def certain_host(self) -> str | None:
         """Return the host of the primary in the newest configuration, or None if it is uncertain."""
-        return self.named.host if self.is_sure and self.named is not None else None
+        return self.primary.host if self.has_majority and self.primary is not None else None
 
     @cached_property
-    def named(self) -> Address | None:
+    def primary(self) -> Address | None:
         """Return the primary of the newest configuration; None if there is none or replies with that epoch disagree.
 
         The leader of a failover gets the new epoch first, and can still report the old primary with it if the promotion
         happened between two of its replies. Other Sentinels with that epoch therefore take precedence.
         """
         latest = [reply for reply in self.monitoring if reply.epoch == self.epoch]
-        reported = {reply.named for reply in latest if not reply.failing_over} or {reply.named for reply in latest}
+        reported = {reply.primary for reply in latest if not reply.failing_over} or {reply.primary for reply in latest}
         return reported.pop() if len(reported) == 1 else None
 
     @property
     def failing_over(self) -> bool:
         """Return whether any Sentinel is leading a failover."""
-        return any(reply.failing_over for reply in self.words)
+        return any(reply.failing_over for reply in self.replies)
 
     @property
     def silent_s(self) -> float:
@@ -128,10 +137,10 @@ class SentinelQuorum:
     @property
     def primary_down(self) -> bool:
         """Return whether any Sentinel flags the primary as down."""
-        return any(reply.down for reply in self.words)
+        return any(reply.down for reply in self.replies)
 
 
-def ask(
+def query_all(
     sentinels: Sequence[Address],
     name: str,
     passwords: Sequence[bytes],
@@ -149,7 +158,7 @@ def ask(
 
     def query(at: Address) -> None:
         reply = None
-        with contextlib.suppress(OSError, MalformedReply, ValueError, KeyError):
+        with contextlib.suppress(OSError, MalformedReplyError, ValueError, KeyError):
             reply = _query_one(at, name, passwords, addresses, timeout_s)
         results.put(reply)
         if reply is None and addresses.dns.cached(at.host):
@@ -172,10 +181,10 @@ def ask(
 
 def connect(
     at: Address, passwords: Sequence[bytes], addresses: SentinelAddresses, timeout_s: float = QUERY_TIMEOUT_S
-) -> Link:
-    """Connect to a Sentinel as `OPERATOR`. Raises MalformedReply or OSError (PermissionError if `AUTH` fails)."""
+) -> ServerConnection:
+    """Connect to a Sentinel as `OPERATOR`. Raises MalformedReplyError or OSError (PermissionError if `AUTH` fails)."""
     where = (addresses.dns.address_of(at.host), at.port)
-    return connected(*where, passwords, timeout_s, user=OPERATOR, secure=addresses.secure(at.host))
+    return connect_authenticated(*where, passwords, timeout_s, user=OPERATOR, tls=addresses.secure(at.host))
 
 
 def _query_one(
@@ -183,26 +192,30 @@ def _query_one(
 ) -> SentinelReply | None:
     with connect(at, passwords, addresses, timeout_s) as link:
         subcommands = ("MASTER", "REPLICAS", "SENTINELS")
-        own_id, primary, *listings = link.ask(("SENTINEL", "MYID"), *(("SENTINEL", what, name) for what in subcommands))
+        own_id, primary, *listings = link.execute(
+            ("SENTINEL", "MYID"), *(("SENTINEL", what, name) for what in subcommands)
+        )
     if not isinstance(own_id, bytes):
         return None
-    if isinstance(primary, ErrorReply):
+    if isinstance(primary, ReplyError):
         return SentinelReply(at, id=own_id.decode()) if _UNKNOWN_NAME in primary.text else None
     fields = _pairs(primary)
     replicas, others = (
         [_pairs(entry) for entry in entries] if isinstance(entries, list) else [] for entries in listings
     )
-    flags, reported = set(fields["flags"].split(",")), named_by(fields, replicas)
+    flags, reported = set(fields["flags"].split(",")), reported_primary_entry(fields, replicas)
     return SentinelReply(
         at,
         Address(reported["ip"], int(reported["port"])),
         int(fields["config-epoch"]),
         failing_over="failover_in_progress" in flags,
         down=bool(flags & {"s_down", "o_down"}),
-        agreed="o_down" in flags,
+        objectively_down="o_down" in flags,
         silent_s=int(fields.get("last-ok-ping-reply", "0")) / 1000,
-        refused=any(is_refused(entry) for entry in (*replicas, *others)),
-        runs=tuple((entry["ip"], entry["runid"], int(entry.get("info-refresh", "0"))) for entry in (fields, *replicas)),
+        rejected=any(is_rejected(entry) for entry in (*replicas, *others)),
+        run_ids=tuple(
+            (entry["ip"], entry["runid"], int(entry.get("info-refresh", "0"))) for entry in (fields, *replicas)
+        ),
         others=int(fields.get("num-other-sentinels", "0")),
         id=own_id.decode(),
     )
@@ -210,7 +223,7 @@ def _query_one(
 
 def _pairs(reply: Reply) -> dict[str, str]:
     if not isinstance(reply, list):
-        raise MalformedReply("expected an array reply")
+        raise MalformedReplyError("expected an array reply")
     texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in reply]
     return dict(zip(texts[::2], texts[1::2], strict=True))
 
@@ -238,8 +251,8 @@ COMMAND_PAUSE_S = 0.3
 OVERDUE_S = 5.0
 """Seconds in `o_down` after which a failover is overdue. Sentinels that attempt one need at most two seconds."""
 
-Connect = Callable[[Address], AbstractContextManager[Link]]
-"""A function that connects to a Sentinel as `OPERATOR`. It raises OSError or MalformedReply."""
+Connect = Callable[[Address], AbstractContextManager[ServerConnection]]
+"""A function that connects to a Sentinel as `OPERATOR`. It raises OSError or MalformedReplyError."""
 
 
 class StuckFailovers:
@@ -253,7 +266,7 @@ class StuckFailovers:
         self._stuck_since: float | None = None
         self._overdue_since: float | None = None
 
-    def end(self, name: str, quorum: SentinelQuorum, timeout_ms: int, *, stuck: bool) -> None:
+    def abort_if_stuck(self, name: str, quorum: SentinelQuorum, timeout_ms: int, *, stuck: bool) -> None:
         """Abort the failover of `name` once `stuck` has been true for `STUCK_AFTER_S`.
 
         Briefly lowers `failover-timeout` and then restores it to `timeout_ms`. Call this after every query. Never
@@ -263,7 +276,7 @@ class StuckFailovers:
         if self._stuck_since is None or self._now() - self._stuck_since < STUCK_AFTER_S:
             return
         self._stuck_since = None
-        for at in (reply.sentinel for reply in quorum.words if reply.failing_over):
+        for at in (reply.sentinel for reply in quorum.replies if reply.failing_over):
             setting = ("SENTINEL", "SET", name, "failover-timeout")
             self._send(
                 at,
@@ -272,15 +285,15 @@ class StuckFailovers:
                 (*setting, timeout_ms),
             )
 
-    def begin(self, name: str, quorum: SentinelQuorum, allowed: Callable[[], bool]) -> None:
+    def start_if_overdue(self, name: str, quorum: SentinelQuorum, allowed: Callable[[], bool]) -> None:
         """Run `SENTINEL FAILOVER` if the primary has been `o_down` for `OVERDUE_S` without a failover.
 
         A replica whose primary is down calls this after every query. `allowed` is checked immediately before the
         command, because Sentinels flag a primary as down until their next `PING` and know nothing about the data on its
         disk. Never raises.
         """
-        agreed = [reply.sentinel for reply in quorum.monitoring if reply.agreed]
-        due = bool(agreed) and quorum.is_sure and not quorum.failing_over
+        agreed = [reply.sentinel for reply in quorum.monitoring if reply.objectively_down]
+        due = bool(agreed) and quorum.has_majority and not quorum.failing_over
         self._overdue_since = (self._overdue_since or self._now()) if due else None
         if self._overdue_since is None or self._now() - self._overdue_since < OVERDUE_S:
             return
@@ -293,7 +306,7 @@ class StuckFailovers:
             ("SENTINEL", "FAILOVER", name),
         )
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Reset the timer of `begin`, because there is a primary again."""
         self._overdue_since = None
 
@@ -305,8 +318,8 @@ class StuckFailovers:
                 for number, command in enumerate(commands):
                     if number:
                         time.sleep(COMMAND_PAUSE_S)
-                    reply = link.ask(command)[0]
-                    if isinstance(reply, ErrorReply):
+                    reply = link.execute(command)[0]
+                    if isinstance(reply, ReplyError):
                         self._log.warning("sentinels", f"Sentinel {at} rejected the command: {reply.text}")
-        except (OSError, MalformedReply) as error:
+        except (OSError, MalformedReplyError) as error:
             self._log.warning("sentinels", f"cannot send the command to Sentinel {at}: {error}")

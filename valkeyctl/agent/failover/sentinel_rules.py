@@ -15,11 +15,11 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from valkeyctl.agent.failover.base import StartAs, Told, Wait
-from valkeyctl.agent.failover.cluster_startup import Rules
+from valkeyctl.agent.failover.base import PeerStatuses, StartAs, Wait
+from valkeyctl.agent.failover.cluster_startup import Timeouts
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.dataplane.candidates import CandidateRanking, Kind
+from valkeyctl.dataplane.candidates import CandidateRanking, DataKind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import majority
 
@@ -41,8 +41,9 @@ class StartupState:
         me: The local status.
         peers: The peers' statuses.
         quorum: The Sentinels' replies.
-        named: The primary in the Sentinels' newest configuration; None if there is none or it is not a member.
-        declared: The members in the spec.
+        reported_primary: The primary in the Sentinels' newest configuration; None if there is none or it is not a
+            member.
+        members: The members in the spec.
         formed: Whether the replication group has been Ready before.
         persistent: Whether the members' volumes outlive their Pods.
         waited_s: Seconds waited so far.
@@ -50,29 +51,29 @@ class StartupState:
     """
 
     me: MemberStatus
-    peers: Told
+    peers: PeerStatuses
     quorum: SentinelQuorum
-    named: Member | None
-    declared: Collection[Member] = ()
+    reported_primary: Member | None
+    members: Collection[Member] = ()
     formed: bool = True
     persistent: bool = False
     waited_s: float = 0.0
     down_after_s: float = 5.0
 
     @property
-    def rules(self) -> Rules:
+    def timeouts(self) -> Timeouts:
         """Return the timeouts, long enough for the Sentinels to promote a member whose agent does not answer."""
-        return Rules.for_node_timeout(self.down_after_s)
+        return Timeouts.for_node_timeout(self.down_after_s)
 
 
 def start_as(state: StartupState) -> StartAs | Wait:
     """Decide whether the server may start, and in which role."""
     if not state.formed:
         return StartAs("the first primary has not been chosen yet")
-    if state.quorum.is_sure and state.named == state.me.member:
+    if state.quorum.has_majority and state.reported_primary == state.me.member:
         return _start_as_primary(state)
-    if state.quorum.is_sure and state.named is not None:
-        return _start_as_replica(state, state.named)
+    if state.quorum.has_majority and state.reported_primary is not None:
+        return _start_as_replica(state, state.reported_primary)
     return _start_without_quorum(state)
 
 
@@ -81,13 +82,18 @@ def is_failover_stuck(state: StartupState) -> bool:
 
     They selected a replica that died at that moment, and would wait for it until `failoverTimeout`.
     """
-    others = set(state.declared) - {state.me.member}
+    others = set(state.members) - {state.me.member}
     nobody_runs = (
         not state.me.running
         and others <= set(state.peers)
         and not any(status.running for status in state.peers.values())
     )
-    return state.quorum.is_sure and state.named == state.me.member and state.quorum.failing_over and nobody_runs
+    return (
+        state.quorum.has_majority
+        and state.reported_primary == state.me.member
+        and state.quorum.failing_over
+        and nobody_runs
+    )
 
 
 def may_replace(state: StartupState) -> bool:
@@ -96,7 +102,7 @@ def may_replace(state: StartupState) -> bool:
     `state.waited_s` is the time since any peer last reported being a primary. The result is False while one does,
     because that primary may only be unreachable for the Sentinels.
     """
-    if state.named in (None, state.me.member) or any(status.is_primary for status in state.peers.values()):
+    if state.reported_primary in (None, state.me.member) or any(status.is_primary for status in state.peers.values()):
         return False
     return state.waited_s >= _promotion_delay_s(state)
 
@@ -109,27 +115,29 @@ def _promotion_delay_s(state: StartupState) -> float:
     """
     ranking = CandidateRanking((state.me, *state.peers.values()))
     # `synced is False` means that the data is known to be stale, as when a full sync had begun.
-    unfinished = state.me.data.kind is Kind.NOTHING or state.me.synced is False
-    has_synced = state.me.data.kind is Kind.LIVE and not unfinished
+    unfinished = state.me.data.kind is DataKind.NONE or state.me.synced is False
+    has_synced = state.me.data.kind is DataKind.IN_MEMORY and not unfinished
     if ahead := [
         status for member, status in state.peers.items() if _comes_first(state, ranking, member, has_synced=has_synced)
     ]:
-        return state.rules.alive_s if unfinished or any(status.running for status in ahead) else state.rules.stuck_s
-    answered, declared = 1 + len(state.peers), len(state.declared)
+        return (
+            state.timeouts.alive_s if unfinished or any(status.running for status in ahead) else state.timeouts.stuck_s
+        )
+    answered, declared = 1 + len(state.peers), len(state.members)
     if has_synced or answered >= declared:
         return 0.0
     if unfinished:
-        return state.rules.alive_s if state.persistent else state.rules.absent_s
-    return 0.0 if answered >= majority(declared) else state.rules.stuck_s
+        return state.timeouts.alive_s if state.persistent else state.timeouts.absent_s
+    return 0.0 if answered >= majority(declared) else state.timeouts.stuck_s
 
 
 def _comes_first(state: StartupState, ranking: CandidateRanking, member: Member, *, has_synced: bool) -> bool:
     """Return whether `member` should be promoted, or resume as the primary, in preference to this replica."""
     status = state.peers[member]
-    if status.wants_to_stop and has_synced:
+    if status.stopping and has_synced:
         return False
-    if member == state.named:
-        return status.running or (status.data.kind is not Kind.NOTHING and not ranking.is_ahead(state.me, status))
+    if member == state.reported_primary:
+        return status.running or (status.data.kind is not DataKind.NONE and not ranking.is_ahead(state.me, status))
     return not has_synced and ranking.replica(status) > ranking.replica(state.me)
 
 
@@ -141,12 +149,12 @@ def _start_as_replica(state: StartupState, reported: Member) -> StartAs | Wait:
     primary = state.peers.get(reported)
     if primary is None:
         why, until_s = f"no status yet from {reported}, which may have newer data", DISCOVERY_S
-    elif primary.wants_to_stop or primary.data.kind is Kind.NOTHING or _ranking(state).is_ahead(state.me, primary):
+    elif primary.stopping or primary.data.kind is DataKind.NONE or _ranking(state).is_ahead(state.me, primary):
         return as_replica
     elif primary.held:
-        why, until_s = f"{reported} is about to start and has newer data", state.rules.stuck_s
+        why, until_s = f"{reported} is about to start and has newer data", state.timeouts.stuck_s
     elif primary.running and (state.quorum.primary_down or state.quorum.failing_over):
-        why, until_s = f"the Sentinels have not detected yet that {reported} is back", state.rules.absent_s
+        why, until_s = f"the Sentinels have not detected yet that {reported} is back", state.timeouts.absent_s
     else:
         return as_replica
     return Wait(why, until_s) if state.waited_s < until_s else as_replica
@@ -159,16 +167,16 @@ def _start_as_primary(state: StartupState) -> StartAs | Wait:
     others = [str(member) for member, status in sorted(state.peers.items()) if status.is_primary]
     if others:
         return _wait(
-            state, state.rules.stuck_s, f"{' and '.join(others)} is a primary, but the Sentinels report this member"
+            state, state.timeouts.stuck_s, f"{' and '.join(others)} is a primary, but the Sentinels report this member"
         )
     ahead = _ahead(state)
     if ahead:
         names = " and ".join(str(status.member) for status in ahead)
         why = f"{names} has newer data than this member ({state.me.data.kind}) and has not been promoted yet"
         return _wait(
-            state, state.rules.alive_s if any(status.running for status in ahead) else state.rules.stuck_s, why
+            state, state.timeouts.alive_s if any(status.running for status in ahead) else state.timeouts.stuck_s, why
         )
-    silent = sorted(str(member) for member in state.declared if member != state.me.member and member not in state.peers)
+    silent = sorted(str(member) for member in state.members if member != state.me.member and member not in state.peers)
     timeout_s = _peer_timeout_s(state)
     if silent and state.waited_s < timeout_s:
         return Wait(f"no status yet from {', '.join(silent)}", timeout_s)
@@ -180,11 +188,11 @@ def _start_as_primary(state: StartupState) -> StartAs | Wait:
 
 def _peer_timeout_s(state: StartupState) -> float:
     """Return the seconds that the reported primary waits for peers that do not answer."""
-    if state.me.data.kind in (Kind.LOG, Kind.FULL_LOG):
-        return state.rules.log_s
+    if state.me.data.kind in (DataKind.AOF, DataKind.COMPLETE_AOF):
+        return state.timeouts.with_aof_s
     # If this volume was lost, a peer may have all the data, and a sync from this empty primary would erase it.
-    lost = state.persistent and state.me.data.kind is Kind.NOTHING
-    return state.rules.alive_s if lost else state.rules.absent_s
+    lost = state.persistent and state.me.data.kind is DataKind.NONE
+    return state.timeouts.alive_s if lost else state.timeouts.absent_s
 
 
 def _pending_failover(state: StartupState) -> tuple[float, str] | None:
@@ -193,7 +201,7 @@ def _pending_failover(state: StartupState) -> tuple[float, str] | None:
     Sentinels do not abort a failover when the old primary returns, so it would accept writes alongside the new one.
     """
     if state.quorum.failing_over:
-        return state.rules.stuck_s, "a Sentinel failover is in progress"
+        return state.timeouts.stuck_s, "a Sentinel failover is in progress"
     noticed_in_s = 0.0 if state.me.running else START_S
     if state.quorum.silent_s + noticed_in_s <= state.down_after_s or not any(
         status.candidate for status in state.peers.values()
@@ -222,7 +230,7 @@ def _ahead(state: StartupState) -> list[MemberStatus]:
     return [
         state.peers[m]
         for m in sorted(state.peers)
-        if not state.peers[m].wants_to_stop and ranking.is_ahead(state.peers[m], state.me)
+        if not state.peers[m].stopping and ranking.is_ahead(state.peers[m], state.me)
     ]
 
 

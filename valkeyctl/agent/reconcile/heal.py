@@ -13,26 +13,26 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.peers import certificates
+from valkeyctl.agent.peers import mounted_certificates
 from valkeyctl.agent.reconcile.leader import SOURCE, Outcome, ReconcileContext, ReconcileResult, skipped
 from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
-from valkeyctl.dataplane.cluster.plan import Plan, plan
-from valkeyctl.dataplane.cluster.reconcile import converge
-from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
-from valkeyctl.dataplane.model import Endpoint, Member, Spec, so_many
+from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
+from valkeyctl.dataplane.model import Endpoint, Member, Spec, pluralize
 from valkeyctl.dataplane.plan import Blocked, Done
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.slots import describe_layout, uncovered
+from valkeyctl.dataplane.slots import coverage_problem, describe_layout
 from valkeyctl.dataplane.steps import TakeOver
 from valkeyctl.dataplane.view import Condition, Phase, View
 from valkeyctl.kube.desired_state import DesiredState
-from valkeyctl.kube.discovery import NamedDirectory, with_blank
+from valkeyctl.kube.discovery import NamedMemberDiscovery, mark_members_without_data
 from valkeyctl.kube.errors import KubeError
-from valkeyctl.kube.pod_diagnosis import pod_conditions, trouble
-from valkeyctl.kube.pods import pod_facts
-from valkeyctl.kube.status import FailureDetails, InstanceStatus, Recorder, read_status, write_seen
+from valkeyctl.kube.pod_diagnosis import describe_pod_problems, pod_conditions
+from valkeyctl.kube.pods import read_pod_states
+from valkeyctl.kube.status import EventRecorder, FailureDetails, InstanceStatus, read_status, write_observed_status
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Cancellation, status updates and Events.
@@ -52,11 +52,11 @@ class ReconcileReporter:
     """
 
     context: ReconcileContext
-    directory: NamedDirectory
+    directory: NamedMemberDiscovery
     state: DesiredState
     status: InstanceStatus
     completed: tuple[str, ...] = ()
-    _recorder: Recorder | None = None
+    _recorder: EventRecorder | None = None
     _checked_at: float = field(default_factory=time.monotonic)
 
     def endpoints(self) -> Mapping[Member, Endpoint]:
@@ -66,26 +66,28 @@ class ReconcileReporter:
         be waiting for a peer whose address has just changed.
         """
         endpoints = self.directory()
-        self.context.runtime.peers.learn({member: endpoint.address for member, endpoint in endpoints.items()})
+        self.context.runtime.peers.update_addresses(
+            {member: endpoint.address for member, endpoint in endpoints.items()}
+        )
         return endpoints
 
     @property
     def hidden_members_note(self) -> str:
         """Return a message about members that an interrupted scale-in has hidden from this agent, or ""."""
-        names = ", ".join(map(str, self.directory.withheld))
+        names = ", ".join(map(str, self.directory.forbidden_members))
         return f"{names} may be healthy: an unfinished scale-in revoked the agents' access to them." if names else ""
 
     def check_canceled(self) -> None:
         """Raise if the reconcile must stop: on shutdown, a lost or requested Lease, or a changed desired state."""
         self.context.runtime.beat(SOURCE)
         if self.context.runtime.stopping.is_set():
-            raise Interrupted("the agent is shutting down")
+            raise ReconcileInterruptedError("the agent is shutting down")
         self.context.lease.check()
         if time.monotonic() - self._checked_at >= DESIRED_STATE_CHECK_S:
             current = self.context.read_desired_state()
             self._checked_at = time.monotonic()
             if current != self.state:
-                raise Interrupted("the desired state has changed")
+                raise ReconcileInterruptedError("the desired state has changed")
             self.context.lease.check()
 
     def progress(self, progress: Progress) -> None:
@@ -110,13 +112,13 @@ class ReconcileReporter:
             in_progress: Whether the reconcile has only started. The previous failure is then kept.
         """
         failure = self.status.failure if in_progress else failure
-        failure_of = self.status.failure_of if in_progress else self._observer
+        failure_of = self.status.failed_process if in_progress else self._observer
         status = replace(
             observed,
             conditions=self._conditions(tuple(observed.conditions), failure),
-            done=self.completed or self.status.done,
+            applied_steps=self.completed or self.status.applied_steps,
             failure=failure,
-            failure_of=failure_of if failure else "",
+            failed_process=failure_of if failure else "",
             failure_details=self.status.failure_details if in_progress else FailureDetails(by_agent=True),
             observed_at="",
             observer=self._observer,
@@ -124,13 +126,13 @@ class ReconcileReporter:
         changed = (status.phase, status.failure) != (self.status.phase, self.status.failure)
         env = self.context.runtime.environment
         try:
-            write_seen(self.context.api, env.namespace, env.instance, status)
+            write_observed_status(self.context.api, env.namespace, env.instance, status)
         except KubeError as error:
             self.context.runtime.log.warning(SOURCE, f"cannot write the instance's status: {error.problem}")
         if changed or self.completed:
             not_ready = status.phase != Phase.READY
             text = failure or (not_ready_reason if not_ready else self._summary())
-            self._events().phase(status.phase, f"{self._observer}: {text}", bad=not_ready)
+            self._events().phase(status.phase, f"{self._observer}: {text}", warning=not_ready)
         self.status = status
 
     def log(self, text: str) -> None:
@@ -142,27 +144,27 @@ class ReconcileReporter:
         return f"agent {self.context.runtime.environment.pod}"
 
     def _summary(self) -> str:
-        steps = so_many(len(self.completed), "step")
+        steps = pluralize(len(self.completed), "step")
         return f"the instance matches the spec again ({steps})" if self.completed else "the instance matches the spec"
 
     def _conditions(self, conditions: tuple[Condition, ...], failure: str) -> tuple[Condition, ...]:
         """Return the given Valkey conditions plus the Pod conditions, and log Pod problems after a failure."""
         try:
-            pods = pod_facts(self.directory, self.directory.members)
+            pods = read_pod_states(self.directory, self.directory.members)
         except KubeError:
             return conditions
-        if failure and (lines := trouble(pods)):
+        if failure and (lines := describe_pod_problems(pods)):
             self.log(f"Pod problems: {'; '.join(lines[:5])}")
         return (*conditions, *pod_conditions(pods))
 
-    def _events(self) -> Recorder:
+    def _events(self) -> EventRecorder:
         if self._recorder is None:
             try:
                 workloads = self.directory.workloads()
             except KubeError:
                 workloads = []
             env = self.context.runtime.environment
-            self._recorder = Recorder(self.context.api, env.namespace, env.instance, workloads, create_only=True)
+            self._recorder = EventRecorder(self.context.api, env.namespace, env.instance, workloads, create_only=True)
         return self._recorder
 
 
@@ -178,7 +180,10 @@ class Reconciler(Protocol):
         ...
 
     def reconcile(self) -> None:
-        """Apply steps until the instance matches the spec. Raises Interrupted, KubeError or another ValkeyctlError."""
+        """Apply steps until the instance matches the spec.
+
+        Raises ReconcileInterruptedError, KubeError or another ValkeyctlError.
+        """
         ...
 
     def on_failure(self, error: ValkeyctlError) -> None:
@@ -198,7 +203,7 @@ def heal(
     `create` returns the topology's reconciler for the desired state.
 
     Raises:
-        Interrupted: The reconcile was canceled.
+        ReconcileInterruptedError: The reconcile was canceled.
         KubeError: The API server failed before the reconcile could begin.
     """
     env = context.runtime.environment
@@ -211,9 +216,11 @@ def heal(
         return skipped(state)
     if not _has_desired_mode(env, state):
         return ReconcileResult(Outcome.OUTDATED)
-    directory = NamedDirectory(context.api, env.namespace, env.instance, state.members, state.port, partly=True)
+    directory = NamedMemberDiscovery(
+        context.api, env.namespace, env.instance, state.members, state.port, skip_forbidden=True
+    )
     reporter = ReconcileReporter(context, directory, state, status)
-    dialer = DirectDialer(Credentials(None, context.runtime.password().decode(), certificates(env)))
+    dialer = DirectDialer(Credentials(None, context.runtime.password().decode(), mounted_certificates(env)))
     return _run(create(state, reporter, dialer), reporter)
 
 
@@ -236,7 +243,7 @@ def _run(reconciler: Reconciler, reporter: ReconcileReporter) -> ReconcileResult
     write_status(in_progress=True)
     try:
         reconciler.reconcile()
-    except Interrupted:
+    except ReconcileInterruptedError:
         raise
     except KubeError as error:
         return ReconcileResult(Outcome.INTERRUPTED, error.problem)
@@ -264,7 +271,7 @@ class ClusterReconciler:
     def __init__(self, state: DesiredState, reporter: ReconcileReporter, dialer: Dialer) -> None:
         self._reporter, self._dialer = reporter, dialer
         # No operator has previewed an agent's plan, so an agent only finishes slot migrations that have already begun.
-        self._spec = replace(state.spec, formed=state.spec.formed or reporter.status.formed, may_move=False)
+        self._spec = replace(state.spec, formed=state.spec.formed or reporter.status.formed, allow_migration=False)
 
     def find_problems(self) -> Sequence[str] | None:
         """Observe the nodes and describe the next pass. See `Reconciler`."""
@@ -277,15 +284,15 @@ class ClusterReconciler:
     def reconcile(self) -> None:
         """Run the cluster's reconcile loop. See `Reconciler`."""
         reporter = self._reporter
-        self._view = converge(
+        self._view = reconcile_cluster(
             self._spec,
             reporter.endpoints,
             self._dialer,
             deadline_s=CLUSTER_TIMEOUT_S,
             progress=reporter.progress,
-            may_go_on=reporter.check_canceled,
+            check_interrupted=reporter.check_canceled,
             missing_since=reporter.context.missing_since,
-            decide=self._plan,
+            planner=self._plan,
         )
 
     def on_failure(self, error: ValkeyctlError) -> None:
@@ -298,7 +305,7 @@ class ClusterReconciler:
         del failed
         observed, previous = report(self._spec, self._view), self._reporter.status
         # Only `pulumi up` sees the slots of a departing shard. Previews need them, so keep the last complete layout.
-        complete = not uncovered(observed.layout)
+        complete = not coverage_problem(observed.layout)
         status = replace(
             previous,
             phase=str(observed.phase),
@@ -310,9 +317,9 @@ class ClusterReconciler:
         )
         return status, observed.condition("Ready").message
 
-    def _plan(self, spec: Spec, view: View) -> Plan:
+    def _plan(self, spec: Spec, view: View) -> ClusterPlan:
         directory = self._reporter.directory
-        if directory.withheld:
+        if directory.forbidden_members:
             # Members that this agent cannot see may be alive and hold data, so never take over from them.
             return plan(replace(spec, takeover_after_s=None), view)
-        return plan(spec, with_blank(spec, view, directory))
+        return plan(spec, mark_members_without_data(spec, view, directory))

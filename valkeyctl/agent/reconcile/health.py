@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.monitor import DatasetState, ServerState, of_dataset
+from valkeyctl.agent.monitor import ReplicationServerState, ServerState, replication_state
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.slots import SlotSet, union
@@ -65,14 +65,14 @@ def check_cluster(environment: Environment, state: ServerState, desired: Collect
     )
     try:
         node = parse.node_view(endpoint, (state.nodes, state.cluster_info, state.info))
-    except (parse.StillLoading, ValueError, LookupError):
+    except (parse.StillLoadingError, ValueError, LookupError):
         return HealthResult()
     alive = {environment.member}
     for peer in node.peers.values():
-        member = environment.member_named(peer.host)
+        member = environment.member_of(peer.host)
         if member is not None and _is_alive(peer):
             alive.add(member)
-    return HealthResult(tuple(cluster_problems(node, environment.member_named, desired)), frozenset(alive), node.role)
+    return HealthResult(tuple(cluster_problems(node, environment.member_of, desired)), frozenset(alive), node.role)
 
 
 def _is_alive(peer: Peer) -> bool:
@@ -166,7 +166,7 @@ def check_replication(
         primary: The primary according to the failover mode, or None if unknown.
         other_problems: Problems that other parts of the agent have found.
     """
-    live = of_dataset(state)
+    live = replication_state(state)
     if live is None:
         return HealthResult()
     me = environment.member
@@ -181,12 +181,12 @@ def check_replication(
         gone = {upstream} if not live.linked else set[Member | None]()
         alive = {me, *(member for member in desired if member not in gone)}
         problems = list(_replica_problems(live, upstream, desired, primary))
-    if live.announces != environment.host:
+    if live.announced_host != environment.host:
         problems.append("replica-announce-ip is not this Pod's DNS name")
     return HealthResult((*problems, *other_problems), frozenset(alive), role)
 
 
-def _listed_replicas(live: DatasetState, member_at: Callable[[str], Member | None]) -> dict[Member, bool]:
+def _listed_replicas(live: ReplicationServerState, member_at: Callable[[str], Member | None]) -> dict[Member, bool]:
     """Return the members that replicate this primary, and whether each is online."""
     listed = live.view(Endpoint(Member(0, 0), "", "", "")).replicas
     named = [(member_at(replica.at.host), replica.online) for replica in listed]
@@ -208,7 +208,7 @@ def _primary_problems(
 
 
 def _replica_problems(
-    live: DatasetState, upstream: Member | None, desired: Collection[Member], primary: Member | None
+    live: ReplicationServerState, upstream: Member | None, desired: Collection[Member], primary: Member | None
 ) -> Iterator[str]:
     if upstream is None:
         yield "this replica's primary is not a member of the instance"

@@ -16,14 +16,14 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.monitor import ServerState
 from valkeyctl.agent.reconcile.health import HealthDebouncer, HealthResult
 from valkeyctl.agent.runtime import Runtime
-from valkeyctl.dataplane.errors import Interrupted, ValkeyctlError
+from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.client import Api, path_of
 from valkeyctl.kube.desired_state import DesiredState, read_desired_state
-from valkeyctl.kube.errors import ApiNotFound
+from valkeyctl.kube.errors import ApiNotFoundError
 from valkeyctl.kube.labels import ROLE_LABEL
-from valkeyctl.kube.lock import AgentTurn, Lease, ensure_lease
+from valkeyctl.kube.lock import AgentLock, Lease, ensure_lease
 
 SOURCE = "leader"
 
@@ -105,7 +105,8 @@ class ReconcileHooks:
 
     Attributes:
         check_health: Checks a poll of the local server, given the members in the spec (empty if not known yet).
-        heal: Reconciles. Raises Interrupted if canceled, and KubeError if the API server fails before it begins.
+        heal: Reconciles. Raises ReconcileInterruptedError if canceled, and KubeError if the API server fails before it
+            begins.
         labels_own_pod: Whether the loop maintains the Pod's role label. In a replication group, `routing` does.
         on_desired_state: Receives each desired state that is read from the API server. May raise KubeError.
     """
@@ -124,15 +125,15 @@ class ReconcileLock:
         self._hooks = hooks
         self._runtime = runtime
         env = runtime.environment
-        self._api = api.patient(API_RETRY_TIMEOUT_S)
-        self._lease = AgentTurn(api, env.namespace, env.instance, pod=env.pod)
+        self._api = api.with_retries(API_RETRY_TIMEOUT_S)
+        self._lease = AgentLock(api, env.namespace, env.instance, pod=env.pod)
         self.desired_state: DesiredState | None = None
         """The desired state as it was last read."""
 
     def try_reconcile(self, *, after_others: bool, missing_since: Mapping[Member, float]) -> ReconcileResult:
         """Acquire the Lease if it is free, reconcile, and release it. Never waits for another holder.
 
-        `after_others` is as for `AgentTurn.take`, and `missing_since` as for `ReconcileContext`. Raises KubeError if
+        `after_others` is as for `AgentLock.take`, and `missing_since` as for `ReconcileContext`. Raises KubeError if
         the API server fails before the reconcile begins.
         """
         # Check before acquiring the Lease, so that an instance without a desired state causes no write.
@@ -149,19 +150,19 @@ class ReconcileLock:
             return self._hooks.heal(
                 ReconcileContext(self._runtime, self._api, lease, self._read_desired_state, missing_since)
             )
-        except Interrupted as error:
+        except ReconcileInterruptedError as error:
             return ReconcileResult(Outcome.INTERRUPTED, error.problem)
         finally:
             lease.release()
 
     def _acquire(self, owner: str, *, after_others: bool) -> Lease | None:
-        """Call `AgentTurn.take`, and recreate the Lease if it was deleted."""
+        """Call `AgentLock.take`, and recreate the Lease if it was deleted."""
         try:
-            return self._lease.take(after_others=after_others)
-        except ApiNotFound:
+            return self._lease.try_acquire(after_others=after_others)
+        except ApiNotFoundError:
             env = self._runtime.environment
             ensure_lease(self._api, env.namespace, env.instance, owner, architecture=env.architecture)
-            return self._lease.take(after_others=after_others)
+            return self._lease.try_acquire(after_others=after_others)
 
     def _read_desired_state(self) -> DesiredState | None:
         env = self._runtime.environment
@@ -326,7 +327,7 @@ class Leader:
         A recreated Pod has a new address. A server that is held until such a peer responds cannot learn that address
         from its own node table.
         """
-        missing, now = self._runtime.peers.missing, time.monotonic()
+        missing, now = self._runtime.peers.unresponsive, time.monotonic()
         if not missing or (health.role is not None and not health.problems):
             self._lookup_backoff_s = LOOKUP_MIN_BACKOFF_S
             return
@@ -335,15 +336,17 @@ class Leader:
         self._looked_up_at = now
         self._lookup_backoff_s = min(LOOKUP_MAX_BACKOFF_S, 1.5 * self._lookup_backoff_s)
         try:
-            from valkeyctl.kube.discovery import NamedDirectory  # noqa: PLC0415 - slow import
+            from valkeyctl.kube.discovery import NamedMemberDiscovery  # noqa: PLC0415 - slow import
 
             env = self._runtime.environment
             scope = env.namespace, env.instance
-            endpoints = NamedDirectory(self._api(), *scope, sorted(missing), env.client_port, partly=True)()
+            endpoints = NamedMemberDiscovery(
+                self._api(), *scope, sorted(missing), env.client_port, skip_forbidden=True
+            )()
         except ValkeyctlError as error:
             self._log_once(f"cannot look up the peers' addresses: {error.problem}")
             return
-        self._runtime.peers.learn({member: endpoint.address for member, endpoint in endpoints.items()})
+        self._runtime.peers.update_addresses({member: endpoint.address for member, endpoint in endpoints.items()})
 
     def _log_once(self, text: str, *, warning: bool = True) -> None:
         """Log a message, unless it repeats the previous one."""

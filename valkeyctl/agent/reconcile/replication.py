@@ -13,20 +13,20 @@ from dataclasses import dataclass, field, replace
 
 from valkeyctl.agent.client import resolve
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.peers import certificates
+from valkeyctl.agent.peers import mounted_certificates
 from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
 from valkeyctl.agent.reconcile.leader import SOURCE, ReconcileContext, ReconcileResult
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.plan import Blocked, Done, Plan, Round, together
+from valkeyctl.dataplane.plan import Blocked, Done, Plan, Steps, merge_blocked
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.replication.apply import converge
+from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.conditions import SentinelReport, report, report_sentinels
-from valkeyctl.dataplane.replication.conditions import together as combined_report
+from valkeyctl.dataplane.replication.conditions import combine_reports as combined_report
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
-from valkeyctl.dataplane.replication.model import PATIENCE_S, ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S, ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.plan import Action, Demote, Promote, Switchover, plan
 from valkeyctl.dataplane.sentinel.apply import reconcile_sentinels
@@ -36,7 +36,7 @@ from valkeyctl.dataplane.view import Condition, Phase, Unreachable
 from valkeyctl.kube.desired_state import DesiredState, SentinelConfig
 from valkeyctl.kube.endpointslices import ensure_endpoints
 from valkeyctl.kube.errors import KubeError
-from valkeyctl.kube.replication import EndpointUpdater, endpoints_condition, wanted_endpoints
+from valkeyctl.kube.replication import EndpointUpdater, desired_endpoints_of, endpoints_condition
 from valkeyctl.kube.status import InstanceStatus
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -53,7 +53,7 @@ def block_unfenced_promotion(
 
     `terminating` lists the members whose Pod is terminating and whose server may still be running.
     """
-    if not isinstance(next_plan, Round):
+    if not isinstance(next_plan, Steps):
         return next_plan
     promotions = [step for step in next_plan.actions if isinstance(step, Promote)]
     unreachable = _unreachable_primaries(ReplicationState(spec, view), terminating) if promotions else []
@@ -66,9 +66,9 @@ def block_unfenced_promotion(
         f"Run `pulumi up` to promote {promotions[0].member}.",
         (promotions[0].member,),
     )
-    blocked = together([refusal, *([next_plan.blocked] if next_plan.blocked else [])])
+    blocked = merge_blocked([refusal, *([next_plan.blocked] if next_plan.blocked else [])])
     actions = tuple(step for step in next_plan.actions if step not in promotions)
-    return Round(actions, next_plan.waits, blocked) if actions or next_plan.waits else blocked
+    return Steps(actions, next_plan.waits, blocked) if actions or next_plan.waits else blocked
 
 
 def _unreachable_primaries(state: ReplicationState, terminating: Collection[Member]) -> list[Member]:
@@ -130,7 +130,7 @@ def heal_replication(context: ReconcileContext, failover: FailoverHooks) -> Reco
             formed=state.formed or reporter.status.formed,
             persistent=state.persistent,
             empty=reporter.status.empty,
-            patience_s=PATIENCE_S,
+            member_timeout_s=MEMBER_TIMEOUT_S,
         )
         family = "IPv6" if ":" in env.address else "IPv4"
         for name in ensure_endpoints(
@@ -178,15 +178,15 @@ class ReplicationReconciler:
     def reconcile(self) -> None:
         """Reconcile the servers, and then the Sentinels. See `Reconciler`."""
         reporter = self._reporter
-        self._view = converge(
+        self._view = reconcile_replication(
             self._spec,
             reporter.endpoints,
             self._dialer,
             deadline_s=TIMEOUT_S,
             progress=reporter.progress,
-            may_go_on=reporter.check_canceled,
+            check_interrupted=reporter.check_canceled,
             missing_since=reporter.context.missing_since,
-            decide=self._plan,
+            planner=self._plan,
         )
         self._reconcile_sentinels(TIMEOUT_S)
 
@@ -197,7 +197,7 @@ class ReplicationReconciler:
         self._view = view
         if self._sentinel_report is not None and not self._sentinel_report.ready:
             # One unreachable member must not keep the Sentinels from monitoring the others.
-            with suppress(errors.Blocked, errors.DeadlineExceeded):
+            with suppress(errors.BlockedError, errors.DeadlineExceededError):
                 self._reconcile_sentinels(SENTINEL_FALLBACK_TIMEOUT_S)
 
     def status(self, *, failed: bool) -> tuple[InstanceStatus, str]:
@@ -207,7 +207,7 @@ class ReplicationReconciler:
         observed = combined_report(report(spec, view), self._sentinel_report, endpoints, formed=spec.formed)
         status = replace(
             previous,
-            phase=str(observed.given_up if failed else observed.phase),
+            phase=str(observed.phase_after_failure if failed else observed.phase),
             conditions=observed.conditions,
             primaries=observed.primaries or previous.primaries,
             server_version=observed.server_version or previous.server_version,
@@ -225,29 +225,29 @@ class ReplicationReconciler:
             primary=None if elected is None else elected.member,
             deadline_s=timeout_s,
             progress=self._reporter.progress,
-            may_go_on=self._reporter.check_canceled,
+            check_interrupted=self._reporter.check_canceled,
         )
 
     def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
         """Plan the next pass for the current primary, and update the EndpointSlices to match."""
         spec = self._with_current_primary(replace(spec, last_primary=self._spec.last_primary))
-        if spec.decided_elsewhere and len(ReplicationState(spec, view).claimants) > 1:
+        if spec.external_election and len(ReplicationState(spec, view).primaries) > 1:
             # The cached primary may predate a failover. Refresh it, or the plan would demote the new primary.
             spec = self._with_primary(spec, self._failover.refresh_primary())
-        if self._failover.unfenced and not ReplicationState(spec, view).claimants:
-            view = replace(view, due=self._failover.required_offsets())
+        if self._failover.unfenced and not ReplicationState(spec, view).primaries:
+            view = replace(view, baseline_offsets=self._failover.required_offsets())
         primary = settled_primary(ReplicationState(spec, view))
         if primary is not None:
             # Adopt a manual promotion, so that the former primary returns as a replica.
             self._spec = replace(self._spec, last_primary=primary.ordinal)
-        self._endpoint_updater.follow(spec, view)
+        self._endpoint_updater.update(spec, view)
         directory = self._reporter.directory
-        withheld = set(directory.withheld)
+        withheld = set(directory.forbidden_members)
         # A Pod that this agent may not read may still exist and hold data, even without a PVC.
         next_plan = plan(replace(spec, persistent=spec.persistent or bool(withheld)), view)
         if self._failover.unfenced:
-            return block_unfenced_promotion(next_plan, spec, view, directory.dying() | withheld)
-        if not self._failover.changes_roles or not isinstance(next_plan, Round):
+            return block_unfenced_promotion(next_plan, spec, view, directory.terminating_members() | withheld)
+        if not self._failover.changes_roles or not isinstance(next_plan, Steps):
             return next_plan
         kept = tuple(step for step in next_plan.actions if not isinstance(step, Promote | Demote | Switchover))
         return replace(next_plan, actions=kept)
@@ -260,11 +260,11 @@ class ReplicationReconciler:
 
     def _with_primary(self, spec: ReplicationSpec, primary: Member | None) -> ReplicationSpec:
         ordinal = None if primary not in spec.members else primary.ordinal
-        return replace(spec, decided_elsewhere=True, last_primary=ordinal)
+        return replace(spec, external_election=True, last_primary=ordinal)
 
     def _endpoints_condition(self, spec: ReplicationSpec, view: ReplicationView) -> Condition | None:
         env = self._reporter.context.runtime.environment
-        desired = wanted_endpoints(spec, view, {member: node.endpoint for member, node in view.nodes.items()})
+        desired = desired_endpoints_of(spec, view, {member: node.endpoint for member, node in view.nodes.items()})
         try:
             return endpoints_condition(self._reporter.context.api, env.namespace, env.instance, desired)
         except KubeError:
@@ -304,7 +304,7 @@ class SentinelReconciler:
         *,
         deadline_s: float,
         progress: Callable[[Progress], None],
-        may_go_on: Callable[[], None],
+        check_interrupted: Callable[[], None],
         primary: Member | None = None,
         wanted: Member | None = None,
     ) -> SentinelReport:
@@ -327,7 +327,7 @@ class SentinelReconciler:
             self._server_dialer(),
             deadline_s=deadline_s,
             progress=progress,
-            may_go_on=may_go_on,
+            check_interrupted=check_interrupted,
             monitor_as=Credentials(user=SENTINEL, password=self._sentinel_password()),
         )
         return report_sentinels(spec, view)
@@ -350,24 +350,24 @@ class SentinelReconciler:
             user=SENTINEL,
             authenticated=True,
             # `pulumi up` has already validated the quorum and shown it in the preview.
-            any_quorum=True,
-            wanted=wanted,
+            allow_minority_quorum=True,
+            requested_primary=wanted,
         )
 
     def _sentinel_password(self) -> str:
         return self.environment.sentinel_secret.read_bytes().decode()
 
     def _sentinel_dialer(self) -> DirectDialer:
-        return DirectDialer(Credentials(OPERATOR, self._sentinel_password(), certificates(self.environment)))
+        return DirectDialer(Credentials(OPERATOR, self._sentinel_password(), mounted_certificates(self.environment)))
 
     def _server_dialer(self) -> DirectDialer:
-        return DirectDialer(Credentials(None, self.password().decode(), certificates(self.environment)))
+        return DirectDialer(Credentials(None, self.password().decode(), mounted_certificates(self.environment)))
 
 
 def _desired_sentinels(state: DesiredState) -> SentinelConfig:
-    if state.watch is None:
+    if state.sentinel_config is None:
         raise ValkeyctlError("the desired state lists no Sentinels", remedy="Run `pulumi up` to publish it again.")
-    return state.watch
+    return state.sentinel_config
 
 
 def _resolve_sentinels(sentinels: SentinelConfig) -> dict[Member, Endpoint]:

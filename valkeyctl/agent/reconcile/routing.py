@@ -6,10 +6,10 @@ import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 
-from valkeyctl.agent.client import Link, MalformedReply
+from valkeyctl.agent.client import MalformedReplyError, ServerConnection
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.base import FailoverMode, ManualMode
-from valkeyctl.agent.monitor import DatasetState, in_sync, of_dataset
+from valkeyctl.agent.monitor import ReplicationServerState, in_sync_replicas, replication_state
 from valkeyctl.agent.peers import Peers
 from valkeyctl.agent.runtime import DesiredStateCache, Runtime
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -17,8 +17,15 @@ from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.client import Api, path_of
 from valkeyctl.kube.discovery import endpoint_of
-from valkeyctl.kube.endpointslices import Slices, members_in, read_endpoints, slice_path, wanted, write_over
-from valkeyctl.kube.errors import ApiConflict, ApiForbidden, ApiNotFound
+from valkeyctl.kube.endpointslices import (
+    EndpointSlices,
+    desired_endpoints,
+    pods_in,
+    read_endpoints,
+    slice_path,
+    update_slices,
+)
+from valkeyctl.kube.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.labels import ROLE_LABEL, primary_service_name
 from valkeyctl.kube.status import write_empty
 
@@ -43,7 +50,7 @@ class ClientDisconnector:
 
     def __init__(
         self,
-        connect: Callable[[], Link],
+        connect: Callable[[], ServerConnection],
         selects_this_pod: Callable[[], bool],
         members: Callable[[], Collection[str]],
         log: Log,
@@ -51,7 +58,7 @@ class ClientDisconnector:
         """Create the disconnector.
 
         Args:
-            connect: Returns an authenticated connection, or raises OSError or MalformedReply.
+            connect: Returns an authenticated connection, or raises OSError or MalformedReplyError.
             selects_this_pod: Returns whether the primary Service selects this Pod. May raise KubeError.
             members: Returns the IP addresses of the instance's Pods.
         """
@@ -73,17 +80,17 @@ class ClientDisconnector:
             return
         try:
             self._kill_clients()
-        except (OSError, MalformedReply):
+        except (OSError, MalformedReplyError):
             return  # Either the server has exited and closed its connections, or a later call retries.
         self._rounds, self._due_at = self._rounds - 1, now + DISCONNECT_RETRY_S
 
     def _kill_clients(self) -> None:
         with self._connect() as link:
-            replies = link.ask(*(("CLIENT", "LIST", "TYPE", kind) for kind in CLIENT_TYPES))
+            replies = link.execute(*(("CLIENT", "LIST", "TYPE", kind) for kind in CLIENT_TYPES))
             lists = [entry.decode(errors="replace") for entry in replies if isinstance(entry, bytes)]
             client_ids = [client for entry in lists for client in external_client_ids(entry, self._members())]
             if client_ids:
-                link.ask(*(("CLIENT", "KILL", "ID", entry) for entry in client_ids))
+                link.execute(*(("CLIENT", "KILL", "ID", entry) for entry in client_ids))
         if client_ids:
             self._log.info(SOURCE, f"closed {len(client_ids)} client connections: this server is no longer the primary")
 
@@ -127,19 +134,19 @@ class KeyPresenceReporter:
         self._changed = False
         self._due_at = float("-inf")
 
-    def update(self, live: DatasetState, now: float) -> None:
+    def update(self, live: ReplicationServerState, now: float) -> None:
         """Update the status after any change, even a reverted one, which `pulumi up` may have recorded.
 
         Does nothing without persistence. Raises KubeError, and then retries after `KEYS_REPORT_RETRY_S`.
         """
-        run_id, has_keys = observed = live.facts.get("run_id", ""), live.holds_keys
+        run_id, has_keys = observed = live.fields.get("run_id", ""), live.has_keys
         if observed != self._last_observed:
             self._changed = has_keys or (self._last_observed is not None and self._last_observed[0] == run_id)
             self._last_observed = observed
         if not self._changed or now < self._due_at:
             return
         self._due_at = now + KEYS_REPORT_RETRY_S
-        desired = self._desired_state.declared
+        desired = self._desired_state.current
         if desired is None or not desired.persistent:
             return
         env = self._environment
@@ -176,7 +183,7 @@ class RoleLabels:
         """Label the other Pods as replicas, and then this Pod as the primary. Idempotent."""
         for member in self._desired_state.others:
             # A scale-in revokes access to a Pod before it deletes the Pod.
-            with suppress(ApiForbidden):
+            with suppress(ApiForbiddenError):
                 self._label(pod_name(self._environment.instance, member), Role.REPLICA)
         self._label(self._environment.pod, Role.PRIMARY)
 
@@ -231,9 +238,9 @@ class ClientRouter:
         api: Callable[[], Api],
         mode: FailoverMode,
         *,
-        connect: Callable[[], Link],
+        connect: Callable[[], ServerConnection],
     ) -> None:
-        """Create the loop. `connect` returns an authenticated connection, or raises OSError or MalformedReply."""
+        """Create the loop. `connect` returns an authenticated connection, or raises OSError or MalformedReplyError."""
         self._runtime = runtime
         self._desired_state = desired_state
         self._peers = peers
@@ -263,12 +270,12 @@ class ClientRouter:
             state = self._runtime.server.wait(after=number, timeout_s=POLL_TIMEOUT_S)
             number = state.number
             self._runtime.beat(SOURCE)
-            live = of_dataset(state)
+            live = replication_state(state)
             if live is None:
                 continue
             try:
                 self.update(live, time.monotonic())
-            except ApiConflict:
+            except ApiConflictError:
                 self._due_at = float("-inf")
             except ValkeyctlError as error:
                 self._due_at = time.monotonic() + RETRY_S
@@ -276,7 +283,7 @@ class ClientRouter:
             else:
                 self._last_warning = ""
 
-    def update(self, live: DatasetState, now: float) -> None:
+    def update(self, live: ReplicationServerState, now: float) -> None:
         """Process one poll, and update endpoints, labels, connections and key presence as due. Raises KubeError."""
         self._disconnector.update(now, is_primary=live.is_primary)
         if not live.is_primary:
@@ -289,7 +296,7 @@ class ClientRouter:
             if self._last_observed is None and now >= self._due_at:
                 self._read_slices()  # Read first, so that a later decision needs no second query.
             return
-        replicas = tuple(sorted(in_sync(live, self._desired_state.member_at, silent_s=MAX_REPLICA_LAG_S)))
+        replicas = tuple(sorted(in_sync_replicas(live, self._desired_state.member_at, max_lag_s=MAX_REPLICA_LAG_S)))
         if now >= self._due_at or (self._routed_replicas not in (None, replicas) and not self._last_warning):
             self._route_here(replicas, now)
         if self._routed_replicas is not None:
@@ -299,12 +306,12 @@ class ClientRouter:
         """Update the EndpointSlices and the labels, provided that the local server is still the primary."""
         env = self._runtime.environment
         me = Endpoint(env.member, env.pod, env.host, env.address, env.client_port)
-        desired = wanted(me, self._endpoints_of(replicas))
+        desired = desired_endpoints(me, self._endpoints_of(replicas))
         slices, since = self._read_slices()
-        if not slices.lead_to(env.pod) and (self._manual or not self._is_confirmed(since)):
+        if not slices.points_to(env.pod) and (self._manual or not self._is_confirmed(since)):
             self._routed_replicas, self._due_at = None, now + (RETRY_S if self._manual else 0.0)
             return
-        for line in write_over(self._api(), slices, desired):
+        for line in update_slices(self._api(), slices, desired):
             self._runtime.log.info(SOURCE, f"updated EndpointSlice {line}")
         if replicas != self._routed_replicas:
             self._labels.label_all()
@@ -314,18 +321,18 @@ class ClientRouter:
     def _is_confirmed(self, since: float) -> bool:
         """Return whether the local server is the primary by a decision made after the monotonic time `since`."""
         # The local server may have been demoted since the last poll.
-        live = of_dataset(self._runtime.server.look_again(POLL_TIMEOUT_S))
-        return live is not None and live.is_primary and live.at >= since and self._mode.confirms(since)
+        live = replication_state(self._runtime.server.refresh(POLL_TIMEOUT_S))
+        return live is not None and live.is_primary and live.at >= since and self._mode.confirm_primary(since)
 
-    def _read_slices(self) -> tuple[Slices, float]:
+    def _read_slices(self) -> tuple[EndpointSlices, float]:
         """Return the EndpointSlices, and the monotonic time at which their version was first read. Raises KubeError."""
         env = self._runtime.environment
         try:
             slices = read_endpoints(self._api(), env.namespace, env.instance)
-        except ApiNotFound:
+        except ApiNotFoundError:
             self.problems = ("the EndpointSlices of the Services are missing",)
             raise
-        not_selected = self._manual and not slices.lead_to(env.pod)
+        not_selected = self._manual and not slices.points_to(env.pod)
         self.problems = (
             ("this server is a primary, but the primary Service does not select it",) if not_selected else ()
         )
@@ -335,20 +342,20 @@ class ClientRouter:
 
     def route_to_new_primary(self) -> None:
         """Route clients to the new primary after a preStop switchover. Only the manual failover mode needs this."""
-        live = of_dataset(self._runtime.server.state)
+        live = replication_state(self._runtime.server.state)
         if not self._manual or live is None or live.upstream is None:
             return
         successor, env = self._desired_state.member_at(live.upstream.host), self._runtime.environment
         try:
             slices = read_endpoints(self._api(), env.namespace, env.instance)
-            statuses = self._peers.ask(self._desired_state.others, PEER_TIMEOUT_S)
+            statuses = self._peers.query(self._desired_state.others, PEER_TIMEOUT_S)
             if successor is None or successor not in statuses or not statuses[successor].is_primary:
                 return
             others = [m for m, status in statuses.items() if status.linked and status.upstream == successor]
-            write_over(
+            update_slices(
                 self._api(),
                 slices,
-                wanted(next(iter(self._endpoints_of([successor])), None), self._endpoints_of(others)),
+                desired_endpoints(next(iter(self._endpoints_of([successor])), None), self._endpoints_of(others)),
             )
         except ValkeyctlError as error:
             self._warn_once(f"cannot route clients to {successor}: {error.problem}")
@@ -357,7 +364,7 @@ class ClientRouter:
         """Return whether the primary Service selects this Pod. Raises KubeError."""
         env = self._runtime.environment
         primary_slice = self._api().find(slice_path(env.namespace, primary_service_name(env.instance)))
-        return primary_slice is not None and members_in(primary_slice) == (env.pod,)
+        return primary_slice is not None and pods_in(primary_slice) == (env.pod,)
 
     def _endpoints_of(self, members: Sequence[Member]) -> list[Endpoint]:
         """Look up the members' endpoints in the API server. Skips Pods to which a scale-in has revoked access."""
@@ -365,12 +372,12 @@ class ClientRouter:
         for member in members:
             try:
                 pod = self._api().find(path_of("v1", "pods", env.namespace, pod_name(env.instance, member)))
-            except ApiForbidden:
+            except ApiForbiddenError:
                 continue
             endpoint = None if pod is None else endpoint_of(pod, env.namespace, env.instance, env.client_port)
             if endpoint is not None:
                 endpoints.append(endpoint)
-        self._runtime.peers.learn({endpoint.member: endpoint.address for endpoint in endpoints})
+        self._runtime.peers.update_addresses({endpoint.member: endpoint.address for endpoint in endpoints})
         return endpoints
 
     def _warn_once(self, text: str) -> None:

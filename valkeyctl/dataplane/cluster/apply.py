@@ -9,11 +9,11 @@ from valkeyctl.dataplane import errors, steps
 from valkeyctl.dataplane.client import Command, Dialer, Session
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.migrate import Move, apply_migrations
-from valkeyctl.dataplane.model import Endpoint, Member, where
+from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.pool import ConnectionPool
-from valkeyctl.dataplane.steps import Action, see_through
+from valkeyctl.dataplane.steps import Action, retry_election
 
-COMMANDS_NEEDED: tuple[str, ...] = (
+REQUIRED_COMMANDS: tuple[str, ...] = (
     "cluster|nodes",
     "cluster|info",
     "cluster|countkeysinslot",
@@ -57,22 +57,22 @@ _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
     steps.Forget: ("Unknown node",),
     # The node is already a primary: it failed over by itself, or the reply to an earlier attempt was lost.
     steps.TakeOver: ("CLUSTER FAILOVER to a replica",),
-    steps.Switchover: ("CLUSTER FAILOVER to a replica",),
+    steps.ClusterSwitchover: ("CLUSTER FAILOVER to a replica",),
 }
 
 _FAILOVER_OPTIONS: Mapping[type[Action], tuple[str, ...]] = {
     # FORCE skips coordination with the lost primary. Unlike TAKEOVER, it still needs a majority vote.
-    steps.Promote: ("FORCE",),
+    steps.ForceFailover: ("FORCE",),
     steps.TakeOver: ("TAKEOVER",),
     # Without an option, the primary takes part and no acknowledged write is lost.
-    steps.Switchover: (),
+    steps.ClusterSwitchover: (),
 }
 
 
 def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = 2.0) -> None:
     """Apply one step to its member. Repeating a step that has already taken effect is not an error.
 
-    Connects only to addresses in `endpoints`. Raises `errors.Unreachable`, `errors.Refused` or `errors.ErrorReply`.
+    Connects only to addresses in `endpoints`. Raises `errors.Unreachable`, `errors.Refused` or `errors.ReplyError`.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as pool:
         failed = apply_all(pool, [step], endpoints)
@@ -93,8 +93,8 @@ def apply_all(
     for step in actions:
         missing = next((m for m in _involved_members(step) if m not in endpoints), None)
         if missing is not None:
-            failed[step] = errors.ConnectFailed(f"{missing} has no Pod with an IP address", where=step.describe())
-        elif isinstance(step, steps.MigrateSlots | steps.MoveKeys):
+            failed[step] = errors.ConnectFailedError(f"{missing} has no Pod with an IP address", where=step.describe())
+        elif isinstance(step, steps.MigrateSlots | steps.MigrateKeys):
             moves.append(step)
         else:
             by_member[step.member].append(step)
@@ -111,12 +111,12 @@ def apply_all(
 def _apply_on_member(
     session: Session, actions: Sequence[Action], endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Action, errors.ValkeyctlError]:
-    if any(isinstance(step, steps.Switchover) for step in actions):
+    if any(isinstance(step, steps.ClusterSwitchover) for step in actions):
         # After a full sync, the primary holds back the replication stream until the replica sends REPLCONF ACK, which
         # it does once a second. Requesting the ACK cuts the switchover's write pause from 0.7 s to 0.05 s (measured).
-        session.tell(parse.SAY_HOW_FAR)
+        session.send(parse.REQUEST_ACK)
     commands = [(step, command) for step in actions for command in _commands(step, endpoints)]
-    replies = session.ask([command for _, command in commands])
+    replies = session.execute([command for _, command in commands])
     failed: dict[Action, errors.ValkeyctlError] = {}
     for (step, _), reply in zip(commands, replies, strict=True):
         if isinstance(reply, errors.ValkeyctlError) and step not in failed and not _already_applied(step, reply):
@@ -125,9 +125,13 @@ def _apply_on_member(
         if isinstance(step, steps.Detach) and _subcommand_unknown(failed[step]):
             del failed[step]
             failed.update(_detach_by_reset(session, step))
-    failovers = [step for step in actions if isinstance(step, steps.Promote | steps.Switchover) and step not in failed]
+    failovers = [
+        step
+        for step in actions
+        if isinstance(step, steps.ForceFailover | steps.ClusterSwitchover) and step not in failed
+    ]
     if failovers:
-        see_through(lambda: _is_primary(session), lambda: session.ask(_commands(failovers[0], endpoints)))
+        retry_election(lambda: _is_primary(session), lambda: session.execute(_commands(failovers[0], endpoints)))
     emptied = next((s for s in actions if isinstance(s, steps.Detach | steps.Leave) and s not in failed), None)
     if emptied is not None:
         failed.update(_flush_persisted_keys(session, emptied))
@@ -144,13 +148,13 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
         case steps.DropSlots(slots=slots):
             return [("CLUSTER", "DELSLOTSRANGE", *slots.bounds)]
         # A MEET to a node that already knows the sender acts as a ping: it carries the sender's slots.
-        case steps.Introduce(to=to) | steps.Remind(to=to):
+        case steps.Meet(to=to) | steps.Announce(to=to):
             return [("CLUSTER", "MEET", endpoints[to].address, endpoints[to].port, endpoints[to].bus_port)]
-        case steps.Replicate(primary_id=primary_id):
+        case steps.ClusterReplicate(primary_id=primary_id):
             return [("CLUSTER", "REPLICATE", primary_id)]
         case steps.Detach():
             return [("CLUSTER", "REPLICATE", "NO", "ONE")]
-        case steps.Promote() | steps.TakeOver() | steps.Switchover():
+        case steps.ForceFailover() | steps.TakeOver() | steps.ClusterSwitchover():
             return [("CLUSTER", "FAILOVER", *_FAILOVER_OPTIONS[type(step)])]
         case steps.Forget(node_id=node_id):
             return [("CLUSTER", "FORGET", node_id)]
@@ -158,19 +162,19 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
             return [("CLUSTER", "SETSLOT", slot, "STABLE")]
         case steps.Leave() | steps.ResetNode() | steps.LeaveForeignCluster():
             return [("CLUSTER", "RESET", "HARD")]
-        case steps.MigrateSlots() | steps.MoveKeys():
+        case steps.MigrateSlots() | steps.MigrateKeys():
             raise AssertionError("a slot migration involves two members; see `migrate`")
         case steps.SetNodeTimeout(timeout_ms=timeout_ms):
             return [("CONFIG", "SET", "cluster-node-timeout", timeout_ms)]
 
 
 def _is_primary(session: Session) -> bool:
-    reply = session.ask([parse.ROLE])[0]
+    reply = session.execute([parse.ROLE])[0]
     return isinstance(reply, bytes) and parse.is_primary(reply)
 
 
 def _involved_members(step: Action) -> tuple[Member, ...]:
-    if isinstance(step, steps.Introduce | steps.Remind | steps.MigrateSlots | steps.MoveKeys):
+    if isinstance(step, steps.Meet | steps.Announce | steps.MigrateSlots | steps.MigrateKeys):
         return (step.member, step.to)
     return (step.member,)
 
@@ -180,7 +184,7 @@ def _already_applied(step: Action, reply: errors.ValkeyctlError) -> bool:
 
 
 def _subcommand_unknown(error: errors.ValkeyctlError) -> bool:
-    return isinstance(error, errors.ErrorReply) and "wrong number of arguments" in error.problem
+    return isinstance(error, errors.ReplyError) and "wrong number of arguments" in error.problem
 
 
 def _flush_persisted_keys(session: Session, step: Action) -> Mapping[Action, errors.ValkeyctlError]:
@@ -189,17 +193,17 @@ def _flush_persisted_keys(session: Session, step: Action) -> Mapping[Action, err
     A detached or reset replica drops its keys from memory but not from disk. After a restart it would load them and
     claim their slots.
     """
-    replies = session.ask([parse.CLUSTER_NODES, parse.DATABASES])
+    replies = session.execute([parse.CLUSTER_NODES, parse.DATABASES])
     if parse.is_empty_primary(*replies):
-        replies = session.ask([("FLUSHALL", "SYNC")])
+        replies = session.execute([("FLUSHALL", "SYNC")])
     error = next((reply for reply in replies if isinstance(reply, errors.ValkeyctlError)), None)
     return {} if error is None else {step: error}
 
 
 def _detach_by_reset(session: Session, step: steps.Detach) -> Mapping[Action, errors.ValkeyctlError]:
     """Detach a replica with `CLUSTER RESET SOFT`, the only way before Valkey 9.0. Fails if it is not a replica."""
-    nodes_reply = session.ask([parse.CLUSTER_NODES])[0]
+    nodes_reply = session.execute([parse.CLUSTER_NODES])[0]
     if not (isinstance(nodes_reply, bytes) and parse.is_replica(nodes_reply)):
-        return {step: errors.ErrorReply("the node is no longer a replica", where=where(session.endpoint))}
-    reply = session.ask([("CLUSTER", "RESET", "SOFT")])[0]
+        return {step: errors.ReplyError("the node is no longer a replica", where=describe_endpoint(session.endpoint))}
+    reply = session.execute([("CLUSTER", "RESET", "SOFT")])[0]
     return {step: reply} if isinstance(reply, errors.ValkeyctlError) else {}

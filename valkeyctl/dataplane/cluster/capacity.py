@@ -16,23 +16,23 @@ from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer
-from valkeyctl.dataplane.cluster.migrate import giving, weigh
-from valkeyctl.dataplane.cluster.plan import Plan
+from valkeyctl.dataplane.cluster.migrate import measure_slots, outgoing_slots
+from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.model import MAX_SHARDS, Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Round, together
+from valkeyctl.dataplane.plan import Blocked, Steps, merge_blocked
 from valkeyctl.dataplane.pool import ConnectionPool
-from valkeyctl.dataplane.progress import amount
+from valkeyctl.dataplane.progress import format_bytes
 from valkeyctl.dataplane.slots import SlotSet
-from valkeyctl.dataplane.steps import Action, MigrateSlots, MoveKeys, Wait
+from valkeyctl.dataplane.steps import Action, MigrateKeys, MigrateSlots, Wait
 from valkeyctl.dataplane.view import View
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The estimate. Pure.
 
-LIMIT, MAXMEMORY_POLICY = "maxmemory", "maxmemory-policy"
+MAXMEMORY, MAXMEMORY_POLICY = "maxmemory", "maxmemory-policy"
 OVERFULL_RATIO = 1.03
 """The multiple of `maxmemory` above which an estimate certainly does not fit."""
 DEFAULT_POLICY = "noeviction"
@@ -42,28 +42,30 @@ _UNKNOWN = Memory(0, "")
 
 
 @dataclass(frozen=True)
-class Crowded:
+class OverfullShard:
     """A shard that would exceed `maxmemory` after the migration. Sizes are in bytes.
 
     Attributes:
-        needs: The estimated memory usage after the migration.
+        needed: The estimated memory usage after the migration.
         limit: `maxmemory`.
-        stays: The part of `needs` that `policy` cannot evict.
+        unevictable: The part of `needed` that `policy` cannot evict.
     """
 
     shard: int
-    needs: float
+    needed: float
     limit: int
-    stays: float
+    unevictable: float
     policy: str
 
     @property
-    def refuses_writes(self) -> bool:
+    def rejects_writes(self) -> bool:
         """Return whether the shard would certainly reject writes."""
-        return self.stays > OVERFULL_RATIO * self.limit
+        return self.unevictable > OVERFULL_RATIO * self.limit
 
 
-def crowded(state: ClusterState, keys: Mapping[int, int], settings: Mapping[str, str]) -> tuple[Crowded, ...]:
+def overfull_shards(
+    state: ClusterState, keys: Mapping[int, int], settings: Mapping[str, str]
+) -> tuple[OverfullShard, ...]:
     """Return the shards that would grow and exceed `maxmemory`.
 
     Args:
@@ -90,14 +92,14 @@ def _over_limit(
     incoming: Mapping[int, float],
     incoming_expiring: Mapping[int, float],
     settings: Mapping[str, str],
-) -> tuple[Crowded, ...]:
+) -> tuple[OverfullShard, ...]:
     primaries = {shard.index: shard.primary for shard in decide_shards(state)}
-    result: list[Crowded] = []
+    result: list[OverfullShard] = []
     for shard in range(state.spec.shards):
         primary = primaries.get(shard)
         memory = (primary.memory if primary is not None else None) or _UNKNOWN
         limit, policy = (
-            int(settings.get(LIMIT, memory.limit)),
+            int(settings.get(MAXMEMORY, memory.limit)),
             settings.get(MAXMEMORY_POLICY, memory.policy) or DEFAULT_POLICY,
         )
         needs = memory.used + incoming[shard]
@@ -105,7 +107,7 @@ def _over_limit(
             continue
         expiring = memory.data * _fraction(memory.expiring, memory.keys) + incoming_expiring[shard]
         evictable = needs if policy.startswith("allkeys-") else expiring if policy.startswith("volatile-") else 0.0
-        result.append(Crowded(shard, needs, limit, needs - evictable, policy))
+        result.append(OverfullShard(shard, needs, limit, needs - evictable, policy))
     return tuple(result)
 
 
@@ -133,9 +135,9 @@ def _fraction(part: int, of: int) -> float:
     return min(1.0, part / of) if of else 0.0
 
 
-def refusal(shards: Sequence[Crowded]) -> Blocked | None:
+def capacity_blocked(shards: Sequence[OverfullShard]) -> Blocked | None:
     """Return `Blocked` if a shard would certainly reject writes after the migration, otherwise None."""
-    full = [entry for entry in shards if entry.refuses_writes]
+    full = [entry for entry in shards if entry.rejects_writes]
     if not full:
         return None
     return Blocked(
@@ -147,19 +149,19 @@ def refusal(shards: Sequence[Crowded]) -> Blocked | None:
     )
 
 
-def warning(shards: Sequence[Crowded]) -> str:
+def capacity_warning(shards: Sequence[OverfullShard]) -> str:
     """Return a warning about the effect of migrating despite the crowded shards, or "" if there are none."""
     if not shards:
         return ""
-    policy, over = shards[0].policy, sum(entry.needs - entry.limit for entry in shards)
-    if shards[0].stays < shards[0].needs:
-        return f"`{policy}` will evict {amount(over)} of keys: {_describe(shards)}"
+    policy, over = shards[0].policy, sum(entry.needed - entry.limit for entry in shards)
+    if shards[0].unevictable < shards[0].needed:
+        return f"`{policy}` will evict {format_bytes(over)} of keys: {_describe(shards)}"
     return f"shards will be full, and `{policy}` will reject writes: {_describe(shards)}"
 
 
-def _describe(shards: Sequence[Crowded]) -> str:
+def _describe(shards: Sequence[OverfullShard]) -> str:
     lines = [
-        f"shard {entry.shard} would need {amount(entry.needs, of=entry.limit)} of `maxmemory`"
+        f"shard {entry.shard} would need {format_bytes(entry.needed, of=entry.limit)} of `maxmemory`"
         for entry in shards[:_MAX_SHOWN]
     ]
     return ", ".join(lines) + (f", and {len(shards) - _MAX_SHOWN} more" if len(shards) > _MAX_SHOWN else "")
@@ -171,9 +173,9 @@ def _describe(shards: Sequence[Crowded]) -> str:
 # It passes once per `pulumi up` and is not repeated during the migration, because a half-finished rebalance is worse
 # than a full shard. Migrations that have already started always continue.
 
-PATIENCE_S = 20.0
+SETTINGS_TIMEOUT_S = 20.0
 """How long to wait for the servers to get the desired `maxmemory`. Agents apply it within a second or two."""
-ANSWER_S = 4.0
+COUNT_TIMEOUT_S = 4.0
 """The timeout for counting keys. The slots of a server that does not reply count as empty."""
 
 
@@ -194,7 +196,7 @@ class CapacityCheck:
     _until: float | None = None
     _passed: bool = False
 
-    def survey(self, spec: Spec, view: View) -> bool:
+    def needs_more_memory(self, spec: Spec, view: View) -> bool:
         """Return whether the slots exceed the servers' current memory limits, so that migration must wait. Read-only.
 
         Raises `errors.Blocked` if they do not fit with the desired settings either, before anything has been changed.
@@ -203,49 +205,53 @@ class CapacityCheck:
         if fits_without_counting(state, self.settings) and fits_without_counting(state, {}):
             return False
         keys = self._count_keys(state, view)
-        blocked = refusal(crowded(state, keys, self.settings))
+        blocked = capacity_blocked(overfull_shards(state, keys, self.settings))
         if blocked is not None:
-            raise errors.Blocked(blocked.reason, remedy=blocked.remedy, view=view)
-        return bool(crowded(state, keys, {}))
+            raise errors.BlockedError(blocked.reason, remedy=blocked.remedy, view=view)
+        return bool(overfull_shards(state, keys, {}))
 
-    def judge(self, spec: Spec, view: View, next_plan: Plan) -> Plan:
+    def filter_plan(self, spec: Spec, view: View, next_plan: ClusterPlan) -> ClusterPlan:
         """Return the plan, without new slot migrations if memory settings are pending or the slots do not fit.
 
         Read-only. Counts the keys on the source nodes once.
         """
         if (
             self._passed
-            or not isinstance(next_plan, Round)
+            or not isinstance(next_plan, Steps)
             or all(_without_new_slots(step) == step for step in next_plan.actions)
         ):
             return next_plan
         state, now = ClusterState(spec, view), time.monotonic()
-        self._until = self._until or now + PATIENCE_S
+        self._until = self._until or now + SETTINGS_TIMEOUT_S
         keys = self._count_keys(state, view)
-        crowded_shards, pending = crowded(state, keys, {}), self._pending_setting(state)
+        crowded_shards, pending = overfull_shards(state, keys, {}), self._pending_setting(state)
         # If the slots fit with both the live and the desired settings, do not wait: those may need new Pods.
-        if pending is not None and now < self._until and (crowded_shards or crowded(state, keys, self.settings)):
+        if (
+            pending is not None
+            and now < self._until
+            and (crowded_shards or overfull_shards(state, keys, self.settings))
+        ):
             return _without_moves(next_plan, pending)
-        blocked = refusal(crowded_shards)
+        blocked = capacity_blocked(crowded_shards)
         if blocked is not None:
             return _without_moves(next_plan, blocked)
         if crowded_shards:
-            self.warn(warning(crowded_shards))
+            self.warn(capacity_warning(crowded_shards))
         self._passed = True
         return next_plan
 
     def _count_keys(self, state: ClusterState, view: View) -> Mapping[int, int]:
         """Return the key count of each slot to migrate. The servers are queried only once."""
         if self.keys is None:
-            with ConnectionPool(self.dialer, timeout_s=ANSWER_S, max_parallel=MAX_SHARDS) as pool:
-                self.keys = weigh(pool, giving(state), view.endpoints).keys
+            with ConnectionPool(self.dialer, timeout_s=COUNT_TIMEOUT_S, max_parallel=MAX_SHARDS) as pool:
+                self.keys = measure_slots(pool, outgoing_slots(state), view.endpoints).keys
         return self.keys
 
     def _pending_setting(self, state: ClusterState) -> Wait | None:
         """Return a wait for the first primary whose memory settings differ from the desired ones, or None."""
         for shard in decide_shards(state):
             memory = shard.primary.memory if shard.primary is not None and shard.index < state.spec.shards else None
-            live = {LIMIT: str(memory.limit), MAXMEMORY_POLICY: memory.policy} if memory is not None else {}
+            live = {MAXMEMORY: str(memory.limit), MAXMEMORY_POLICY: memory.policy} if memory is not None else {}
             for name, value in live.items():
                 if shard.primary is not None and self.settings.get(name, value) != value:
                     return Wait(shard.primary.member, f"it has the desired {name}, before slots migrate")
@@ -256,14 +262,14 @@ def _without_new_slots(step: Action) -> Action | None:
     """Return the step without the slots whose migration has not started, or None if nothing remains."""
     if isinstance(step, MigrateSlots):
         return None
-    if isinstance(step, MoveKeys) and step.slots != step.begun:
+    if isinstance(step, MigrateKeys) and step.slots != step.begun:
         return replace(step, slots=step.begun) if step.begun else None
     return step
 
 
-def _without_moves(next_plan: Round[Action], reason: Wait | Blocked) -> Plan:
+def _without_moves(next_plan: Steps[Action], reason: Wait | Blocked) -> ClusterPlan:
     actions = tuple(remainder for step in next_plan.actions if (remainder := _without_new_slots(step)) is not None)
     if isinstance(reason, Wait):
         return replace(next_plan, actions=actions, waits=(*next_plan.waits, reason))
-    blocked = together([reason, *([next_plan.blocked] if next_plan.blocked else [])])
+    blocked = merge_blocked([reason, *([next_plan.blocked] if next_plan.blocked else [])])
     return replace(next_plan, actions=actions, blocked=blocked) if actions or next_plan.waits else blocked

@@ -6,15 +6,15 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.cluster.membership import agrees, knows
-from valkeyctl.dataplane.cluster.plan import Plan, plan
+from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards
-from valkeyctl.dataplane.cluster.state import ClusterState, Kind
+from valkeyctl.dataplane.cluster.state import ClusterState, StaleKind
 from valkeyctl.dataplane.model import Member, Spec, pod_name
-from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.slots import Layout, union
 from valkeyctl.dataplane.view import (
-    DISKS,
+    PERSISTENCE_HEALTHY,
     Absent,
     Condition,
     NodeView,
@@ -23,7 +23,7 @@ from valkeyctl.dataplane.view import (
     Status,
     View,
     disks_written,
-    few,
+    join_truncated,
     not_ready,
 )
 
@@ -88,7 +88,11 @@ def report(spec: Spec, view: View) -> Report:
         *((disks_written(state.nodes.values()),) if spec.persistent else ()),
     )
     phase = _phase(state, current_plan)
-    failing = [condition for condition in conditions if condition.type == DISKS and condition.status is Status.FALSE]
+    failing = [
+        condition
+        for condition in conditions
+        if condition.type == PERSISTENCE_HEALTHY and condition.status is Status.FALSE
+    ]
     if phase is Phase.READY and failing:
         phase, conditions = Phase.DEGRADED, (not_ready(failing), *conditions[1:])
     return Report(
@@ -107,14 +111,14 @@ def _layout(state: ClusterState) -> Layout:
     return tuple(union(v for m, v in state.owned.items() if m.shard == shard) for shard in range(shards))
 
 
-def _phase(state: ClusterState, next_plan: Plan) -> Phase:
+def _phase(state: ClusterState, next_plan: ClusterPlan) -> Phase:
     if not state.nodes:
         return Phase.UNREACHABLE
     if isinstance(next_plan, Done):
         return Phase.READY
     covered = len(union(state.owned.values())) == len(union(state.spec.layout))
     serving = covered and all(node.state_ok for node in state.nodes.values())
-    if serving and isinstance(next_plan, Round) and next_plan.slots_to_migrate:
+    if serving and isinstance(next_plan, Steps) and next_plan.slots_to_migrate:
         return Phase.REBALANCING
     if serving and (state.spec.formed or isinstance(next_plan, Blocked)):
         return Phase.DEGRADED
@@ -123,13 +127,13 @@ def _phase(state: ClusterState, next_plan: Plan) -> Phase:
     return Phase.DEGRADED if state.spec.formed else Phase.INITIALIZING
 
 
-def _ready(next_plan: Plan) -> Condition:
+def _ready(next_plan: ClusterPlan) -> Condition:
     if isinstance(next_plan, Done):
         return Condition("Ready", Status.TRUE, "Reconciled")
     if isinstance(next_plan, Blocked):
         return Condition("Ready", Status.FALSE, "Blocked", f"{next_plan.reason}. {next_plan.remedy}".rstrip(". ") + ".")
     blocked = f"{next_plan.blocked.reason}. {next_plan.blocked.remedy}".rstrip(". ") + ". " if next_plan.blocked else ""
-    return Condition("Ready", Status.FALSE, "Reconciling", blocked + few(next_plan.describe()))
+    return Condition("Ready", Status.FALSE, "Reconciling", blocked + join_truncated(next_plan.describe()))
 
 
 def _members_present(state: ClusterState) -> Condition:
@@ -140,9 +144,9 @@ def _members_present(state: ClusterState) -> Condition:
     unreachable = {member: outcome for member, outcome in missing.items() if not isinstance(outcome, Absent)}
     parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
     parts += [outcome.detail for outcome in unreachable.values()]
-    reasons = {"".join(word.capitalize() for word in outcome.why.split()) for outcome in unreachable.values()}
+    reasons = {"".join(word.capitalize() for word in outcome.reason.split()) for outcome in unreachable.values()}
     reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoReply"
-    return Condition("MembersPresent", Status.FALSE, reason, few(parts))
+    return Condition("MembersPresent", Status.FALSE, reason, join_truncated(parts))
 
 
 def _members_known(state: ClusterState) -> Condition:
@@ -154,11 +158,11 @@ def _members_known(state: ClusterState) -> Condition:
         f"{', '.join(map(str, sorted(g.entries)))} still {'lists' if len(g.entries) == 1 else 'list'} {g}"
         for g in state.stale_nodes
         # A node that may return is not a stale entry.
-        if g.kind is not Kind.AWAY
+        if g.kind is not StaleKind.AWAY
     ]
     if unknown or stale:
         reason = "DiscoveryPending" if unknown else "StaleEntries"
-        return Condition("MembersKnown", Status.FALSE, reason, few([*unknown, *stale]))
+        return Condition("MembersKnown", Status.FALSE, reason, join_truncated([*unknown, *stale]))
     return _unless_missing(state, "MembersKnown", "AllKnown")
 
 
@@ -168,10 +172,10 @@ def _slots_covered(state: ClusterState, shards: Sequence[Shard]) -> Condition:
     lacking = {shard: wanted - owned[shard] for shard, wanted in enumerate(target) if wanted - owned[shard]}
     if lacking:
         unowned = union(lacking.values()) - union(state.owned.values())
-        reason = "SlotsWithoutOwner" if unowned else "SlotsElsewhere"
+        reason = "SlotsUnassigned" if unowned else "SlotsMisplaced"
         messages = [f"shard {shard} lacks slots {slots}" for shard, slots in lacking.items()]
         status = Status.UNKNOWN if unowned and state.awaited else Status.FALSE
-        return Condition("SlotsCovered", status, reason, few(messages))
+        return Condition("SlotsCovered", status, reason, join_truncated(messages))
     primaries = [shard.primary for shard in shards if shard.primary is not None]
     disagreements = [
         f"{node.member} disagrees about the slots of {primary.member}"
@@ -180,8 +184,8 @@ def _slots_covered(state: ClusterState, shards: Sequence[Shard]) -> Condition:
         if not agrees(state, node, primary)
     ]
     if disagreements:
-        return Condition("SlotsCovered", Status.FALSE, "NotAgreed", few(disagreements))
-    return Condition("SlotsCovered", Status.TRUE, "AsPlanned")
+        return Condition("SlotsCovered", Status.FALSE, "ViewsDiffer", join_truncated(disagreements))
+    return Condition("SlotsCovered", Status.TRUE, "AllAssigned")
 
 
 def _no_open_slots(state: ClusterState) -> Condition:
@@ -191,7 +195,7 @@ def _no_open_slots(state: ClusterState) -> Condition:
         for slot in sorted({*node.migrating, *node.importing})
     ]
     if open_slots:
-        return Condition("NoOpenSlots", Status.FALSE, "OpenSlots", few(open_slots))
+        return Condition("NoOpenSlots", Status.FALSE, "OpenSlots", join_truncated(open_slots))
     return _unless_missing(state, "NoOpenSlots", "AllStable")
 
 
@@ -203,14 +207,14 @@ def _replicas_in_sync(state: ClusterState, shards: Sequence[Shard]) -> Condition
         if node is not shard.primary and not (shard.primary and in_sync(node, shard.primary))
     ]
     if behind:
-        return Condition("ReplicasInSync", Status.FALSE, "NotInSync", few(behind))
+        return Condition("ReplicasInSync", Status.FALSE, "NotInSync", join_truncated(behind))
     return _unless_missing(state, "ReplicasInSync", "AllInSync")
 
 
 def _serving(state: ClusterState) -> Condition:
     failing = [f"{node.member} reports cluster_state:fail" for node in state.nodes.values() if not node.state_ok]
     if failing:
-        return Condition("Serving", Status.FALSE, "ClusterDown", few(failing))
+        return Condition("Serving", Status.FALSE, "ClusterDown", join_truncated(failing))
     return _unless_missing(state, "Serving", "ClusterOk")
 
 
@@ -227,7 +231,7 @@ def _member(state: ClusterState, shards: Sequence[Shard], member: Member) -> Mem
     if isinstance(outcome, Absent):
         return MemberReport(member, pod_name(state.spec.instance, member), "absent")
     if not isinstance(outcome, NodeView):
-        return MemberReport(member, outcome.endpoint.pod, outcome.why.value, node_id=outcome.node_id)
+        return MemberReport(member, outcome.endpoint.pod, outcome.reason.value, node_id=outcome.node_id)
     primary = shards[member.shard].primary
     return MemberReport(
         member,

@@ -7,10 +7,10 @@ from functools import lru_cache
 from ipaddress import ip_address
 
 from valkeyctl.dataplane.cluster.shards import Shard
-from valkeyctl.dataplane.cluster.state import PATIENCE_S, ClusterState, Kind, StaleNode
+from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState, StaleKind, StaleNode
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, Gathered
-from valkeyctl.dataplane.steps import Action, Forget, Introduce, Leave, LeaveForeignCluster, Remind, SetEpoch
+from valkeyctl.dataplane.plan import Blocked, PlanBuilder
+from valkeyctl.dataplane.steps import Action, Announce, Forget, Leave, LeaveForeignCluster, Meet, SetEpoch
 from valkeyctl.dataplane.view import JobState, NodeView, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -25,7 +25,7 @@ double the load. Gossip is slower to update the address of a known node, so thos
 
 
 def meet_members(
-    state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action], *, excluded: Set[Member]
+    state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action], *, excluded: Set[Member]
 ) -> None:
     """Plan a `CLUSTER MEET` for each pair of members that do not know each other, except for those in `excluded`.
 
@@ -59,10 +59,10 @@ def meet_members(
             to_meet = [other for other in to_meet if other.node_id in node.peers] or to_meet[:1]
         if not postponed:
             for other in to_meet:
-                builder.do(Introduce(node.member, other.member))
+                builder.add(Meet(node.member, other.member))
 
 
-def announce_slots(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> bool:
+def announce_slots(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> bool:
     """Plan for primaries to announce their slots to peers with an outdated view. Return whether all nodes agree.
 
     Otherwise the peer would be updated only by the next ping, which may take half the node timeout.
@@ -83,7 +83,7 @@ def announce_slots(state: ClusterState, shards: Sequence[Shard], builder: Gather
                 and knows(node, primary)
                 and knows(primary, node)
             ):
-                builder.do(Remind(primary.member, node.member))
+                builder.add(Announce(primary.member, node.member))
     return agreed
 
 
@@ -150,7 +150,7 @@ def _normalize_ip(address: str) -> str:
 # Scale-in: remove the members of a leaving shard once it is drained.
 
 
-def remove_drained_members(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> None:
+def remove_drained_members(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
     """Plan a `CLUSTER RESET HARD` for each drained leaving member, primary or replica.
 
     The other nodes then forget its old ID like that of any node that is gone. The reset must come first: `CLUSTER
@@ -160,14 +160,14 @@ def remove_drained_members(state: ClusterState, shards: Sequence[Shard], builder
 
     Handshakes in progress must finish or time out first, or they would reconnect the node after the reset.
     """
-    election_due = any(shard.heirs and shard.problem is None for shard in shards)
+    election_due = any(shard.candidates and shard.problem is None for shard in shards)
     for stale in state.stale_nodes:
         if _is_drained_and_missing(state, stale):
             _forget_drained(state, stale, builder, election_due=election_due)
     for node in state.released.values():
         aware = [other for other in state.nodes.values() if node.node_id in other.peers]
         if node.role is Role.PRIMARY and node.keys:
-            builder.refuse(
+            builder.block(
                 f"{node.member} is being removed and owns no slots, but still holds {node.keys} keys",
                 f"Back up the keys if you need them, and then run FLUSHALL on {node.endpoint.pod}.",
                 node.member,
@@ -179,17 +179,17 @@ def remove_drained_members(state: ClusterState, shards: Sequence[Shard], builder
         elif any(other.primary_id == node.node_id or _sees_as_owner(other, node) for other in aware):
             builder.wait(node.member, "no node lists it as a slot owner or as its primary")
         elif aware or node.peers:
-            builder.do(Leave(node.member))
+            builder.add(Leave(node.member))
 
 
 def _is_drained_and_missing(state: ClusterState, stale: StaleNode) -> bool:
     """Return whether the node is a leaving member that does not respond and whose shard is drained."""
-    if stale.member is None or stale.member not in state.spec.leaving or stale.kind is not Kind.AWAY:
+    if stale.member is None or stale.member not in state.spec.leaving or stale.kind is not StaleKind.AWAY:
         return False
     return stale.node_id not in state.lost and stale.member.shard not in state.draining
 
 
-def _forget_drained(state: ClusterState, stale: StaleNode, builder: Gathered[Action], *, election_due: bool) -> None:
+def _forget_drained(state: ClusterState, stale: StaleNode, builder: PlanBuilder[Action], *, election_due: bool) -> None:
     """Forget an unreachable leaving member, so that it cannot rejoin with old data if its PVC is reused.
 
     A node that its peers still reach would rejoin by itself. They get `PATIENCE_S` to detect a failure; if they do not,
@@ -199,7 +199,7 @@ def _forget_drained(state: ClusterState, stale: StaleNode, builder: Gathered[Act
     if stale.seen_alive:
         # The limit also applies to a loading node: its data is no longer needed, and loading may take an hour or fail
         # repeatedly.
-        if stale.member is not None and state.view.missing[stale.member].for_s < PATIENCE_S:
+        if stale.member is not None and state.view.missing[stale.member].for_s < MISSING_MEMBER_TIMEOUT_S:
             builder.wait(reporters[0], f"the leaving member {stale} responds or is marked as failed")
         return
     for member in reporters:
@@ -212,7 +212,7 @@ def _forget_drained(state: ClusterState, stale: StaleNode, builder: Gathered[Act
         elif has_open_slots(state.view.nodes[member], stale):
             builder.wait(member, f"{stale} responds: slots are open between the two, and it may hold their keys")
         else:
-            builder.do(Forget(member, stale.node_id, str(stale.member), stale.member))
+            builder.add(Forget(member, stale.node_id, str(stale.member), stale.member))
 
 
 def _sees_as_owner(other: NodeView, node: NodeView) -> bool:
@@ -228,7 +228,7 @@ def has_open_slots(node: NodeView, stale: StaleNode) -> bool:
 # CLUSTER FORGET: remove nodes that are permanently gone, but never one whose data may still be recovered.
 
 
-def forget_gone_nodes(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> None:
+def forget_gone_nodes(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
     """Plan a `CLUSTER FORGET` for every permanently gone node, on every member that knows it.
 
     A node is kept while it is the recorded owner of slots that a replica may take over, because forgetting it would
@@ -238,14 +238,14 @@ def forget_gone_nodes(state: ClusterState, shards: Sequence[Shard], builder: Gat
     it back. If an unreachable member does bring it back, it is forgotten again. A replica cannot forget its own primary
     and is attached to another one first.
     """
-    election_due = any(shard.heirs and shard.problem is None for shard in shards)
-    given_up = frozenset[str]().union(*(shard.given_up for shard in shards))
+    election_due = any(shard.candidates and shard.problem is None for shard in shards)
+    given_up = frozenset[str]().union(*(shard.abandoned_ids for shard in shards))
     for stale in state.stale_nodes:
-        if stale.kind is Kind.UNDECLARED and stale.node_id not in state.lost and _is_removed_replica(state, stale):
+        if stale.kind is StaleKind.UNDECLARED and stale.node_id not in state.lost and _is_removed_replica(state, stale):
             # Its peers detect within the node timeout that its Pod is gone. It is forgotten then.
             builder.wait(min(stale.entries), f"{stale}, which is no longer in the spec, is marked as failed")
             continue
-        if stale.kind is not Kind.GONE or (stale.node_id in state.lost and stale.node_id not in given_up):
+        if stale.kind is not StaleKind.GONE or (stale.node_id in state.lost and stale.node_id not in given_up):
             continue
         if state.foreign_nodes and stale.member is None:
             continue  # It may belong to the foreign cluster, and the FORGET would spread there.
@@ -258,7 +258,7 @@ def forget_gone_nodes(state: ClusterState, shards: Sequence[Shard], builder: Gat
                 builder.symptom(member, f"it stops replicating {stale}")
             else:
                 name = str(stale.member or stale.host or stale.address or "a node")
-                builder.do(Forget(member, stale.node_id, name, stale.member))
+                builder.add(Forget(member, stale.node_id, name, stale.member))
 
 
 def _is_removed_replica(state: ClusterState, stale: StaleNode) -> bool:
@@ -296,7 +296,7 @@ FOREIGN_GRACE_S = 20.0
 """How long to wait for a foreign node to be reclaimed by its own agents or by a `pulumi up` of the same stack."""
 
 
-def separate_from_foreign(state: ClusterState, builder: Gathered[Action]) -> bool:
+def separate_from_foreign(state: ClusterState, builder: PlanBuilder[Action]) -> bool:
     """Plan the separation from foreign nodes, and return whether the other rules may run.
 
     They may not if a step could affect a foreign cluster or two members have the same node ID. They may if the foreign
@@ -311,7 +311,7 @@ def separate_from_foreign(state: ClusterState, builder: Gathered[Action]) -> boo
             # A handshake in progress would reconnect the node after the reset.
             builder.wait(member, "its CLUSTER MEET handshakes finish")
         else:
-            builder.do(LeaveForeignCluster(member))
+            builder.add(LeaveForeignCluster(member))
     holds_data = any(_may_hold_data(state, stale) for stale in state.foreign_nodes)
     remedy = (
         _REMEDY_RESET
@@ -324,22 +324,22 @@ def separate_from_foreign(state: ClusterState, builder: Gathered[Action]) -> boo
     for stale in state.foreign_nodes:
         _block_on_foreign(stale, sorted(stale.entries.keys() - leaving), remedy, grace_s, builder)
     for stale in state.stale_nodes:
-        if stale.kind is Kind.SILENT:
+        if stale.kind is StaleKind.SILENT:
             builder.wait(
                 min(stale.entries), f"{stale}, which owns slots {stale.claims}, responds or is marked as failed"
             )
-        elif stale.kind is Kind.UNNAMED:
+        elif stale.kind is StaleKind.UNNAMED:
             builder.wait(min(stale.entries), f"it learns the host name of {stale} or marks it as failed")
-    silent = any(stale.kind is Kind.SILENT for stale in state.stale_nodes)
+    silent = any(stale.kind is StaleKind.SILENT for stale in state.stale_nodes)
     return not (leaving or holds_data or silent)
 
 
-def _block_on_duplicate_ids(state: ClusterState, builder: Gathered[Action]) -> bool:
+def _block_on_duplicate_ids(state: ClusterState, builder: PlanBuilder[Action]) -> bool:
     """Add a problem for members that share a node ID, and return whether there are any."""
     duplicates = [m for m, node in state.nodes.items() if state.view.member_of_id[node.node_id] != m]
     for member in duplicates:
         other = state.view.member_of_id[state.nodes[member].node_id]
-        builder.refuse(
+        builder.block(
             f"{member} and {other} have the same node ID",
             "Remove nodes.conf from the volume that is a copy of the other.",
             member,
@@ -349,7 +349,7 @@ def _block_on_duplicate_ids(state: ClusterState, builder: Gathered[Action]) -> b
 
 
 def _block_on_foreign(
-    stale: StaleNode, reporters: Sequence[Member], remedy: str, grace_s: float, builder: Gathered[Action]
+    stale: StaleNode, reporters: Sequence[Member], remedy: str, grace_s: float, builder: PlanBuilder[Action]
 ) -> None:
     if reporters:
         owns = f", which owns slots {stale.claims}" if stale.claims else ""

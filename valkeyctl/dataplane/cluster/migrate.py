@@ -12,12 +12,12 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Command, Reply, Session
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.info import pairs_of
-from valkeyctl.dataplane.model import Endpoint, Member, where
+from valkeyctl.dataplane.info import parse_config_get
+from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.pool import ConnectionPool, fan_out
-from valkeyctl.dataplane.progress import Weight
+from valkeyctl.dataplane.progress import SlotSizes
 from valkeyctl.dataplane.slots import SlotSet, union
-from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys
+from valkeyctl.dataplane.steps import MigrateKeys, MigrateSlots
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The check for large keys before a key-by-key migration.
@@ -40,13 +40,13 @@ LIMITS: Command = ("CONFIG", "GET", "cluster-node-timeout", "proto-max-bulk-len"
 def check_key_sizes(session: Session, slots: Iterable[int]) -> None:
     """Check that every key in `slots` can migrate within the node timeout and `proto-max-bulk-len`. Read-only.
 
-    Skips the per-key check if the whole dataset is below the limit. Raises `errors.ErrorReply` for a key that is too
+    Skips the per-key check if the whole dataset is below the limit. Raises `errors.ReplyError` for a key that is too
     large. Errors of the session propagate.
     """
-    info, limits = session.ask([parse.DATASET, LIMITS])
+    info, limits = session.execute([parse.DATASET, LIMITS])
     if not isinstance(info, bytes) or not isinstance(limits, list):
         return  # The queries were rejected, so the check is skipped.
-    config = {name: int(value) for name, value in pairs_of(limits).items()}
+    config = {name: int(value) for name, value in parse_config_get(limits).items()}
     max_bytes = min(config["cluster-node-timeout"] * BYTES_PER_S // 1000, config["proto-max-bulk-len"])
     if parse.dataset_bytes(info) <= max_bytes:
         return
@@ -56,10 +56,10 @@ def check_key_sizes(session: Session, slots: Iterable[int]) -> None:
     slot, size = oversized
     needed = {"cluster-node-timeout": size * 1000 // BYTES_PER_S, "proto-max-bulk-len": size}
     settings = " and ".join(f"`{name}: {value}`" for name, value in needed.items() if value > config[name])
-    raise errors.ErrorReply(
+    raise errors.ReplyError(
         f"slot {slot} has a key of about {size // 1_000_000} MB, which is too large to migrate",
         cause="before Valkey 9, MIGRATE blocks both nodes until the whole key is sent, which would trigger a failover",
-        where=where(session.endpoint),
+        where=describe_endpoint(session.endpoint),
         remedy=f"Upgrade to 9.x first, split that key, or set {settings} under `config` for this `pulumi up`.",
     )
 
@@ -69,15 +69,15 @@ def _keys_larger_than(session: Session, slots: Sequence[int], limit: int) -> Ite
 
     Uses large pipelines, because the latency to the server may be high.
     """
-    replies = session.ask([("CLUSTER", "GETKEYSINSLOT", slot, _ALL_KEYS) for slot in slots])
+    replies = session.execute([("CLUSTER", "GETKEYSINSLOT", slot, _ALL_KEYS) for slot in slots])
     slot_keys = [(s, key) for s, keys in zip(slots, replies, strict=True) if isinstance(keys, list) for key in keys]
     for start in range(0, len(slot_keys), USAGE_BATCH_SIZE):
         batch = cast("list[tuple[int, bytes]]", slot_keys[start : start + USAGE_BATCH_SIZE])
-        sizes = session.ask([("MEMORY", "USAGE", key) for _, key in batch])
+        sizes = session.execute([("MEMORY", "USAGE", key) for _, key in batch])
         for (slot, key), size in zip(batch, sizes, strict=True):
             if isinstance(size, int) and size > limit:
                 # By default MEMORY USAGE samples five elements, so one outlier can inflate the estimate.
-                sampled_size = session.ask([("MEMORY", "USAGE", key, "SAMPLES", SAMPLES)])[0]
+                sampled_size = session.execute([("MEMORY", "USAGE", key, "SAMPLES", SAMPLES)])[0]
                 if isinstance(sampled_size, int) and sampled_size > limit:
                     yield slot, sampled_size
 
@@ -96,8 +96,8 @@ def _keys_larger_than(session: Session, slots: Sequence[int], limit: int) -> Ite
 # 3. Slots that are empty on the source are assigned with SETSLOT NODE: first on the target, whose new epoch overrides
 #    the source's claim, then on the source. The target announces the change to the other nodes.
 
-Move = MigrateSlots | MoveKeys
-AnyMove = TypeVar("AnyMove", bound="MigrateSlots | MoveKeys")
+Move = MigrateSlots | MigrateKeys
+AnyMove = TypeVar("AnyMove", bound="MigrateSlots | MigrateKeys")
 Failed = dict[Move, errors.ValkeyctlError]
 
 SEND_DURATION_S = 1.0
@@ -116,10 +116,10 @@ LANES = 8
 
 def apply_migrations(pool: ConnectionPool, moves: Sequence[Move], endpoints: Mapping[Member, Endpoint]) -> Failed:
     """Run the slot migrations on all members in parallel and return the failed ones with their errors."""
-    work = _MigrationPass(pool.patient(SLOW_COMMAND_TIMEOUT_S), endpoints, pool)
+    work = _MigrationPass(pool.slow_pool(SLOW_COMMAND_TIMEOUT_S), endpoints, pool)
     work.copy_functions([move for move in moves if move.first])
     work.start([move for move in moves if isinstance(move, MigrateSlots)])
-    by_keys = [move for move in moves if isinstance(move, MoveKeys)]
+    by_keys = [move for move in moves if isinstance(move, MigrateKeys)]
     if by_keys:
         work.open(by_keys)
         work.send(by_keys)
@@ -135,7 +135,7 @@ class _MigrationPass:
     endpoints: Mapping[Member, Endpoint]
     pool: ConnectionPool
     failed: Failed = field(default_factory=dict[Move, errors.ValkeyctlError])
-    emptied: dict[MoveKeys, SlotSet] = field(default_factory=dict[MoveKeys, SlotSet])
+    emptied: dict[MigrateKeys, SlotSet] = field(default_factory=dict[MigrateKeys, SlotSet])
 
     def copy_functions(self, moves: Sequence[Move]) -> None:
         """Copy function libraries from a source to each target that has none, since FCALL runs where its keys are.
@@ -184,7 +184,7 @@ class _MigrationPass:
             lambda move: [("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *move.slots.bounds, "NODE", move.to_id)],
         )
 
-    def open(self, moves: Sequence[MoveKeys]) -> None:
+    def open(self, moves: Sequence[MigrateKeys]) -> None:
         """Set the slots to IMPORTING on the target, then to MIGRATING on the source.
 
         A migration fails if a slot that is not open yet has an oversized key or already has keys on the target.
@@ -198,9 +198,9 @@ class _MigrationPass:
         for move, slot_counts in counts.items():
             occupied = [slot for slot, count in zip(move.slots - move.begun, slot_counts, strict=True) if count]
             if occupied:
-                self.failed[move] = errors.ErrorReply(
+                self.failed[move] = errors.ReplyError(
                     f"the target holds keys of {len(occupied)} slots that it does not own, starting at {occupied[0]}",
-                    where=where(self.endpoints[move.to]),
+                    where=describe_endpoint(self.endpoints[move.to]),
                     remedy="Back up the keys if you need them, and then delete them (CLUSTER GETKEYSINSLOT, DEL).",
                 )
         self._set_slots(
@@ -214,7 +214,7 @@ class _MigrationPass:
             lambda move: ("MIGRATING", move.to_id),
         )
 
-    def _check_key_sizes(self, moves: Sequence[MoveKeys]) -> None:
+    def _check_key_sizes(self, moves: Sequence[MigrateKeys]) -> None:
         by_source = self._group_by([move for move in moves if move.slots != move.begun], lambda move: move.member)
 
         def query(session: Session) -> Failed:
@@ -222,7 +222,7 @@ class _MigrationPass:
             for move in by_source[session.endpoint.member]:
                 try:
                     check_key_sizes(session, move.slots - move.begun)
-                except errors.ErrorReply as error:
+                except errors.ReplyError as error:
                     failed[move] = error
             return failed
 
@@ -232,14 +232,14 @@ class _MigrationPass:
             is_error = isinstance(result, errors.ValkeyctlError)
             self.failed.update(dict.fromkeys(by_source[member], result) if is_error else result)
 
-    def send(self, moves: Sequence[MoveKeys]) -> None:
+    def send(self, moves: Sequence[MigrateKeys]) -> None:
         """Run `MIGRATE` on every source for about `SEND_DURATION_S` seconds, and record the slots that become empty."""
         credentials = self.slow_pool.credentials
         by_source = self._group_by(moves, lambda move: move.member)
 
-        def query(session: Session) -> Mapping[MoveKeys, SlotSet | errors.ValkeyctlError]:
+        def query(session: Session) -> Mapping[MigrateKeys, SlotSet | errors.ValkeyctlError]:
             until = time.monotonic() + SEND_DURATION_S / len(by_source[session.endpoint.member])
-            emptied: dict[MoveKeys, SlotSet | errors.ValkeyctlError] = {}
+            emptied: dict[MigrateKeys, SlotSet | errors.ValkeyctlError] = {}
             for move in by_source[session.endpoint.member]:
                 to = self.endpoints[move.to]
                 auth: tuple[str, ...] = ()
@@ -250,7 +250,7 @@ class _MigrationPass:
                 head: Command = ("MIGRATE", to.address, to.port, "", 0, int(SEND_TIMEOUT_S * 1000), "REPLACE", *auth)
                 try:
                     emptied[move] = _Sender(session, head, move.pipeline).send(move.slots, until)
-                except errors.ErrorReply as error:
+                except errors.ReplyError as error:
                     emptied[move] = error
                 until += SEND_DURATION_S / len(by_source[session.endpoint.member])
             return emptied
@@ -264,7 +264,7 @@ class _MigrationPass:
                 else:
                     self.emptied[move] = outcome
 
-    def assign(self, moves: Sequence[MoveKeys]) -> None:
+    def assign(self, moves: Sequence[MigrateKeys]) -> None:
         """Assign the emptied slots to the target with `CLUSTER SETSLOT NODE`, on the target first."""
         emptied = [move for move in moves if self.emptied.get(move)]
         for by_member in (
@@ -279,9 +279,9 @@ class _MigrationPass:
 
     def _set_slots(
         self,
-        by_member: Mapping[Member, Sequence[MoveKeys]],
-        slots: Callable[[MoveKeys], SlotSet],
-        arguments: Callable[[MoveKeys], Command],
+        by_member: Mapping[Member, Sequence[MigrateKeys]],
+        slots: Callable[[MigrateKeys], SlotSet],
+        arguments: Callable[[MigrateKeys], Command],
     ) -> None:
         """Run `CLUSTER SETSLOT` over `LANES` connections per member.
 
@@ -290,14 +290,14 @@ class _MigrationPass:
 
         def one(lane: int) -> None:
             self._each(
-                self.pool.patient(SLOW_COMMAND_TIMEOUT_S, lane),
+                self.pool.slow_pool(SLOW_COMMAND_TIMEOUT_S, lane),
                 by_member,
                 lambda move: [
                     ("CLUSTER", "SETSLOT", slot, *arguments(move)) for slot in list(slots(move))[lane::LANES]
                 ],
             )
 
-        fan_out(range(LANES), one, max_parallel=LANES, timeout_s=SLOW_COMMAND_TIMEOUT_S, late=lambda _: None)
+        fan_out(range(LANES), one, max_parallel=LANES, timeout_s=SLOW_COMMAND_TIMEOUT_S, on_timeout=lambda _: None)
 
     def _group_by(self, moves: Iterable[AnyMove], member: Callable[[AnyMove], Member]) -> dict[Member, list[AnyMove]]:
         """Group the migrations that have not failed by the member that `member` selects."""
@@ -317,7 +317,7 @@ class _MigrationPass:
 
         def query(session: Session) -> dict[AnyMove, list[Reply]]:
             batches = [(move, list(commands(move))) for move in by_member[session.endpoint.member]]
-            replies = iter(session.ask([command for _, batch in batches for command in batch]))
+            replies = iter(session.execute([command for _, batch in batches for command in batch]))
             return {move: [next(replies) for _ in batch] for move, batch in batches}
 
         done: dict[AnyMove, list[Reply]] = {}
@@ -357,7 +357,7 @@ class _Sender:
     def send(self, slots: SlotSet, until: float) -> SlotSet:
         """Migrate keys until none is left or the monotonic time `until` has passed. Return the emptied slots.
 
-        Raises `errors.ErrorReply` for an error reply and `errors.Unreachable` if the connection fails.
+        Raises `errors.ReplyError` for an error reply and `errors.Unreachable` if the connection fails.
         """
         empty: list[int] = []
         left = deque(slots)
@@ -406,7 +406,7 @@ class _Sender:
 
     def _execute(self, commands: Sequence[Command]) -> list[Reply]:
         start = time.monotonic()
-        replies = self._session.ask(commands)
+        replies = self._session.execute(commands)
         # The fastest pipeline approximates the network latency; the first one migrates no keys.
         self._round_trip_s = min(self._round_trip_s, time.monotonic() - start)
         for reply in replies:
@@ -421,13 +421,15 @@ class _Sender:
 # A server counts keys per slot but reports memory only in total, so the estimate uses its average key size.
 
 
-def giving(state: ClusterState) -> Mapping[Member, SlotSet]:
+def outgoing_slots(state: ClusterState) -> Mapping[Member, SlotSet]:
     """Return the slots that each reachable primary must still migrate to other shards."""
     outgoing = {member: owned - state.target[member.shard] for member, owned in state.owned.items()}
     return {member: slots for member, slots in outgoing.items() if slots}
 
 
-def weigh(pool: ConnectionPool, outgoing: Mapping[Member, SlotSet], endpoints: Mapping[Member, Endpoint]) -> Weight:
+def measure_slots(
+    pool: ConnectionPool, outgoing: Mapping[Member, SlotSet], endpoints: Mapping[Member, Endpoint]
+) -> SlotSizes:
     """Measure the slots in `outgoing`, with one pipeline per member, in parallel. Read-only.
 
     Does not raise: the slots of a member that times out or rejects the commands are reported as unknown.
@@ -437,14 +439,16 @@ def weigh(pool: ConnectionPool, outgoing: Mapping[Member, SlotSet], endpoints: M
 
     def query(session: Session) -> tuple[list[int], float]:
         slots = list(outgoing[session.endpoint.member])
-        result, *counts = session.ask([parse.DATASET, *(parse.count_keys(slot) for slot in slots)])
+        result, *counts = session.execute([parse.DATASET, *(parse.count_keys(slot) for slot in slots)])
         for reply in (result, *counts):
             if isinstance(reply, errors.ValkeyctlError):
                 raise reply
         try:
             return parse.numbers(counts), parse.bytes_per_key(result)
         except (ValueError, LookupError) as e:
-            raise errors.NotUnderstood("cannot parse the key counts", where=where(session.endpoint)) from e
+            raise errors.InvalidReplyError(
+                "cannot parse the key counts", where=describe_endpoint(session.endpoint)
+            ) from e
 
     sources = {member: endpoints[member] for member in outgoing if member in endpoints}
     for member, result in pool.each(sources, query).items():
@@ -453,4 +457,4 @@ def weigh(pool: ConnectionPool, outgoing: Mapping[Member, SlotSet], endpoints: M
         counts, per_key = result
         keys.update(zip(outgoing[member], counts, strict=True))
         sizes.update((slot, count * per_key) for slot, count in zip(outgoing[member], counts, strict=True))
-    return Weight(keys, sizes, union(outgoing.values()) - SlotSet.of(sizes))
+    return SlotSizes(keys, sizes, union(outgoing.values()) - SlotSet.of(sizes))

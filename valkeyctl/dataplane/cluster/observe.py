@@ -8,14 +8,14 @@ from dataclasses import replace
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer, Reply, Session
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.model import Endpoint, Member, Spec, member_of_host, where
+from valkeyctl.dataplane.model import Endpoint, Member, Spec, describe_endpoint, member_of_host
 from valkeyctl.dataplane.pool import (
     MAX_PARALLEL,
     TIMEOUT_S,
     ConnectionPool,
-    disk_trouble_of,
+    confirm_disk_problem,
+    observe_with_retry,
     outcome_of,
-    patiently,
     still_loading,
     unreachable,
 )
@@ -41,27 +41,29 @@ def observe(
         with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=max_parallel) as pool:
             return observe_over(pool, spec, endpoints)
 
-    return patiently(once)
+    return observe_with_retry(once)
 
 
 def observe_over(pool: ConnectionPool, spec: Spec, endpoints: Mapping[Member, Endpoint]) -> View:
     """Observe like `observe`, but over an existing connection pool and without the retry."""
-    wanted = {member: endpoints[member] for member in spec.everybody if member in endpoints}
+    wanted = {member: endpoints[member] for member in spec.all_members if member in endpoints}
 
     def query(session: Session) -> Outcome:
         return _query_node(session, with_timeout=spec.node_timeout_ms is not None)
 
     results = pool.each(wanted, query)
-    view = View({member: outcome_of(member, wanted, results) for member in spec.everybody})
+    view = View({member: outcome_of(member, wanted, results) for member in spec.all_members})
     return _with_open_slot_keys(pool, view)
 
 
 def _query_node(session: Session, *, with_timeout: bool) -> Outcome:
-    commands = [*parse.WHOLE_OBSERVATION, *((parse.NODE_TIMEOUT,) if with_timeout else ())]
+    commands = [*parse.FULL_OBSERVATION, *((parse.NODE_TIMEOUT,) if with_timeout else ())]
     # Query the migrations before the slots, so that the slots reflect every migration reported as finished. In the
     # other order, a migration that finished in between would show its slots on the source with no job running.
     supports_jobs = session.supports_atomic_migration
-    jobs_reply, *replies = session.ask([parse.JOBS, *commands]) if supports_jobs else [None, *session.ask(commands)]
+    jobs_reply, *replies = (
+        session.execute([parse.JOBS, *commands]) if supports_jobs else [None, *session.execute(commands)]
+    )
     for reply in (jobs_reply, *replies):
         if isinstance(reply, errors.ValkeyctlError):
             raise reply
@@ -73,24 +75,24 @@ def _query_node(session: Session, *, with_timeout: bool) -> Outcome:
         if node.supports_atomic_migration and not supports_jobs:
             # The server supports GETSLOTMIGRATIONS, so repeat the queries in the order above.
             return _query_node(session, with_timeout=with_timeout)
-        node = replace(node, disk_trouble=disk_trouble_of(session, node.disk_trouble))
+        node = replace(node, disk_problem=confirm_disk_problem(session, node.disk_problem))
         return replace(node, jobs=parse.jobs(jobs_reply)) if supports_jobs else node
-    except parse.StillLoading as e:
+    except parse.StillLoadingError as e:
         return replace(still_loading(session.endpoint), node_id=e.node_id)
     except (ValueError, LookupError) as e:
-        raise errors.NotUnderstood(
-            "the reply is not that of a Valkey cluster node", where=where(session.endpoint)
+        raise errors.InvalidReplyError(
+            "the reply is not that of a Valkey cluster node", where=describe_endpoint(session.endpoint)
         ) from e
 
 
 def _check_identity(endpoint: Endpoint, host: str) -> None:
-    """Raise `errors.ConnectFailed` if another member of the instance responds at this endpoint.
+    """Raise `errors.ConnectFailedError` if another member of the instance responds at this endpoint.
 
     Pods can swap IPs when their Kubernetes node restarts. Commands would then reach the wrong server.
     """
     other = member_of_host(endpoint.instance, host)
     if other not in (None, endpoint.member):
-        raise errors.ConnectFailed(f"this address now belongs to {other}", where=where(endpoint))
+        raise errors.ConnectFailedError(f"this address now belongs to {other}", where=describe_endpoint(endpoint))
 
 
 def _with_open_slot_keys(pool: ConnectionPool, view: View) -> View:
@@ -101,7 +103,7 @@ def _with_open_slot_keys(pool: ConnectionPool, view: View) -> View:
     commands = [parse.count_keys(slot) for slot in slots]
 
     def query(session: Session) -> list[Reply]:
-        return session.ask(commands)
+        return session.execute(commands)
 
     results = pool.each({member: node.endpoint for member, node in view.nodes.items()}, query)
     outcomes: dict[Member, Outcome] = dict(view.outcomes)

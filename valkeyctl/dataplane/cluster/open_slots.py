@@ -15,23 +15,23 @@ from valkeyctl.dataplane.cluster.replicas import gossip_allows_migration
 from valkeyctl.dataplane.cluster.shards import Shard
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, Gathered
+from valkeyctl.dataplane.plan import Blocked, PlanBuilder
 from valkeyctl.dataplane.slots import SlotSet
-from valkeyctl.dataplane.steps import Action, CloseSlot, MoveKeys, counted
+from valkeyctl.dataplane.steps import Action, CloseSlot, MigrateKeys, format_slots
 from valkeyctl.dataplane.view import NodeView, Role
 
 
-def close_open_slots(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> None:
+def close_open_slots(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
     """Plan to finish or close every open slot on every node, including replicas.
 
-    A slot that is migrating to its desired shard is left to `migrate_slots` if `Spec.may_move` is set.
+    A slot that is migrating to its desired shard is left to `migrate_slots` if `Spec.allow_migration` is set.
     """
     openers: dict[int, list[NodeView]] = {}
     for node in state.view.nodes.values():
         for slot in (*node.migrating, *node.importing):
             openers.setdefault(slot, []).append(node)
     finish: dict[tuple[Member, Member], list[int]] = {}
-    candidates = [candidate for shard in shards for candidate in shard.heirs]
+    candidates = [candidate for shard in shards for candidate in shard.candidates]
     for slot in sorted(openers):
         candidate = next(
             (
@@ -47,20 +47,22 @@ def close_open_slots(state: ClusterState, shards: Sequence[Shard], builder: Gath
         pair = _resolve_slot(state, shards, slot, openers[slot], builder)
         if pair is not None:
             finish.setdefault(pair, []).append(slot)
-    roles = Roles.of(state, builder)
+    roles = MigrationRoles.of(state, builder)
     for (owner, pair), slots in finish.items():
         source, target = state.nodes[owner], state.nodes[pair]
         batch = _to_finish_first(state, source, target, SlotSet.of(slots))
         if not batch:
-            builder.symptom(owner, f"{pair} has freed memory for the remaining keys of {counted(SlotSet.of(slots))}")
+            builder.symptom(
+                owner, f"{pair} has freed memory for the remaining keys of {format_slots(SlotSet.of(slots))}"
+            )
             continue
         if not gossip_allows_migration(state, source, target, batch, builder):
             continue
         if not knows_its_slots(state, target) or not roles.allow(source, target, len(finish)):
-            builder.symptom(owner, f"it can finish migrating the open {counted(batch)}")
+            builder.symptom(owner, f"it can finish migrating the open {format_slots(batch)}")
             continue
         pipeline = state.spec.migration.pipeline
-        builder.do(MoveKeys(owner, source.node_id, pair, target.node_id, batch, begun=batch, pipeline=pipeline))
+        builder.add(MigrateKeys(owner, source.node_id, pair, target.node_id, batch, begun=batch, pipeline=pipeline))
 
 
 def _to_finish_first(state: ClusterState, owner: NodeView, to: NodeView, slots: SlotSet) -> SlotSet:
@@ -74,27 +76,27 @@ def _to_finish_first(state: ClusterState, owner: NodeView, to: NodeView, slots: 
         return slots
     left = {slot: owner.open_slot_keys.get(slot, 0) for slot in slots}
     remaining_bytes = sum(left.values()) * owner.memory.data // max(1, owner.memory.keys)
-    if not replace(to.memory, counted=to.memory.counted + remaining_bytes).refuses_writes:
+    if not replace(to.memory, counted=to.memory.counted + remaining_bytes).rejects_writes:
         return slots
     by_keys = state.spec.migration.method == "keys" or not (
         owner.supports_atomic_migration and to.supports_atomic_migration
     )
     has_outgoing = (
-        by_keys and state.spec.may_move and state.owned.get(to.member, SlotSet()) - state.target[to.member.shard]
+        by_keys and state.spec.allow_migration and state.owned.get(to.member, SlotSet()) - state.target[to.member.shard]
     )
     return SlotSet.of(slot for slot in slots if not left[slot]) or (SlotSet() if has_outgoing else slots)
 
 
 @dataclass
-class Roles:
+class MigrationRoles:
     """The sources and targets of slot migrations. No node may be both at the same time."""
 
     sources: set[Member]
     targets: set[Member]
 
     @classmethod
-    def of(cls, state: ClusterState, builder: Gathered[Action]) -> Roles:
-        """Return the roles in the running atomic migrations and in the `MoveKeys` steps planned so far."""
+    def of(cls, state: ClusterState, builder: PlanBuilder[Action]) -> MigrationRoles:
+        """Return the roles in the running atomic migrations and in the `MigrateKeys` steps planned so far."""
         roles = cls(set(), set())
         for node in state.view.nodes.values():
             for job in node.running_jobs:
@@ -103,7 +105,7 @@ class Roles:
                     member for member in (state.view.member_of_id.get(job.other_id),) if member is not None
                 }
         for step in builder.actions:
-            if isinstance(step, MoveKeys):
+            if isinstance(step, MigrateKeys):
                 roles.sources.add(step.member)
                 roles.targets.add(step.to)
         return roles
@@ -152,15 +154,15 @@ def slots_in_transit(state: ClusterState, owner: NodeView, to: NodeView) -> Slot
 
 
 def _resolve_slot(
-    state: ClusterState, shards: Sequence[Shard], slot: int, openers: Sequence[NodeView], builder: Gathered[Action]
+    state: ClusterState, shards: Sequence[Shard], slot: int, openers: Sequence[NodeView], builder: PlanBuilder[Action]
 ) -> tuple[Member, Member] | None:
     """Plan how to resolve one open slot. Return the source and target if the caller should finish its migration."""
     owner = next((state.nodes[member] for member, slots in state.owned.items() if slot in slots), None)
     others = {other for node in openers for other in (node.migrating.get(slot), node.importing.get(slot)) if other}
     away = [
-        state.ghost_of_id[i]
+        state.stale_by_id[i]
         for i in sorted(others)
-        if i in state.ghost_of_id and state.may_return(state.ghost_of_id[i])
+        if i in state.stale_by_id and state.may_return(state.stale_by_id[i])
     ]
     first = min(node.member for node in openers)
     if owner is None or away:
@@ -185,10 +187,10 @@ def _resolve_slot(
     )
     if partner is not None and (key_holders or toward_target):
         # If migration is allowed and the slot is heading for its desired shard, `migrate_slots` finishes it.
-        return None if state.spec.may_move and toward_target else (owner.member, partner.member)
+        return None if state.spec.allow_migration and toward_target else (owner.member, partner.member)
     if key_holders:
         names = ", ".join(str(node.member) for node in key_holders)
-        builder.refuse(
+        builder.block(
             f"slot {slot} is partially migrated: {owner.member} owns it, but {names} holds some of its keys",
             "Back up those keys if you need them, and then delete them there (CLUSTER GETKEYSINSLOT, DEL).",
             owner.member,
@@ -205,7 +207,7 @@ def _resolve_slot(
     if slot in owner.migrating:
         closers = {owner.member}
     for member in sorted(closers):
-        builder.do(CloseSlot(member, slot))
+        builder.add(CloseSlot(member, slot))
     return None
 
 
@@ -226,7 +228,7 @@ def _partner(
 
 
 def _is_target_primary(state: ClusterState, shards: Sequence[Shard], slot: int, partner: NodeView) -> bool:
-    target_shard = state.home[slot]
+    target_shard = state.target_shard[slot]
     return any(shard.index == target_shard and shard.primary is partner for shard in shards)
 
 

@@ -1,7 +1,7 @@
 """Parsing of `CLUSTER NODES`, `INFO` and slot migration replies.
 
 Formats: https://valkey.io/commands/cluster-nodes/, /cluster-info/ and /info/. Unknown fields are ignored. A malformed
-reply raises ValueError, KeyError or IndexError, which the caller converts to `errors.NotUnderstood`.
+reply raises ValueError, KeyError or IndexError, which the caller converts to `errors.InvalidReplyError`.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, cast
 
 from valkeyctl.dataplane.info import (
     EMPTY_DATASET_BYTES,
-    StillLoading,
-    disk_trouble,
+    StillLoadingError,
+    disk_problem,
     is_loading,
+    is_rewriting_aof,
     key_count,
     keys_by_database,
-    memory_of,
     parse_info,
+    parse_memory,
     server_version,
-    writes_log,
 )
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
@@ -38,13 +38,13 @@ OBSERVATION: tuple[Command, ...] = (
     ("INFO", "server", "replication", "persistence", "keyspace"),
 )
 #: `OBSERVATION` plus memory usage, for planning. The agents' frequent polls leave that section out.
-WHOLE_OBSERVATION: tuple[Command, ...] = (*OBSERVATION[:-1], (*OBSERVATION[-1], "memory"))
+FULL_OBSERVATION: tuple[Command, ...] = (*OBSERVATION[:-1], (*OBSERVATION[-1], "memory"))
 #: The key counts by database. Only Valkey 9.0 and later support `JOBS`, below.
 DATABASES: Command = ("INFO", "keyspace")
 JOBS: Command = ("CLUSTER", "GETSLOTMIGRATIONS")
 DATASET: Command = ("INFO", "memory", "keyspace")
 #: Makes a replica send its offset to its primary at once. The client gets no reply.
-SAY_HOW_FAR: Command = ("REPLCONF", "GETACK", "*")
+REQUEST_ACK: Command = ("REPLCONF", "GETACK", "*")
 ROLE: Command = ("INFO", "replication")
 NODE_TIMEOUT: Command = ("CONFIG", "GET", "cluster-node-timeout")
 _FINAL_JOB_STATES = {
@@ -59,13 +59,13 @@ _NO_PRIMARY = "-"
 def node_view(endpoint: Endpoint, replies: Sequence[bytes], node_timeout: object = None) -> NodeView:
     """Build a `NodeView` from the replies to `OBSERVATION` and, if it was sent, `NODE_TIMEOUT`.
 
-    Raises StillLoading if the server is loading, and ValueError, KeyError or IndexError for a malformed reply.
+    Raises StillLoadingError if the server is loading, and ValueError, KeyError or IndexError for a malformed reply.
     """
     nodes = _nodes(replies[0].decode())
     cluster, info = parse_info(replies[1]), parse_info(replies[2])
     myself = nodes.myself
     if is_loading(info):
-        raise StillLoading(myself.node_id)
+        raise StillLoadingError(myself.node_id)
     replica = info["role"] == "slave"
     databases = keys_by_database(info)
     return NodeView(
@@ -88,9 +88,9 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], node_timeout: object
         node_timeout_ms=_config_number(node_timeout),
         other_databases=any(name != "db0" and keys for name, keys in databases.items()),
         dataset_bytes=int(info.get("used_memory_dataset", "0")),
-        disk_trouble=disk_trouble(info),
-        writes_log=writes_log(info),
-        memory=memory_of(info),
+        disk_problem=disk_problem(info),
+        rewriting_aof=is_rewriting_aof(info),
+        memory=parse_memory(info),
     )
 
 

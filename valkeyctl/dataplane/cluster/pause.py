@@ -6,14 +6,14 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TypeVar
 
 from valkeyctl.dataplane.client import Command, Dialer, Session
-from valkeyctl.dataplane.cluster.plan import Plan
+from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.replicas import in_sync, lag_bytes, owner_of
 from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.errors import NoAnswer, ValkeyctlError
+from valkeyctl.dataplane.errors import ReplyTimeoutError, ValkeyctlError
 from valkeyctl.dataplane.info import aof_problem, parse_info, persistence_problem
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.plan import Done, Gathered, Round
+from valkeyctl.dataplane.plan import Done, PlanBuilder, Steps
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.steps import Action
 from valkeyctl.dataplane.view import NodeView, View
@@ -31,14 +31,14 @@ PAUSE_COMMANDS: tuple[str, ...] = ("client|pause", "client|unpause", "config|set
 """The commands that the user's ACL must allow for this module."""
 
 
-def tell_settings(dialer: Dialer, endpoints: Endpoints, settings: Mapping[str, str]) -> Mapping[Member, ValkeyctlError]:
+def set_config(dialer: Dialer, endpoints: Endpoints, settings: Mapping[str, str]) -> Mapping[Member, ValkeyctlError]:
     """Apply `settings` to all servers with `CONFIG SET`. Return the errors by member. Idempotent."""
     if not settings:
         return {}
     return _execute(dialer, endpoints, [("CONFIG", "SET", *(word for pair in settings.items() for word in pair))])
 
 
-def hold_writes(dialer: Dialer, primaries: Endpoints, *, for_s: float) -> Mapping[Member, ValkeyctlError]:
+def pause_writes(dialer: Dialer, primaries: Endpoints, *, for_s: float) -> Mapping[Member, ValkeyctlError]:
     """Run `CLIENT PAUSE WRITE` on the primaries for `for_s` seconds. Return the errors by member.
 
     Paused writes are not acknowledged: they either run after the pause, or the client sees the connection close if the
@@ -48,17 +48,17 @@ def hold_writes(dialer: Dialer, primaries: Endpoints, *, for_s: float) -> Mappin
     return _execute(dialer, primaries, [("CLIENT", "PAUSE", round(for_s * 1000), "WRITE")])
 
 
-def release_writes(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, ValkeyctlError]:
+def unpause_writes(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, ValkeyctlError]:
     """Run `CLIENT UNPAUSE` on the servers. Return the errors by member. Idempotent."""
     return _execute(dialer, endpoints, [("CLIENT", "UNPAUSE")])
 
 
-def disk_troubles(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, str]:
+def disk_problems(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, str]:
     """Return the problem of each server that failed to write its AOF (or RDB, without AOF) or could not be queried."""
     return _persistence_problems(dialer, endpoints, persistence_problem)
 
 
-def log_troubles(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, str]:
+def aof_problems(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, str]:
     """Return the problem of each server whose AOF is not complete yet or that could not be queried."""
     return _persistence_problems(dialer, endpoints, aof_problem)
 
@@ -67,7 +67,7 @@ def _persistence_problems(
     dialer: Dialer, endpoints: Endpoints, problem_of: Callable[[Mapping[str, str]], str]
 ) -> Mapping[Member, str]:
     def query(session: Session) -> str:
-        reply = session.ask([("INFO", "persistence")])[0]
+        reply = session.execute([("INFO", "persistence")])[0]
         if isinstance(reply, ValkeyctlError):
             raise reply
         return problem_of(parse_info(reply) if isinstance(reply, bytes) else {})
@@ -79,7 +79,7 @@ def _persistence_problems(
 
 def _execute(dialer: Dialer, endpoints: Endpoints, commands: list[Command]) -> Mapping[Member, ValkeyctlError]:
     def execute(session: Session) -> None:
-        for reply in session.ask(commands):
+        for reply in session.execute(commands):
             if isinstance(reply, ValkeyctlError):
                 raise reply
 
@@ -95,7 +95,7 @@ def _each_with_retry(
         results = dict(pool.each(endpoints, query))
         for _ in range(MAX_ATTEMPTS - 1):
             timed_out = {
-                member: endpoints[member] for member, result in results.items() if isinstance(result, NoAnswer)
+                member: endpoints[member] for member, result in results.items() if isinstance(result, ReplyTimeoutError)
             }
             results |= pool.each(timed_out, query)
         return results
@@ -107,14 +107,14 @@ def _each_with_retry(
 # Any member's PVC may be the one that is needed on resume, so all members of a shard must have the same data.
 
 
-def plan_pause(spec: Spec, view: View, *, members: Collection[Member], exactly: bool = False) -> Plan:
+def plan_pause(spec: Spec, view: View, *, members: Collection[Member], exactly: bool = False) -> ClusterPlan:
     """Return the conditions to wait for before `members` may stop. Pure.
 
     Each shard's primary must respond, and its replicas among `members` must be in sync. With `exactly`, the offsets
     must be equal, which requires paused writes. Ignores shards without slots, and shards with no member in `members`,
     which have already stopped.
     """
-    owners, silent, builder = _owners(spec, view), silent_shards(spec, view), Gathered[Action]()
+    owners, silent, builder = _owners(spec, view), shards_without_primary(spec, view), PlanBuilder[Action]()
     for member in sorted(members):
         owner = owners.get(member.shard)
         if member.shard in silent:
@@ -122,7 +122,7 @@ def plan_pause(spec: Spec, view: View, *, members: Collection[Member], exactly: 
         elif owner and member != owner.member and not _is_caught_up(view.nodes.get(member), owner, exactly=exactly):
             builder.wait(member, f"it has caught up with its primary {owner.member}")
     waits = tuple(dict.fromkeys(builder.waits))
-    return Round((), waits) if waits else Done()
+    return Steps((), waits) if waits else Done()
 
 
 def serving_primaries(spec: Spec, view: View) -> tuple[Member, ...]:
@@ -130,7 +130,7 @@ def serving_primaries(spec: Spec, view: View) -> tuple[Member, ...]:
     return tuple(sorted(owner.member for owner in _owners(spec, view).values()))
 
 
-def silent_shards(spec: Spec, view: View) -> frozenset[int]:
+def shards_without_primary(spec: Spec, view: View) -> frozenset[int]:
     """Return the shards that own or may own slots and do not have exactly one reachable slot owner."""
     state = ClusterState(spec, view)
     return frozenset(s.index for s in decide_shards(state) if owner_of(state, s) is None and not owns_nothing(state, s))

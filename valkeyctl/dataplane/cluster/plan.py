@@ -18,38 +18,38 @@ from valkeyctl.dataplane.cluster.rebalance import (
     reset_banned_nodes,
     resolve_slot_conflicts,
 )
-from valkeyctl.dataplane.cluster.replicas import attach_replicas, hand_over
+from valkeyctl.dataplane.cluster.replicas import attach_replicas, plan_switchovers
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import IS_REPLACED, Blocked, Done, Gathered, Round, together
+from valkeyctl.dataplane.plan import WAIT_FOR_REPLACEMENT, Blocked, Done, PlanBuilder, Steps, merge_blocked
 from valkeyctl.dataplane.slots import union
 from valkeyctl.dataplane.steps import Action, SetNodeTimeout
-from valkeyctl.dataplane.view import Absent, Role, View, Why
+from valkeyctl.dataplane.view import Absent, Role, UnreachableReason, View
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Rules that only wait: all members must respond, serve, and keep knowing each other.
 
 WAIT_FOR_BAN_EXPIRY = "all nodes keep it in CLUSTER NODES, which takes up to a minute after a CLUSTER FORGET"
-NEEDS_A_PERSON = frozenset({Why.AUTH_FAILED, Why.RIGHT_MISSING})
+ACCESS_DENIED = frozenset({UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION})
 
 
-def await_members(state: ClusterState, builder: Gathered[Action]) -> None:
+def await_members(state: ClusterState, builder: PlanBuilder[Action]) -> None:
     """Wait for missing members and Pods that are being replaced. AUTH and ACL failures block the plan instead."""
     for member, outcome in state.awaited.items():
         if isinstance(outcome, Absent):
             builder.wait(member, "its Pod is running", WaitReason.POD_MISSING)
-        elif outcome.why in NEEDS_A_PERSON:
-            builder.refuse(outcome.detail, "", member)
+        elif outcome.reason in ACCESS_DENIED:
+            builder.block(outcome.detail, "", member)
         else:
             builder.wait(member, f"it responds ({outcome.detail})")
     for node in state.nodes.values():
-        if node.endpoint.leaving:
-            builder.wait(node.member, IS_REPLACED)
+        if node.endpoint.terminating:
+            builder.wait(node.member, WAIT_FOR_REPLACEMENT)
 
 
-def await_service(state: ClusterState, builder: Gathered[Action]) -> None:
+def await_service(state: ClusterState, builder: PlanBuilder[Action]) -> None:
     """Wait until every shard owns its slots, and every node reports `cluster_state:ok` and stays known to its peers."""
     for shard, wanted in enumerate(state.target):
         missing = wanted - union(slots for member, slots in state.owned.items() if member.shard == shard)
@@ -70,40 +70,40 @@ def await_service(state: ClusterState, builder: Gathered[Action]) -> None:
 # down for 5 s after it is complete. The wait is unnecessary once every node has been observed and all agree on the slot
 # owners. Only a shorter timeout ends it, so one is set for a fraction of a second and reverted by the next pass or run.
 
-SHORT_MS = 500
+SHORT_TIMEOUT_MS = 500
 """The server's minimum wait, regardless of the node timeout."""
 
 
-def adjust_node_timeout(state: ClusterState, builder: Gathered[Action], *, settled: bool) -> None:
+def adjust_node_timeout(state: ClusterState, builder: PlanBuilder[Action], *, settled: bool) -> None:
     """Shorten the node timeout of primaries that are only waiting to serve, and restore it on all other nodes.
 
     `settled` means that every shard has a primary and all nodes agree on the slots. The timeout is shortened only then,
     and only if nothing else is pending: during handshakes, a short timeout makes nodes mark each other as failed.
     """
     desired_ms = state.spec.node_timeout_ms
-    if desired_ms is None or desired_ms <= SHORT_MS:
+    if desired_ms is None or desired_ms <= SHORT_TIMEOUT_MS:
         return
     quiet = settled and not builder.actions and not builder.waits and not builder.problems
     for node in state.nodes.values():
-        wanted = SHORT_MS if quiet and node.role is Role.PRIMARY and not node.state_ok else desired_ms
+        wanted = SHORT_TIMEOUT_MS if quiet and node.role is Role.PRIMARY and not node.state_ok else desired_ms
         if node.node_timeout_ms != wanted:
-            builder.do(SetNodeTimeout(node.member, wanted))
+            builder.add(SetNodeTimeout(node.member, wanted))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The planner.
 
-Plan: TypeAlias = Done | Blocked | Round[Action]
+ClusterPlan: TypeAlias = Done | Blocked | Steps[Action]
 
 
-def plan(spec: Spec, view: View) -> Plan:
+def plan(spec: Spec, view: View) -> ClusterPlan:
     """Return the next steps from the observed to the desired state, or `Done`. Pure and deterministic.
 
     The plan has only the steps that are safe given this observation; the caller applies them, observes and plans again.
     A problem in one shard does not stop work on the others. The result is `Blocked` only if no action or wait is left.
     """
     state = ClusterState(spec, view)
-    builder = Gathered[Action]()
+    builder = PlanBuilder[Action]()
     if not separate_from_foreign(state, builder):
         return _early_plan(builder)
     shards = decide_shards(state)
@@ -120,13 +120,13 @@ def plan(spec: Spec, view: View) -> Plan:
     agreed = announce_slots(state, shards, builder)
     await_service(state, builder)
     adjust_node_timeout(state, builder, settled=agreed and all(shard.primary is not None for shard in shards))
-    hand_over(state, shards, builder)
+    plan_switchovers(state, shards, builder)
     return builder.plan()
 
 
-def _early_plan(builder: Gathered[Action]) -> Plan:
+def _early_plan(builder: PlanBuilder[Action]) -> ClusterPlan:
     """Return the plan when the remaining rules may not run. Here, waits do not delay `Blocked`."""
-    blocked = together(builder.problems) if builder.problems else None
+    blocked = merge_blocked(builder.problems) if builder.problems else None
     if blocked and not builder.actions:
         return blocked
-    return Round(tuple(builder.actions), tuple(builder.waits), blocked)
+    return Steps(tuple(builder.actions), tuple(builder.waits), blocked)

@@ -6,25 +6,30 @@ from collections.abc import Container, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.membership import knows
-from valkeyctl.dataplane.cluster.open_slots import Roles, knows_its_slots, other_databases_problem, slots_in_transit
+from valkeyctl.dataplane.cluster.open_slots import (
+    MigrationRoles,
+    knows_its_slots,
+    other_databases_problem,
+    slots_in_transit,
+)
 from valkeyctl.dataplane.cluster.replicas import gossip_allows_migration, in_sync
-from valkeyctl.dataplane.cluster.shards import CONSENT, Shard, recovery_hint
-from valkeyctl.dataplane.cluster.state import PATIENCE_S, ClusterState
+from valkeyctl.dataplane.cluster.shards import ALLOW_DATA_LOSS_HINT, Shard, recovery_hint
+from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
 from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.info import line_of
+from valkeyctl.dataplane.info import minor_version
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, Gathered
+from valkeyctl.dataplane.plan import Blocked, PlanBuilder
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
 from valkeyctl.dataplane.steps import (
     Action,
     AssignSlots,
     DropSlots,
+    MigrateKeys,
     MigrateSlots,
-    MoveKeys,
     ResetNode,
     SetEpoch,
     Wait,
-    counted,
+    format_slots,
 )
 from valkeyctl.dataplane.view import NodeView
 
@@ -32,11 +37,11 @@ from valkeyctl.dataplane.view import NodeView
 # Slot ownership: resolve conflicting claims and assign unowned slots. These rules move no keys.
 
 
-def resolve_slot_conflicts(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> None:
+def resolve_slot_conflicts(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
     """Resolve conflicting claims by dropping that of a node without keys. Block if both sides hold keys."""
     for first, other, slots in state.conflicts:
         if first.keys and other.keys:
-            builder.refuse(
+            builder.block(
                 f"{first.member} and {other.member} are not connected, both claim slots {slots}, and both hold keys",
                 "Inspect both nodes, and run FLUSHALL on the one whose keys you do not need.",
                 first.member,
@@ -46,14 +51,14 @@ def resolve_slot_conflicts(state: ClusterState, shards: Sequence[Shard], builder
             loser = min(
                 first, other, key=lambda n: (n.keys, state.target[n.member.shard] & slots == slots, n.config_epoch)
             )
-            builder.do(DropSlots(loser.member, slots))
+            builder.add(DropSlots(loser.member, slots))
     for shard in shards:
         for node in shard.nodes:
             if shard.primary is None or node is shard.primary or node.member not in state.owned:
                 continue
             # If the second owner holds keys, its slots are migrated to the primary instead.
             if not node.keys and not node.running_jobs and not state.conflicts:
-                builder.do(DropSlots(node.member, state.owned[node.member]))
+                builder.add(DropSlots(node.member, state.owned[node.member]))
 
 
 def assignable(state: ClusterState, shards: Sequence[Shard], shard: Shard) -> SlotSet:
@@ -64,7 +69,7 @@ def assignable(state: ClusterState, shards: Sequence[Shard], shard: Shard) -> Sl
 
 
 def assign_slots(
-    state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action], *, excluded: Set[Member]
+    state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action], *, excluded: Set[Member]
 ) -> None:
     """Plan the assignment of unowned slots to each shard's primary, except for the members in `excluded`.
 
@@ -88,7 +93,9 @@ def assign_slots(
             continue
         if state.must_wait_for:
             names = ", ".join(map(str, state.must_wait_for))
-            late = state.spec.formed and all(state.silent_for(member, PATIENCE_S) for member in state.must_wait_for)
+            late = state.spec.formed and all(
+                state.missing_for(member, MISSING_MEMBER_TIMEOUT_S) for member in state.must_wait_for
+            )
             hint = "; to continue without it, set `allowDataLoss: true`" if late else ""
             builder.wait(shard.primary.member, f"{names} responds: it may own slots {slots}{hint}")
             continue
@@ -97,8 +104,8 @@ def assign_slots(
             continue
         if not primary.peers and primary.config_epoch == 0:
             epoch += 1
-            builder.do(SetEpoch(primary.member, epoch))
-            builder.do(AssignSlots(primary.member, slots, lost=state.spec.formed))
+            builder.add(SetEpoch(primary.member, epoch))
+            builder.add(AssignSlots(primary.member, slots, lost=state.spec.formed))
         else:
             lost = bool(slots & union(state.lost.values()))
             _assign_in_a_cluster(primary, slots, state.view.member_of_id, builder, lost=lost)
@@ -107,7 +114,7 @@ def assign_slots(
 def _unowned_slots(state: ClusterState, shards: Sequence[Shard]) -> SlotSet:
     if state.foreign_nodes:
         return EMPTY  # A foreign node may own some: peers ignore its claim if they know an owner with a newer epoch.
-    given_up = frozenset[str]().union(*(shard.given_up for shard in shards))
+    given_up = frozenset[str]().union(*(shard.abandoned_ids for shard in shards))
     return (state.free - state.forgotten) | union(state.lost[node_id] for node_id in given_up)
 
 
@@ -115,39 +122,39 @@ def _all_volumes_are_empty(state: ClusterState) -> bool:
     return state.spec.formed and state.spec.persistent and not state.spec.accept_data_loss and state.all_empty
 
 
-def _block_on_empty_volumes(state: ClusterState, builder: Gathered[Action]) -> None:
+def _block_on_empty_volumes(state: ClusterState, builder: PlanBuilder[Action]) -> None:
     """Block when all PVCs are empty. PVCs outlive Pods, so the user needs to know that something happened to them."""
     if state.view.missing:
         for member in state.view.missing:
             builder.wait(member, "it responds: the volumes of all other members are empty")
         return
-    builder.refuse(
+    builder.block(
         "the instance was Ready before, but all its volumes are empty: its data is gone",
         "Restore the volumes, or set `allowDataLoss: true` for the instance to recreate it empty.",
     )
 
 
-def _block_on_emptied_shards(state: ClusterState, builder: Gathered[Action]) -> None:
+def _block_on_emptied_shards(state: ClusterState, builder: PlanBuilder[Action]) -> None:
     """Block when a shard came back empty and its former owner was removed with `CLUSTER FORGET`."""
     names = " and ".join(f"shard {index}" for index in state.emptied)
-    builder.refuse(
+    builder.block(
         f"slots {state.forgotten} have no owner, and {names} restarted without data: their keys are gone",
-        f"{recovery_hint(state)} {CONSENT}",
+        f"{recovery_hint(state)} {ALLOW_DATA_LOSS_HINT}",
         *(member for index in state.emptied for member in state.spec.shard_members(index)),
     )
 
 
 def _assign_in_a_cluster(
-    primary: NodeView, slots: SlotSet, owners: Container[str], builder: Gathered[Action], *, lost: bool
+    primary: NodeView, slots: SlotSet, owners: Container[str], builder: PlanBuilder[Action], *, lost: bool
 ) -> None:
     """Assign the slots that the primary considers free, and drop its outdated records of live owners."""
     stale = {node_id: peer.slots & slots for node_id, peer in primary.peers.items() if peer.slots.bits & slots.bits}
     outdated = union(believed for node_id, believed in stale.items() if node_id in owners)
     if outdated:
-        builder.do(DropSlots(primary.member, outdated))
+        builder.add(DropSlots(primary.member, outdated))
     ready = slots - union(stale.values())
     if ready:
-        builder.do(AssignSlots(primary.member, ready, raise_epoch=True, lost=lost))
+        builder.add(AssignSlots(primary.member, ready, raise_epoch=True, lost=lost))
     if stale:
         builder.symptom(primary.member, f"it forgets the former owner of slots {union(stale.values())}")
 
@@ -161,7 +168,7 @@ def _assign_in_a_cluster(
 # loses nothing in a reset, so it gets a new ID whenever there is doubt.
 
 
-def reset_banned_nodes(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> Set[Member]:
+def reset_banned_nodes(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> Set[Member]:
     """Plan a reset for members that are about to get their first slots under an ID that may be banned.
 
     Returns those members. They must get no slots and no `CLUSTER MEET` before the reset.
@@ -171,14 +178,14 @@ def reset_banned_nodes(state: ClusterState, shards: Sequence[Shard], builder: Ga
         node.member for shard, node in primaries if _may_be_banned(state, node) and _takes_slots(state, shards, shard)
     }
     for member in sorted(to_reset):
-        builder.do(ResetNode(member))
+        builder.add(ResetNode(member))
     return to_reset
 
 
 def _takes_slots(state: ClusterState, shards: Sequence[Shard], shard: Shard) -> bool:
     """Return whether the shard is about to get slots, by assignment or migration."""
     from_others = (
-        state.spec.may_move and not state.conflicts and state.target[shard.index] & union(state.owned.values())
+        state.spec.allow_migration and not state.conflicts and state.target[shard.index] & union(state.owned.values())
     )
     return bool(from_others or assignable(state, shards, shard))
 
@@ -198,7 +205,7 @@ def _may_be_banned(state: ClusterState, node: NodeView) -> bool:
 #
 # A target must be serving, be known to all nodes and, if replicas are configured, have one in sync. A new shard is
 # therefore completed before it gets slots, and a leaving shard is drained before it is removed. The replica is not
-# required if it cannot be scheduled until the leaving members are gone (`Spec.no_room`).
+# required if it cannot be scheduled until the leaving members are gone (`Spec.no_spare_capacity`).
 #
 # No node is a source and a target at the same time. A target raises its epoch, which overrides all older claims. If it
 # had just migrated slots away and not yet learned of their new owner, it would reclaim them without their keys.
@@ -231,7 +238,7 @@ class Transfer:
     begun: SlotSet
 
 
-def migrate_slots(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> None:
+def migrate_slots(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
     """Plan the migration of slots that are on the wrong live shard, and wait for running atomic migrations."""
     if state.conflicts:
         return
@@ -241,12 +248,12 @@ def migrate_slots(state: ClusterState, shards: Sequence[Shard], builder: Gathere
         for job in node.running_jobs:
             builder.wait(
                 node.member,
-                f"{counted(job.slots)} finish migrating to {state.view.member_of_id.get(job.other_id, 'a node')}",
+                f"{format_slots(job.slots)} finish migrating to {state.view.member_of_id.get(job.other_id, 'a node')}",
             )
-    if not state.spec.may_move:
+    if not state.spec.allow_migration:
         _block_on_misplaced_slots(transfers, builder)
         return
-    roles = Roles.of(state, builder)
+    roles = MigrationRoles.of(state, builder)
     # Started migrations go first, then the sources with the most excess slots.
     excess = {
         transfer.source.member: len(transfer.source.slots) - len(state.target[transfer.source.member.shard])
@@ -269,7 +276,7 @@ def migrate_slots(state: ClusterState, shards: Sequence[Shard], builder: Gathere
             state, _limit_swap(transfer, excess) if transfer.target.member in excess else transfer, builder
         )
         if step is not None:
-            builder.do(step)
+            builder.add(step)
 
 
 def _transfers(state: ClusterState, shards: Sequence[Shard]) -> Iterator[Transfer]:
@@ -283,12 +290,12 @@ def _transfers(state: ClusterState, shards: Sequence[Shard]) -> Iterator[Transfe
                 yield Transfer(source, target, slots, slots_in_transit(state, source, target) & slots)
 
 
-def _block_on_misplaced_slots(transfers: Sequence[Transfer], builder: Gathered[Action]) -> None:
+def _block_on_misplaced_slots(transfers: Sequence[Transfer], builder: PlanBuilder[Action]) -> None:
     if not transfers:
         return
     summary = ", ".join(f"{len(t.slots)} from {t.source.member} to {t.target.member}" for t in transfers[:4])
     more = f" and {len(transfers) - 4} more" if len(transfers) > 4 else ""
-    builder.refuse(
+    builder.block(
         f"{sum(len(t.slots) for t in transfers)} slots are not on their desired shard: {summary}{more}",
         "Run `pulumi up` to migrate them.",
         *dict.fromkeys(t.source.member for t in transfers),
@@ -315,10 +322,12 @@ def _target_not_ready(state: ClusterState, shards: Sequence[Shard], transfer: Tr
 
 def _frees_capacity(state: ClusterState, transfer: Transfer) -> bool:
     """Return whether the source must leave before the target's replicas, which are all missing, can be scheduled."""
-    if not state.spec.no_room or transfer.source.member.shard < state.spec.shards:
+    if not state.spec.no_spare_capacity or transfer.source.member.shard < state.spec.shards:
         return False
     members = state.spec.shard_members(transfer.target.member.shard)
-    return all(state.silent_for(member, PATIENCE_S) for member in members if member != transfer.target.member)
+    return all(
+        state.missing_for(member, MISSING_MEMBER_TIMEOUT_S) for member in members if member != transfer.target.member
+    )
 
 
 def _limit_swap(transfer: Transfer, excess: Mapping[Member, int]) -> Transfer:
@@ -327,11 +336,11 @@ def _limit_swap(transfer: Transfer, excess: Mapping[Member, int]) -> Transfer:
     return replace(transfer, slots=transfer.begun or transfer.slots.lowest(limit))
 
 
-def _migration_step(state: ClusterState, transfer: Transfer, builder: Gathered[Action]) -> Action | None:
+def _migration_step(state: ClusterState, transfer: Transfer, builder: PlanBuilder[Action]) -> Action | None:
     atomic = transfer.source.supports_atomic_migration and transfer.target.supports_atomic_migration
     method = state.spec.migration.method
     if method == "atomic" and not atomic:
-        builder.refuse(
+        builder.block(
             f"{transfer.source.member} and {transfer.target.member} cannot migrate slots atomically: that requires "
             f"Valkey 9.0, but they run {transfer.source.version} and {transfer.target.version}",
             "Set `migration: {method: auto}`, or upgrade first.",
@@ -350,7 +359,7 @@ def _migration_step(state: ClusterState, transfer: Transfer, builder: Gathered[A
 def _version_conflict(state: ClusterState, transfer: Transfer) -> Blocked | None:
     """Return `Blocked` if the source runs Valkey 9 or later and the older target cannot read its keys, else None.
 
-    An upgrade migrates no slots until the rollout has finished (`Spec.slots_stay`), so this happens only if the spec
+    An upgrade migrates no slots until the rollout has finished (`Spec.keep_slots`), so this happens only if the spec
     has the older version.
     """
     source, target = transfer.source, transfer.target
@@ -359,13 +368,14 @@ def _version_conflict(state: ClusterState, transfer: Transfer) -> Blocked | None
     return Blocked(
         f"{source.member} runs Valkey {source.version} and {target.member} runs {target.version}, which cannot "
         "read the keys of a newer server",
-        f'Run `pulumi up` with `version: "{line_of(source.version)}"` and `shards: {state.spec.shards}`. It upgrades '
+        f'Run `pulumi up` with `version: "{minor_version(source.version)}"` and `shards: {state.spec.shards}`. '
+        "It upgrades "
         "all members first and then migrates the slots.",
         (source.member, target.member),
     )
 
 
-def _atomic_step(transfer: Transfer, builder: Gathered[Action]) -> Action | None:
+def _atomic_step(transfer: Transfer, builder: PlanBuilder[Action]) -> Action | None:
     """Return the next atomic migration, or None if one to this target is running or none can start.
 
     The server rejects a migration while it has open slots. It also rejects slots that are part of another running
@@ -403,13 +413,13 @@ def _floor_power_of_two(count: int) -> int:
 
 
 def _key_by_key_step(state: ClusterState, transfer: Transfer, *, open_only: bool) -> Action:
-    """Return a `MoveKeys` step for the open slots and, unless `open_only` is set, a limited number of new ones."""
+    """Return a `MigrateKeys` step for the open slots and, unless `open_only` is set, a limited number of new ones."""
     source, target = transfer.source, transfer.target
     limit_by_keys = _floor_power_of_two(MAX_OPEN_KEYS * max(1, len(source.slots)) // max(1, source.keys))
     limit = min(MAX_OPEN_SLOTS, max(MIN_OPEN_SLOTS, limit_by_keys)) if target.slots else 1
     more = 0 if open_only else max(0, limit - len(transfer.begun))
     slots = transfer.begun | (transfer.slots - transfer.begun).lowest(more)
-    return MoveKeys(
+    return MigrateKeys(
         source.member,
         source.node_id,
         target.member,

@@ -8,28 +8,28 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer
 from valkeyctl.dataplane.cluster.apply import apply_all
-from valkeyctl.dataplane.cluster.migrate import weigh
+from valkeyctl.dataplane.cluster.migrate import measure_slots
 from valkeyctl.dataplane.cluster.observe import observe_over
-from valkeyctl.dataplane.cluster.plan import WAIT_FOR_BAN_EXPIRY, Plan, plan
+from valkeyctl.dataplane.cluster.plan import WAIT_FOR_BAN_EXPIRY, ClusterPlan, plan
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.model import Directory, Member, Spec, where
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.model import EndpointSource, Member, Spec, describe_endpoint
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
-from valkeyctl.dataplane.progress import MigrationProgress, Progress, told
+from valkeyctl.dataplane.progress import MigrationProgress, Progress, format_migration
 from valkeyctl.dataplane.reconcile import Deadline, Hooks, run
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
 from valkeyctl.dataplane.steps import (
     Action,
+    Announce,
+    ClusterSwitchover,
     CompletedStep,
-    Introduce,
+    ForceFailover,
+    Meet,
+    MigrateKeys,
     MigrateSlots,
-    MoveKeys,
-    Promote,
-    Remind,
-    Switchover,
     Wait,
-    counted,
+    format_slots,
     summarize_steps,
 )
 from valkeyctl.dataplane.view import Job, JobState, NodeView, Role, View
@@ -37,35 +37,42 @@ from valkeyctl.dataplane.view import Job, JobState, NodeView, Role, View
 RETRY_SUFFIX = " (retry: the previous attempt had no effect)"
 """The suffix for a repeated `CLUSTER FAILOVER`, which returns OK whether or not the failover later succeeds."""
 
-_REPORTED_ONCE = MoveKeys | Introduce | Remind
-"""Steps that repeat: `MoveKeys` runs in many passes, and MEETs are resent during a FORGET's 60 s ban."""
+_REPORTED_ONCE = MigrateKeys | Meet | Announce
+"""Steps that repeat: `MigrateKeys` runs in many passes, and MEETs are resent during a FORGET's 60 s ban."""
 
 
-def converge(
+def reconcile_cluster(
     spec: Spec,
-    directory: Directory,
+    directory: EndpointSource,
     dialer: Dialer,
     *,
     deadline_s: float,
     deadline: Deadline | None = None,
     progress: Callable[[Progress], None],
-    may_go_on: Callable[[], None],
+    check_interrupted: Callable[[], None],
     timeout_s: float = TIMEOUT_S,
     max_parallel: int = MAX_PARALLEL,
     missing_since: Mapping[Member, float] | None = None,
-    decide: Callable[[Spec, View], Plan] = plan,
+    planner: Callable[[Spec, View], ClusterPlan] = plan,
 ) -> View:
     """Reconcile a cluster to the desired state and return the final observation.
 
-    `directory` and `missing_since` are passed to `MemberTracker`, and `decide` is the planner. `deadline` is extended
+    `directory` and `missing_since` are passed to `MemberTracker`, and `planner` is the planner. `deadline` is extended
     while slots migrate. See `dataplane.reconcile.run` for the other arguments and the errors.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=max_parallel) as pool:
         members = MemberTracker[NodeView](
             directory, lambda at: observe_over(pool, spec, at).outcomes, missing_since=missing_since
         )
-        work = _ClusterReconciler(spec, pool, members, NewNodeTracker(ping_cycle_s(spec)), decide, deadline)
-        return run(work, deadline_s=deadline_s, deadline=deadline, progress=progress, may_go_on=may_go_on, hooks=work)
+        work = _ClusterReconciler(spec, pool, members, NewNodeTracker(ping_cycle_s(spec)), planner, deadline)
+        return run(
+            work,
+            deadline_s=deadline_s,
+            deadline=deadline,
+            progress=progress,
+            check_interrupted=check_interrupted,
+            hooks=work,
+        )
 
 
 @dataclass
@@ -76,7 +83,7 @@ class _ClusterReconciler(Hooks[View, Action]):
     pool: ConnectionPool
     members: MemberTracker[NodeView]
     new_nodes: NewNodeTracker
-    planner: Callable[[Spec, View], Plan]
+    planner: Callable[[Spec, View], ClusterPlan]
     deadline: Deadline | None
     _migration: MigrationProgress = field(default_factory=MigrationProgress)
     _started_migrations: set[MigrateSlots] = field(default_factory=set[MigrateSlots])
@@ -88,17 +95,17 @@ class _ClusterReconciler(Hooks[View, Action]):
     def name(self) -> str:
         return self.spec.instance
 
-    def look(self) -> View:
-        view = View(self.new_nodes.mark(self.members.look()))
+    def observe(self) -> View:
+        view = View(self.new_nodes.mark(self.members.observe()))
         if self.deadline is not None:
-            self.deadline.see(view)
+            self.deadline.extend_on_progress(view)
         return view
 
-    def decide(self, view: View) -> Plan:
+    def plan(self, view: View) -> ClusterPlan:
         return self.planner(self.spec, view)
 
-    def carry_out(self, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
-        if any(isinstance(step, MigrateSlots | MoveKeys) for step in todo):
+    def apply(self, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
+        if any(isinstance(step, MigrateSlots | MigrateKeys) for step in todo):
             self._migration.begin()
         self._started_migrations |= {step for step in todo if isinstance(step, MigrateSlots)}
         return apply_all(self.pool, todo, self.members.endpoints)
@@ -124,23 +131,23 @@ class _ClusterReconciler(Hooks[View, Action]):
                 if (step.member, step.to_id, step.slots) == (node.member, job.other_id, job.slots):
                     yield step, _migration_error(node, job, view)
 
-    def after_plan(self, next_plan: Plan, view: View) -> str:
+    def after_plan(self, next_plan: ClusterPlan, view: View) -> str:
         """Update the migration progress, and measure the remaining slots once if the migration is slow."""
         migration = self._migration
-        left = next_plan.slots_to_migrate if isinstance(next_plan, Round) else EMPTY
+        left = next_plan.slots_to_migrate if isinstance(next_plan, Steps) else EMPTY
         finished = not left and migration.line() and self._are_on_target(migration.all, view)
-        message = told(migration.all, EMPTY, migration.weight, 0.0) if finished else ""
-        migration.see(left, moving=any(node.is_migrating_slots for node in view.nodes.values()))
+        message = format_migration(migration.all, EMPTY, migration.sizes, 0.0) if finished else ""
+        migration.update(left, moving=any(node.is_migrating_slots for node in view.nodes.values()))
         if migration.should_measure:
             outgoing = {member: node.slots & left for member, node in view.nodes.items() if node.slots.bits & left.bits}
-            migration.weight = weigh(self.pool, outgoing, self.members.endpoints)
+            migration.sizes = measure_slots(self.pool, outgoing, self.members.endpoints)
         return message
 
     def records(self, applied: Sequence[Action], view: View) -> tuple[CompletedStep, ...]:
         """Return the records of the applied steps. A repeated failover is marked, so it does not read as a success."""
         self._pending_failovers = {step for step in self._pending_failovers if not _is_primary(step.member, view)}
         retried = [step for step in applied if step in self._pending_failovers]
-        self._pending_failovers |= {step for step in applied if isinstance(step, Promote | Switchover)}
+        self._pending_failovers |= {step for step in applied if isinstance(step, ForceFailover | ClusterSwitchover)}
         repeating = summarize_steps(step for step in applied if isinstance(step, _REPORTED_ONCE))
         unreported = [record for record in repeating if record.message not in self._reported]
         self._reported |= {record.message for record in unreported}
@@ -172,10 +179,12 @@ def _is_primary(member: Member, view: View) -> bool:
     return node is not None and node.role is Role.PRIMARY
 
 
-def _migration_error(source: NodeView, job: Job, view: View) -> errors.ErrorReply:
+def _migration_error(source: NodeView, job: Job, view: View) -> errors.ReplyError:
     """Return the error of a failed migration with both nodes' messages, because often only the target has the cause."""
     messages = [job.message]
     target = view.nodes.get(view.member_of_id.get(job.other_id, Member(-1, -1)))
     messages += [other.message for other in target.jobs if other.name == job.name] if target is not None else []
     cause = "; ".join(dict.fromkeys(message.rstrip(".") for message in messages if message)) or "it was canceled"
-    return errors.ErrorReply(f"the migration of {counted(job.slots)} failed", where=where(source.endpoint), cause=cause)
+    return errors.ReplyError(
+        f"the migration of {format_slots(job.slots)} failed", where=describe_endpoint(source.endpoint), cause=cause
+    )

@@ -9,27 +9,35 @@ from valkeyctl.dataplane.cluster.membership import knows
 from valkeyctl.dataplane.cluster.shards import Shard, has_copy, starts_election
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.info import trouble_of_heir
+from valkeyctl.dataplane.info import candidate_disk_problem
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Gathered
+from valkeyctl.dataplane.plan import PlanBuilder
 from valkeyctl.dataplane.slots import SlotSet, union
-from valkeyctl.dataplane.steps import Action, Detach, Promote, Remind, Replicate, Switchover, TakeOver
+from valkeyctl.dataplane.steps import (
+    Action,
+    Announce,
+    ClusterReplicate,
+    ClusterSwitchover,
+    Detach,
+    ForceFailover,
+    TakeOver,
+)
 from valkeyctl.dataplane.view import NodeView, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Replication: attach every other member to its shard's primary, without discarding data that only it may hold.
 
-MOST_LAG_BYTES = 1 << 20
+MAX_LAG_BYTES = 1 << 20
 """The maximum lag of a replica that counts as in sync. It allows for the writes in flight under load."""
 
 
-def attach_replicas(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> None:
+def attach_replicas(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
     """Plan `CLUSTER REPLICATE`, wait for synchronization, and find a primary for each shard that has none."""
     for shard in shards:
-        if shard.heirs:
+        if shard.candidates:
             _plan_failover(state, shard, builder)
         if shard.primary is None:
-            if not shard.heirs and not shard.waits_for and shard.problem is None:
+            if not shard.candidates and not shard.waits_for and shard.problem is None:
                 _detach_a_replica(state, shard, builder)
             continue
         for node in shard.nodes:
@@ -43,20 +51,20 @@ def lag_bytes(replica: NodeView, primary: NodeView) -> int:
 
 
 def in_sync(replica: NodeView, primary: NodeView) -> bool:
-    """Return whether `replica` replicates `primary` with its link up and a lag of at most `MOST_LAG_BYTES`."""
+    """Return whether `replica` replicates `primary` with its link up and a lag of at most `MAX_LAG_BYTES`."""
     link = replica.link
     follows = replica.primary_id == primary.node_id and link is not None and link.up and not link.syncing
-    return follows and lag_bytes(replica, primary) <= MOST_LAG_BYTES
+    return follows and lag_bytes(replica, primary) <= MAX_LAG_BYTES
 
 
-def _attach(state: ClusterState, node: NodeView, primary: NodeView, builder: Gathered[Action]) -> None:
+def _attach(state: ClusterState, node: NodeView, primary: NodeView, builder: PlanBuilder[Action]) -> None:
     if node.primary_id == primary.node_id:
         if not in_sync(node, primary):
             builder.wait(node.member, f"it is in sync with {primary.member}", WaitReason.REPLICA_SYNC)
     elif node.role is Role.PRIMARY and node.slots:
         builder.wait(node.member, f"it learns that {primary.member} has taken over its slots")
     elif node.role is Role.PRIMARY and node.keys:
-        builder.refuse(
+        builder.block(
             f"{node.member} is a primary without slots and holds {node.keys} keys; "
             f"{primary.member} owns its shard's slots",
             f"Back up the keys if you need them, and then run FLUSHALL on {node.endpoint.pod}.",
@@ -64,8 +72,8 @@ def _attach(state: ClusterState, node: NodeView, primary: NodeView, builder: Gat
         )
     elif node.primary_id in state.lost:
         builder.symptom(node.member, "its lost primary is replaced: it may have the only copy of the data")
-    elif node.primary_id in state.ghost_of_id and node.keys and not primary.keys:
-        builder.refuse(
+    elif node.primary_id in state.stale_by_id and node.keys and not primary.keys:
+        builder.block(
             f"{node.member} holds {node.keys} keys of a primary that is gone; {primary.member}, which owns the slots, "
             "holds none",
             f"Back up the keys if you need them, and then run CLUSTER RESET on {node.endpoint.pod}.",
@@ -75,7 +83,7 @@ def _attach(state: ClusterState, node: NodeView, primary: NodeView, builder: Gat
         _replicate(state, node, primary, builder)
 
 
-def _replicate(state: ClusterState, node: NodeView, primary: NodeView, builder: Gathered[Action]) -> None:
+def _replicate(state: ClusterState, node: NodeView, primary: NodeView, builder: PlanBuilder[Action]) -> None:
     peer = node.peers.get(primary.node_id)
     if peer is None or peer.handshake or peer.role is not Role.PRIMARY:
         builder.wait(node.member, f"it lists {primary.member} as a primary")
@@ -84,10 +92,10 @@ def _replicate(state: ClusterState, node: NodeView, primary: NodeView, builder: 
         # other shards own all its target slots, there is no such member, and it needs a replica before they migrate.
         builder.symptom(node.member, f"{primary.member} owns slots")
     else:
-        builder.do(Replicate(node.member, primary.member, primary.node_id))
+        builder.add(ClusterReplicate(node.member, primary.member, primary.node_id))
 
 
-def _plan_failover(state: ClusterState, shard: Shard, builder: Gathered[Action]) -> None:
+def _plan_failover(state: ClusterState, shard: Shard, builder: PlanBuilder[Action]) -> None:
     """Plan a forced failover if no replica will start an election, or a takeover if the user's setting allows it.
 
     A replica starts no election if it has not connected to its primary since it restarted, or lost the link too long
@@ -96,21 +104,25 @@ def _plan_failover(state: ClusterState, shard: Shard, builder: Gathered[Action])
     """
     if shard.problem is not None:
         return
-    best = best_failover_candidate(shard.heirs)
+    best = best_failover_candidate(shard.candidates)
     if shard.takeover:
-        builder.do(TakeOver(best.member))
+        builder.add(TakeOver(best.member))
         return
     after_s = state.spec.takeover_after_s
     missing = [member for member in state.spec.shard_members(shard.index) if member in state.view.missing]
     if not missing:
-        leave_to_server = any(starts_election(state, candidate) for candidate in shard.heirs)
+        leave_to_server = any(starts_election(state, candidate) for candidate in shard.candidates)
     else:
-        leave_to_server = after_s is None or not all(state.silent_for(member, after_s) for member in missing)
-    if leave_to_server or not state.majority_reachable or len({candidate.primary_id for candidate in shard.heirs}) != 1:
+        leave_to_server = after_s is None or not all(state.missing_for(member, after_s) for member in missing)
+    if (
+        leave_to_server
+        or not state.majority_reachable
+        or len({candidate.primary_id for candidate in shard.candidates}) != 1
+    ):
         return
     voters = [state.nodes[member] for member in state.owned]
     if voters and all(knows(voter, best) and knows(best, voter) for voter in voters):
-        builder.do(Promote(best.member))
+        builder.add(ForceFailover(best.member))
 
 
 def best_failover_candidate(candidates: Sequence[NodeView]) -> NodeView:
@@ -118,7 +130,7 @@ def best_failover_candidate(candidates: Sequence[NodeView]) -> NodeView:
     return failover_target(candidates, lambda node: Candidate(node.member, node.offset, keys=node.keys))
 
 
-def _detach_a_replica(state: ClusterState, shard: Shard, builder: Gathered[Action]) -> None:
+def _detach_a_replica(state: ClusterState, shard: Shard, builder: PlanBuilder[Action]) -> None:
     """Detach one member of a shard whose members all replicate nodes of other shards, so that it becomes a primary.
 
     Only a member that has no data or is in sync with a reachable primary is detached.
@@ -129,7 +141,7 @@ def _detach_a_replica(state: ClusterState, shard: Shard, builder: Gathered[Actio
         upstream = state.view.member_of_id.get(node.primary_id)
         copied = upstream is not None and in_sync(node, state.view.nodes[upstream])
         if copied or not has_copy(node):
-            builder.do(Detach(node.member))
+            builder.add(Detach(node.member))
             return
     for node in shard.nodes[:1]:
         builder.wait(node.member, "it is in sync with its current primary", WaitReason.REPLICA_SYNC)
@@ -149,7 +161,7 @@ def _detach_a_replica(state: ClusterState, shard: Shard, builder: Gathered[Actio
 
 
 def gossip_allows_migration(
-    state: ClusterState, source: NodeView, target: NodeView, slots: SlotSet, builder: Gathered[Action]
+    state: ClusterState, source: NodeView, target: NodeView, slots: SlotSet, builder: PlanBuilder[Action]
 ) -> bool:
     """Return whether gossip has converged enough to migrate `slots`. If not, plan the missing announcement."""
     peer = target.peers.get(source.node_id)
@@ -168,7 +180,7 @@ def gossip_allows_migration(
 
 
 def gossip_allows_switchover(
-    state: ClusterState, primary: NodeView, candidate: NodeView, builder: Gathered[Action]
+    state: ClusterState, primary: NodeView, candidate: NodeView, builder: PlanBuilder[Action]
 ) -> bool:
     """Return whether the primary and a majority of the voters know `candidate` as its replica.
 
@@ -189,11 +201,11 @@ def _sees_as_replica(node: NodeView, candidate: NodeView, primary: NodeView) -> 
     return peer is not None and peer.role is Role.REPLICA and peer.primary_id == primary.node_id
 
 
-def _announce(sender: NodeView, other: NodeView, builder: Gathered[Action]) -> None:
-    """Plan a `Remind` from `sender` to `other`, since the next regular ping may take half the node timeout."""
-    step = Remind(sender.member, other.member)
+def _announce(sender: NodeView, other: NodeView, builder: PlanBuilder[Action]) -> None:
+    """Plan a `Announce` from `sender` to `other`, since the next regular ping may take half the node timeout."""
+    step = Announce(sender.member, other.member)
     if knows(sender, other) and knows(other, sender) and step not in builder.actions:
-        builder.do(step)
+        builder.add(step)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -204,7 +216,7 @@ def _announce(sender: NodeView, other: NodeView, builder: Gathered[Action]) -> N
 # elections may need a retry, during which both primaries pause writes.
 
 
-def hand_over(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Action]) -> None:
+def plan_switchovers(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
     """Plan a switchover to the members in `Spec.primaries`, one per pass and only if no other action is planned."""
     busy = bool(builder.actions)
     for shard in shards:
@@ -213,18 +225,20 @@ def hand_over(state: ClusterState, shards: Sequence[Shard], builder: Gathered[Ac
             continue
         wanted = Member(shard.index, ordinal)
         candidate = state.nodes.get(wanted)
-        if not busy and candidate is not None and can_hand_over(state, shards, primary, candidate):
+        if not busy and candidate is not None and can_switch_over(state, shards, primary, candidate):
             busy = start_switchover(state, primary, candidate, builder)
         else:
-            disk_problem = "" if candidate is None else trouble_of_heir(candidate.disk_trouble, primary.disk_trouble)
+            disk_problem = (
+                "" if candidate is None else candidate_disk_problem(candidate.disk_problem, primary.disk_problem)
+            )
             why = f" ({disk_problem})" if disk_problem else ""
             builder.symptom(wanted, f"it is ready for a switchover from {primary.member}{why}")
 
 
-def start_switchover(state: ClusterState, primary: NodeView, candidate: NodeView, builder: Gathered[Action]) -> bool:
+def start_switchover(state: ClusterState, primary: NodeView, candidate: NodeView, builder: PlanBuilder[Action]) -> bool:
     """Plan a switchover to `candidate` and return True, or plan the announcements that it needs and return False."""
     if gossip_allows_switchover(state, primary, candidate, builder):
-        builder.do(Switchover(candidate.member, primary.member))
+        builder.add(ClusterSwitchover(candidate.member, primary.member))
         return True
     builder.symptom(candidate.member, f"the primaries learn that it replicates {primary.member}")
     return False
@@ -236,20 +250,20 @@ def owner_of(state: ClusterState, shard: Shard) -> NodeView | None:
     return owners[0] if len(owners) == 1 and shard.primary is owners[0] else None
 
 
-def is_fit(candidate: NodeView, primary: NodeView) -> bool:
+def is_eligible(candidate: NodeView, primary: NodeView) -> bool:
     """Return whether `candidate` is in sync and has no disk problem, unless the primary has one too."""
-    return in_sync(candidate, primary) and not trouble_of_heir(candidate.disk_trouble, primary.disk_trouble)
+    return in_sync(candidate, primary) and not candidate_disk_problem(candidate.disk_problem, primary.disk_problem)
 
 
-def can_hand_over(state: ClusterState, shards: Sequence[Shard], primary: NodeView, candidate: NodeView) -> bool:
+def can_switch_over(state: ClusterState, shards: Sequence[Shard], primary: NodeView, candidate: NodeView) -> bool:
     """Return whether a switchover from `primary` to `candidate` can succeed now without disturbing other operations.
 
     It cannot while any failover is pending (a voter has one vote per epoch), while the shard is migrating slots, or
     before a majority of the voters has a link to the candidate.
     """
-    if any(shard.heirs for shard in shards) or not state.majority_reachable:
+    if any(shard.candidates for shard in shards) or not state.majority_reachable:
         return False
-    if not is_fit(candidate, primary) or not (knows(candidate, primary) and knows(primary, candidate)):
+    if not is_eligible(candidate, primary) or not (knows(candidate, primary) and knows(primary, candidate)):
         return False
     if primary.is_migrating_slots or any(node.migrating or node.importing for node in (primary, candidate)):
         return False

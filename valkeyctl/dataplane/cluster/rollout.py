@@ -6,14 +6,20 @@ from dataclasses import replace
 
 from valkeyctl.dataplane.candidates import Candidate, switchover_target
 from valkeyctl.dataplane.cluster.membership import announce_slots
-from valkeyctl.dataplane.cluster.plan import Plan, plan
-from valkeyctl.dataplane.cluster.replicas import can_hand_over, hand_over, is_fit, owner_of, start_switchover
+from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
+from valkeyctl.dataplane.cluster.replicas import (
+    can_switch_over,
+    is_eligible,
+    owner_of,
+    plan_switchovers,
+    start_switchover,
+)
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.info import line_of
+from valkeyctl.dataplane.info import minor_version
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done, Gathered, Round
+from valkeyctl.dataplane.plan import Done, PlanBuilder, Steps
 from valkeyctl.dataplane.steps import Action
 from valkeyctl.dataplane.view import NodeView, View
 
@@ -21,24 +27,24 @@ from valkeyctl.dataplane.view import NodeView, View
 # Switchover planners for use while the agents' reconcile is suspended. The caller is responsible for other repairs.
 
 
-def plan_roles(spec: Spec, view: View) -> Plan:
+def plan_roles(spec: Spec, view: View) -> ClusterPlan:
     """Plan the switchovers to the members in `spec.primaries`, until every node knows the new primaries. Pure.
 
     Does not wait for the former primary to resynchronize, because it may be unable to replicate a newer version.
     """
     state = ClusterState(spec, view)
     shards = decide_shards(state)
-    builder = Gathered[Action]()
-    hand_over(state, shards, builder)
+    builder = PlanBuilder[Action]()
+    plan_switchovers(state, shards, builder)
     for shard in shards:
         if shard.index in spec.primaries and owner_of(state, shard) is None and not owns_nothing(state, shard):
             builder.wait(Member(shard.index, 0), f"shard {shard.index} has exactly one reachable primary")
     announce_slots(state, shards, builder)
     waits = (*builder.waits, *builder.symptoms)
-    return Round(tuple(builder.actions), waits) if builder.actions or waits else Done()
+    return Steps(tuple(builder.actions), waits) if builder.actions or waits else Done()
 
 
-def plan_retreat(spec: Spec, view: View, *, keep: int) -> Plan:
+def plan_scale_in(spec: Spec, view: View, *, keep: int) -> ClusterPlan:
     """Plan the switchovers before a scale-in, so that every primary has an ordinal below `keep`. Pure.
 
     `spec` must include the members that will be removed. A shard whose primary is unknown is waited for, because that
@@ -47,15 +53,15 @@ def plan_retreat(spec: Spec, view: View, *, keep: int) -> Plan:
     """
     state = ClusterState(spec, view)
     shards = decide_shards(state)
-    builder = Gathered[Action]()
+    builder = PlanBuilder[Action]()
     for shard in shards:
         _plan_shard_scale_in(state, shards, shard, keep, builder)
     waits = (*builder.waits, *builder.symptoms)
     if builder.actions or not waits:
-        return Round(tuple(builder.actions), waits) if builder.actions else Done()
+        return Steps(tuple(builder.actions), waits) if builder.actions else Done()
     # It is unknown here whether there are PVCs. Assume so, so that re-forming an empty cluster needs `allowDataLoss`.
-    repair = plan(replace(spec, slots_stay=True, persistent=True), view)
-    return Round(repair.actions if isinstance(repair, Round) else (), waits)
+    repair = plan(replace(spec, keep_slots=True, persistent=True), view)
+    return Steps(repair.actions if isinstance(repair, Steps) else (), waits)
 
 
 def leaving_primaries(spec: Spec, view: View, *, keep: int) -> tuple[NodeView, ...]:
@@ -66,7 +72,7 @@ def leaving_primaries(spec: Spec, view: View, *, keep: int) -> tuple[NodeView, .
 
 
 def _plan_shard_scale_in(
-    state: ClusterState, shards: tuple[Shard, ...], shard: Shard, keep: int, builder: Gathered[Action]
+    state: ClusterState, shards: tuple[Shard, ...], shard: Shard, keep: int, builder: PlanBuilder[Action]
 ) -> None:
     primary = owner_of(state, shard)
     first = Member(shard.index, 0)
@@ -79,7 +85,7 @@ def _plan_shard_scale_in(
             if node.member.ordinal >= keep and node.slots:
                 builder.wait(node.member, f"it learns that {primary.member} has taken over")
         return
-    candidates = [node for node in shard.nodes if node.member.ordinal < keep and is_fit(node, primary)]
+    candidates = [node for node in shard.nodes if node.member.ordinal < keep and is_eligible(node, primary)]
     best = switchover_target(
         candidates, lambda node: Candidate(node.member, node.offset), primary_offset=primary.offset
     )
@@ -89,7 +95,7 @@ def _plan_shard_scale_in(
             f"a remaining member with a healthy disk is in sync with {primary.member}, which is being removed",
             WaitReason.REPLICA_SYNC,
         )
-    elif not builder.actions and can_hand_over(state, shards, primary, best):
+    elif not builder.actions and can_switch_over(state, shards, primary, best):
         start_switchover(state, primary, best, builder)
     else:
         builder.wait(best.member, f"it is ready for a switchover from {primary.member}, which is being removed")
@@ -99,11 +105,11 @@ def _plan_shard_scale_in(
 # The interim spec while a rollout is pending and the servers run different minor versions.
 
 
-def upgraded_first(spec: Spec, view: View, *, outdated: bool) -> Spec:
-    """Return the spec, with `slots_stay` set if Pods are `outdated` and the servers run different minor versions.
+def defer_migration_until_upgraded(spec: Spec, view: View, *, outdated: bool) -> Spec:
+    """Return the spec, with `keep_slots` set if Pods are `outdated` and the servers run different minor versions.
 
     Slots cannot migrate back from a newer server to an older one. Upgrading all members first keeps every later layout
     reachable.
     """
-    minor_versions = {line_of(node.version) for node in view.nodes.values()}
-    return replace(spec, slots_stay=True) if outdated and len(minor_versions) > 1 else spec
+    minor_versions = {minor_version(node.version) for node in view.nodes.values()}
+    return replace(spec, keep_slots=True) if outdated and len(minor_versions) > 1 else spec

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 
-from valkeyctl.dataplane.cluster.state import ClusterState, Kind, StaleNode
+from valkeyctl.dataplane.cluster.state import ClusterState, StaleKind, StaleNode
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Blocked
 from valkeyctl.dataplane.view import NodeView, Outcome, Role
@@ -109,7 +109,7 @@ def _union(ids: Iterable[Set[str]]) -> frozenset[str]:
 # ----------------------------------------------------------------------------------------------------------------------
 # Determination of each shard's primary from the observed state. Ordinals only break ties.
 
-CONSENT = "`allowDataLoss: true` for the instance to assign the slots to empty nodes."
+ALLOW_DATA_LOSS_HINT = "`allowDataLoss: true` for the instance to assign the slots to empty nodes."
 PING_PERIOD_S = 10.0
 """The default of `repl-ping-replica-period`: how often a primary pings its replicas."""
 
@@ -123,9 +123,9 @@ class Shard:
         primary: The node that owns the shard's slots or is to get them, or None if that is undecided.
         waits_for: The event that will decide the primary, for display.
         problem: Why the primary cannot be decided without the user.
-        heirs: The failover candidates: replicas with a copy of a lost primary's data.
+        candidates: The failover candidates: replicas with a copy of a lost primary's data.
         takeover: A candidate is to take over without an election, as the user's `takeover` setting allows.
-        given_up: The IDs of lost owners that have no candidate and whose slots may be reassigned.
+        abandoned_ids: The IDs of lost owners that have no candidate and whose slots may be reassigned.
     """
 
     index: int
@@ -133,9 +133,9 @@ class Shard:
     primary: NodeView | None = None
     waits_for: str = ""
     problem: Blocked | None = None
-    heirs: tuple[NodeView, ...] = ()
+    candidates: tuple[NodeView, ...] = ()
     takeover: bool = False
-    given_up: frozenset[str] = frozenset()
+    abandoned_ids: frozenset[str] = frozenset()
 
 
 def has_copy(node: NodeView) -> bool:
@@ -172,34 +172,34 @@ def decide_shards(state: ClusterState) -> tuple[Shard, ...]:
 def _decide(state: ClusterState, index: int) -> Shard:
     nodes = tuple(state.nodes[m] for m in state.spec.shard_members(index) if m in state.nodes)
     owners = [node for node in nodes if node.member in state.owned]
-    lost = [state.ghost_of_id[node_id] for node_id, shard in state.shard_of_stale.items() if shard == index]
+    lost = [state.stale_by_id[node_id] for node_id, shard in state.shard_of_stale.items() if shard == index]
     obstacles = {stale.node_id: _reassignment_obstacle(state, index, nodes, stale) for stale in lost}
     given_up = frozenset(node_id for node_id, undecided in obstacles.items() if undecided is None)
     undecided = next((undecided for undecided in obstacles.values() if undecided is not None), None)
     if owners:
         primary = max(owners, key=lambda n: (n.keys, len(state.owned[n.member]), -n.member.ordinal))
-        return replace(undecided or Shard(index, nodes), primary=primary, given_up=given_up)
+        return replace(undecided or Shard(index, nodes), primary=primary, abandoned_ids=given_up)
     if undecided is not None:
         return undecided
     importers = tuple(node for node in nodes if state.has_first_keys(node))
     if importers:
-        return _with_candidates(state, index, nodes, state.ghost_of_id[importers[0].primary_id], importers)
+        return _with_candidates(state, index, nodes, state.stale_by_id[importers[0].primary_id], importers)
     replica_counts = _replica_counts(state)
     primaries = [node for node in nodes if node.role is Role.PRIMARY]
     primary = max(primaries, key=lambda n: (n.keys, replica_counts.get(n.node_id, 0), -n.member.ordinal), default=None)
-    return Shard(index, nodes, primary, given_up=given_up)
+    return Shard(index, nodes, primary, abandoned_ids=given_up)
 
 
 def _reassignment_obstacle(
     state: ClusterState, index: int, nodes: tuple[NodeView, ...], stale: StaleNode
 ) -> Shard | None:
     """Return the shard state that prevents reassigning a lost owner's slots, or None if they may be reassigned."""
-    if stale.kind is Kind.UNDECLARED:
+    if stale.kind is StaleKind.UNDECLARED:
         if stale.seen_alive:
             return Shard(index, nodes, problem=_slots_on_undeclared(state, stale))
         hint = f"to restore it, set {_setting_to_restore(state, stale)}"
         return Shard(index, nodes, waits_for=f"{stale} is marked as failed; {hint}")
-    if stale.kind is Kind.AWAY and stale.seen_alive:
+    if stale.kind is StaleKind.AWAY and stale.seen_alive:
         return Shard(index, nodes, waits_for=f"{stale} responds; the other nodes can reach it")
     candidates = tuple(n for n in state.nodes.values() if n.primary_id == stale.node_id and has_copy(n))
     if candidates:
@@ -221,27 +221,27 @@ def _with_candidates(
         recently_missing = [
             m
             for m in state.spec.shard_members(index)
-            if m in state.view.missing and not state.silent_for(m, after_s or 0)
+            if m in state.view.missing and not state.missing_for(m, after_s or 0)
         ]
         waits_for = (
             f"{recently_missing[0]} returns; it may have newer data"
             if recently_missing
             else f"{names} takes over from {stale}"
         )
-        return Shard(index, nodes, waits_for=waits_for, heirs=heirs, takeover=not recently_missing)
+        return Shard(index, nodes, waits_for=waits_for, candidates=heirs, takeover=not recently_missing)
     if not state.majority_possible:
-        return Shard(index, nodes, problem=_no_majority(state, stale), heirs=heirs)
+        return Shard(index, nodes, problem=_no_majority(state, stale), candidates=heirs)
     if state.majority_reachable:
         away = any(member in state.view.missing for member in state.spec.shard_members(index))
         if not away or any(starts_election(state, candidate) for candidate in heirs):
-            return Shard(index, nodes, waits_for=f"{names} takes over from {stale}", heirs=heirs)
+            return Shard(index, nodes, waits_for=f"{names} takes over from {stale}", candidates=heirs)
         # A missing member may have newer data, so a forced failover requires the user's `takeover` setting.
         too_old = f"{names} has been disconnected too long to start an election"
         waits_for = f"{stale} returns; {too_old}; {_takeover_hint(after_s)}"
-        return Shard(index, nodes, waits_for=waits_for, heirs=heirs)
+        return Shard(index, nodes, waits_for=waits_for, candidates=heirs)
     elected = f"a majority of the primaries returns and elects {names} to replace {stale}"
     waits_for = f"{elected}; {_takeover_hint(after_s, ' without a majority')}"
-    return Shard(index, nodes, waits_for=waits_for, heirs=heirs)
+    return Shard(index, nodes, waits_for=waits_for, candidates=heirs)
 
 
 def _takeover_hint(after_s: float | None, qualifier: str = "") -> str:
@@ -253,9 +253,9 @@ def _takeover_hint(after_s: float | None, qualifier: str = "") -> str:
 
 def _possible_recovery(state: ClusterState, stale: StaleNode) -> str:
     """Describe what may still bring back a lost owner or a copy of its data, or return "" if nothing can."""
-    if stale.kind is Kind.AWAY:
+    if stale.kind is StaleKind.AWAY:
         return f"{stale} returns; no replica with its data is reachable"
-    away = [g for g in state.stale_nodes if g.kind is Kind.AWAY and _replicates(g, stale)]
+    away = [g for g in state.stale_nodes if g.kind is StaleKind.AWAY and _replicates(g, stale)]
     if away:
         return f"{away[0]} returns; it may have the only copy of the data of {stale}"
     # The member with its name has a new ID, but the old node may be alive until its peers detect a failure.
@@ -284,13 +284,13 @@ def _slots_on_undeclared(state: ClusterState, stale: StaleNode) -> Blocked:
 def _setting_to_restore(state: ClusterState, stale: StaleNode) -> str:
     """Return the setting that would bring back a lost owner with its PVC, or "" if it is already in the spec."""
     member = stale.member
-    if member is None or member in state.spec.everybody:
+    if member is None or member in state.spec.all_members:
         return ""
     return f"`shards: {member.shard + 1}`" if member.shard >= state.spec.shards else f"`replicas: {member.ordinal}`"
 
 
 def _no_majority(state: ClusterState, stale: StaleNode) -> Blocked:
-    gone = sum(1 for node_id in state.lost if state.ghost_of_id[node_id].kind is Kind.GONE)
+    gone = sum(1 for node_id in state.lost if state.stale_by_id[node_id].kind is StaleKind.GONE)
     return Blocked(
         f"{gone} of {len(state.voter_ids)} primaries are permanently gone, so no majority can elect a replacement "
         f"for {stale}",
@@ -300,7 +300,7 @@ def _no_majority(state: ClusterState, stale: StaleNode) -> Blocked:
 
 
 def recovery_hint(state: ClusterState) -> str:
-    """Return the start of the remedy for lost data, which `CONSENT` completes. Only PVCs allow recovery."""
+    """Return the remedy for lost data, without `ALLOW_DATA_LOSS_HINT`. Only PVCs allow recovery."""
     return "Restore a Pod of the shard with its volume, or set" if state.spec.persistent else "Set"
 
 
@@ -310,6 +310,6 @@ def _data_gone(state: ClusterState, stale: StaleNode) -> Blocked:
     remedy = f"Set {undeclared} again to restore it from its volume, or set" if undeclared else recovery_hint(state)
     return Blocked(
         f"{where}{stale} and every copy of its data are gone; slots {state.lost[stale.node_id]} have no owner",
-        f"{remedy} {CONSENT}",
+        f"{remedy} {ALLOW_DATA_LOSS_HINT}",
         state.spec.shard_members(shard),
     )

@@ -10,7 +10,17 @@ from functools import cached_property
 
 from valkeyctl.dataplane.model import Member, Spec, member_of_host
 from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet, planned_layout, slots_moved, union
-from valkeyctl.dataplane.view import Absent, JobState, NodeView, Outcome, Peer, Role, Unreachable, View, Why
+from valkeyctl.dataplane.view import (
+    Absent,
+    JobState,
+    NodeView,
+    Outcome,
+    Peer,
+    Role,
+    Unreachable,
+    UnreachableReason,
+    View,
+)
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Stale nodes: entries in CLUSTER NODES that match no member that responded.
@@ -19,7 +29,7 @@ from valkeyctl.dataplane.view import Absent, JobState, NodeView, Outcome, Peer, 
 # permanently gone is forgotten, and a foreign node blocks the reconcile.
 
 
-class Kind(Enum):
+class StaleKind(Enum):
     """The relation of a stale node to the instance."""
 
     AWAY = auto()
@@ -45,7 +55,7 @@ class StaleNode:
     """
 
     node_id: str
-    kind: Kind
+    kind: StaleKind
     member: Member | None
     entries: Mapping[Member, Peer]
 
@@ -100,21 +110,21 @@ def _classify(spec: Spec, view: View, node_id: str, entries: Mapping[Member, Pee
     if member is not None and member in view.outcomes:
         kind = _kind_of_member(view.outcomes[member], node_id)
     elif member is not None:
-        kind = Kind.GONE if _is_dead(list(entries.values())) else Kind.UNDECLARED
+        kind = StaleKind.GONE if _is_dead(list(entries.values())) else StaleKind.UNDECLARED
     else:
         kind = _kind_of_nameless(view, list(entries.values())) if not host else _kind_of_other(list(entries.values()))
     return StaleNode(node_id, kind, member, entries)
 
 
-def _kind_of_member(outcome: Outcome, node_id: str) -> Kind:
+def _kind_of_member(outcome: Outcome, node_id: str) -> StaleKind:
     """Classify a node that has a member's name. It is gone if that member now reports a different ID."""
     if isinstance(outcome, NodeView):
-        return Kind.GONE
+        return StaleKind.GONE
     replaced = isinstance(outcome, Unreachable) and outcome.node_id not in ("", node_id)
-    return Kind.GONE if replaced else Kind.AWAY
+    return StaleKind.GONE if replaced else StaleKind.AWAY
 
 
-def _kind_of_nameless(view: View, peers: Collection[Peer]) -> Kind:
+def _kind_of_nameless(view: View, peers: Collection[Peer]) -> StaleKind:
     """Classify a node whose host name no member knows.
 
     A host name arrives a few seconds after a MEET, and the slots may arrive slightly earlier. A node that matches no
@@ -123,15 +133,15 @@ def _kind_of_nameless(view: View, peers: Collection[Peer]) -> Kind:
     former ID of one.
     """
     if any(peer.slots for peer in peers) and not _is_dead(peers):
-        return Kind.FOREIGN if any(_alive(peer) for peer in peers) else Kind.SILENT
+        return StaleKind.FOREIGN if any(_alive(peer) for peer in peers) else StaleKind.SILENT
     if not all(peer.failed or peer.suspect or not peer.address for peer in peers):
-        return Kind.UNNAMED
-    return Kind.AWAY if view.missing and any(peer.address for peer in peers) else Kind.GONE
+        return StaleKind.UNNAMED
+    return StaleKind.AWAY if view.missing and any(peer.address for peer in peers) else StaleKind.GONE
 
 
-def _kind_of_other(peers: Collection[Peer]) -> Kind:
+def _kind_of_other(peers: Collection[Peer]) -> StaleKind:
     """Classify a node with a foreign host name. If it is dead and owns no slots, it is just an old entry."""
-    return Kind.GONE if _is_dead(peers) and not any(peer.slots for peer in peers) else Kind.FOREIGN
+    return StaleKind.GONE if _is_dead(peers) and not any(peer.slots for peer in peers) else StaleKind.FOREIGN
 
 
 def _is_dead(peers: Collection[Peer]) -> bool:
@@ -158,7 +168,7 @@ def _alive(peer: Peer) -> bool:
 # ----------------------------------------------------------------------------------------------------------------------
 # The derived state that all rules share: slot owners, lost nodes, voters and the target layout.
 
-PATIENCE_S = 10.0
+MISSING_MEMBER_TIMEOUT_S = 10.0
 """How long to wait for a missing member that no node knows before continuing without it."""
 
 
@@ -196,7 +206,7 @@ class ClusterState:
         That is the case if its primary was lost during the import. Valkey elects such a replica as if the primary had
         owned slots.
         """
-        return bool(node.role is Role.REPLICA and node.importing and node.keys) and node.primary_id in self.ghost_of_id
+        return bool(node.role is Role.REPLICA and node.importing and node.keys) and node.primary_id in self.stale_by_id
 
     @cached_property
     def released(self) -> Mapping[Member, NodeView]:
@@ -209,14 +219,14 @@ class ClusterState:
         return find_stale_nodes(self.spec, self.view)
 
     @cached_property
-    def ghost_of_id(self) -> Mapping[str, StaleNode]:
+    def stale_by_id(self) -> Mapping[str, StaleNode]:
         """Return the stale nodes, keyed by ID."""
         return {stale.node_id: stale for stale in self.stale_nodes}
 
     @cached_property
     def foreign_nodes(self) -> tuple[StaleNode, ...]:
         """Return the foreign nodes, which receive the members' gossip."""
-        return tuple(stale for stale in self.stale_nodes if stale.kind is Kind.FOREIGN)
+        return tuple(stale for stale in self.stale_nodes if stale.kind is StaleKind.FOREIGN)
 
     def may_return(self, stale: StaleNode) -> bool:
         """Return whether a stale node may return with its data.
@@ -224,8 +234,10 @@ class ClusterState:
         Agents do not know which members are leaving. A failed member outside their spec may still have a PVC, which
         only `pulumi up` can determine.
         """
-        unknown = not self.spec.may_move and stale.member is not None and stale.member not in self.spec.everybody
-        return unknown or stale.kind in (Kind.AWAY, Kind.UNDECLARED)
+        unknown = (
+            not self.spec.allow_migration and stale.member is not None and stale.member not in self.spec.all_members
+        )
+        return unknown or stale.kind in (StaleKind.AWAY, StaleKind.UNDECLARED)
 
     @cached_property
     def owned(self) -> Mapping[Member, SlotSet]:
@@ -299,7 +311,7 @@ class ClusterState:
     @cached_property
     def shard_of_stale(self) -> Mapping[str, int]:
         """Return the shard of each stale node with lost slots, inferred from its name, its replicas or its slots."""
-        return {node_id: self._shard_of(self.ghost_of_id[node_id], slots) for node_id, slots in self.lost.items()}
+        return {node_id: self._shard_of(self.stale_by_id[node_id], slots) for node_id, slots in self.lost.items()}
 
     @cached_property
     def held(self) -> Layout:
@@ -330,10 +342,10 @@ class ClusterState:
         """Return the layout to reconcile toward now.
 
         It is the spec's layout if that is explicit or needs the fewest migrations, otherwise the nearest balanced
-        layout. Leaving shards are included with no slots. With `Spec.slots_stay`, every shard keeps its slots.
+        layout. Leaving shards are included with no slots. With `Spec.keep_slots`, every shard keeps its slots.
         """
         final = self._final_layout
-        if not self.spec.slots_stay:
+        if not self.spec.keep_slots:
             return final
         lost = union(self.lost.values())
         kept = tuple(slots - lost for slots in self.held)
@@ -342,7 +354,7 @@ class ClusterState:
 
     @cached_property
     def _final_layout(self) -> Layout:
-        """Return the target layout without regard to `Spec.slots_stay`."""
+        """Return the target layout without regard to `Spec.keep_slots`."""
         spec = self.spec
         padding = (EMPTY,) * (spec.span - spec.shards)
         declared = spec.layout + padding
@@ -352,7 +364,7 @@ class ClusterState:
         return declared if slots_moved(self.held, declared) <= slots_moved(self.held, nearest) else nearest
 
     @cached_property
-    def home(self) -> Mapping[int, int]:
+    def target_shard(self) -> Mapping[int, int]:
         """Return the target shard of each slot."""
         return {slot: shard for shard, slots in enumerate(self.target) for slot in slots}
 
@@ -364,7 +376,7 @@ class ClusterState:
     @cached_property
     def majority_possible(self) -> bool:
         """Return whether the voters that responded or may return are a majority."""
-        gone = sum(1 for node_id in self.lost if self.ghost_of_id[node_id].kind is Kind.GONE)
+        gone = sum(1 for node_id in self.lost if self.stale_by_id[node_id].kind is StaleKind.GONE)
         return len(self.voter_ids) - gone > len(self.voter_ids) // 2
 
     @cached_property
@@ -382,27 +394,27 @@ class ClusterState:
         after_s = self.spec.takeover_after_s
         if after_s is None or self.majority_reachable:
             return False
-        abandoned = sum(1 for node_id in self.lost if self._is_abandoned(self.ghost_of_id[node_id], after_s))
+        abandoned = sum(1 for node_id in self.lost if self._is_abandoned(self.stale_by_id[node_id], after_s))
         return len(self.voter_ids) - abandoned <= len(self.voter_ids) // 2
 
-    def silent_for(self, member: Member, at_least_s: float) -> bool:
+    def missing_for(self, member: Member, at_least_s: float) -> bool:
         """Return whether the member has been absent or unreachable for at least `at_least_s` seconds.
 
         A loading member never counts, however long it takes, because it is about to return with its data.
         """
         outcome = self.view.missing.get(member)
-        is_loading = isinstance(outcome, Unreachable) and outcome.why is Why.LOADING
+        is_loading = isinstance(outcome, Unreachable) and outcome.reason is UnreachableReason.LOADING
         return outcome is not None and not is_loading and outcome.for_s >= at_least_s
 
     def _is_abandoned(self, stale: StaleNode, after_s: float) -> bool:
-        if stale.kind is Kind.GONE:
+        if stale.kind is StaleKind.GONE:
             return True
-        if stale.kind is not Kind.AWAY or stale.seen_alive:
+        if stale.kind is not StaleKind.AWAY or stale.seen_alive:
             return False
         if stale.member is not None:
-            return self.silent_for(stale.member, after_s)
+            return self.missing_for(stale.member, after_s)
         # Its host name is unknown, so it may be any of the missing members.
-        return all(self.silent_for(member, after_s) for member in self.view.missing)
+        return all(self.missing_for(member, after_s) for member in self.view.missing)
 
     @cached_property
     def all_empty(self) -> bool:
@@ -416,20 +428,26 @@ class ClusterState:
     def awaited(self) -> Mapping[Member, Unreachable | Absent]:
         """Return the missing members that are needed, which excludes leaving members without slots."""
         leaving = set(self.spec.leaving)
-        owning = {self.ghost_of_id[node_id].member for node_id in self.lost}
+        owning = {self.stale_by_id[node_id].member for node_id in self.lost}
         return {m: outcome for m, outcome in self.view.missing.items() if m not in leaving or m in owning}
 
     @cached_property
-    def unheard(self) -> tuple[Member, ...]:
+    def unknown_members(self) -> tuple[Member, ...]:
         """Return the missing members that no node knows, so that their slots and data are unknown."""
-        known_away = {stale.member for stale in self.stale_nodes if stale.kind is Kind.AWAY}
+        known_away = {stale.member for stale in self.stale_nodes if stale.kind is StaleKind.AWAY}
         return tuple(member for member in self.view.missing if member not in known_away)
 
     @cached_property
     def must_wait_for(self) -> tuple[Member, ...]:
-        """Return the `unheard` members that block slot assignment, because they may own the slots or their data."""
-        needed = set(self.unheard) - self.view.blank if self.spec.formed and not self.spec.accept_data_loss else set()
-        return tuple(m for m in self.unheard if m in needed or not self.silent_for(m, PATIENCE_S))
+        """Return the unknown members that block slot assignment, because they may own the slots or their data."""
+        needed = (
+            set(self.unknown_members) - self.view.without_data
+            if self.spec.formed and not self.spec.accept_data_loss
+            else set()
+        )
+        return tuple(
+            m for m in self.unknown_members if m in needed or not self.missing_for(m, MISSING_MEMBER_TIMEOUT_S)
+        )
 
     @cached_property
     def loss_accepted(self) -> bool:

@@ -9,14 +9,14 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane import errors, reconcile
 from valkeyctl.dataplane.client import Command, Dialer, Session
-from valkeyctl.dataplane.cluster.parse import ROLE, SAY_HOW_FAR, is_primary
-from valkeyctl.dataplane.model import Directory, Endpoint, Member
+from valkeyctl.dataplane.cluster.parse import REQUEST_ACK, ROLE, is_primary
+from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member
 from valkeyctl.dataplane.plan import Plan, StepT
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.replication import plan as replication_plan
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, failover_to
-from valkeyctl.dataplane.replication.observe import ask
+from valkeyctl.dataplane.replication.observe import query_members
 from valkeyctl.dataplane.replication.plan import Action, plan
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -46,7 +46,7 @@ _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
 def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = TIMEOUT_S) -> None:
     """Execute one step on its member. Repeating a step that has already taken effect is not an error.
 
-    Raises `errors.Unreachable`, `errors.Refused` or `errors.ErrorReply`.
+    Raises `errors.Unreachable`, `errors.Refused` or `errors.ReplyError`.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as pool:
         failed = apply_all(pool, [step], endpoints)
@@ -59,7 +59,7 @@ def apply_all(
 ) -> Mapping[Action, errors.ValkeyctlError]:
     """Execute the steps of one pass, and return the error of each step that failed."""
     failed = send_steps(pool, steps, endpoints, commands_of=_commands, took_effect=_took_effect)
-    targets = {step.heir for step in steps if isinstance(step, replication_plan.Switchover) and step not in failed}
+    targets = {step.target for step in steps if isinstance(step, replication_plan.Switchover) and step not in failed}
     # Errors are ignored here, because they only make the switchover slower.
     pool.each({target: endpoints[target] for target in targets if target in endpoints}, _request_acks)
     return failed
@@ -84,13 +84,15 @@ def send_steps(
         if step.member in endpoints:
             by_member[step.member].append(step)
         else:
-            failed[step] = errors.ConnectFailed(f"{step.member} has no Pod with an IP address", where=step.describe())
+            failed[step] = errors.ConnectFailedError(
+                f"{step.member} has no Pod with an IP address", where=step.describe()
+            )
 
     def send(session: Session) -> Mapping[StepT, errors.ValkeyctlError]:
         endpoint = session.endpoint
         commands = [(step, command) for step in by_member[endpoint.member] for command in commands_of(step, endpoint)]
         rejected: dict[StepT, errors.ValkeyctlError] = {}
-        for (step, command), reply in zip(commands, session.ask([command for _, command in commands]), strict=True):
+        for (step, command), reply in zip(commands, session.execute([command for _, command in commands]), strict=True):
             if isinstance(reply, errors.ValkeyctlError) and not took_effect(step, command, reply):
                 rejected.setdefault(step, reply)
         return rejected
@@ -127,8 +129,8 @@ def _request_acks(session: Session) -> None:
     """
     deadline = time.monotonic() + ACK_POLL_S
     while time.monotonic() < deadline:
-        session.tell(SAY_HOW_FAR)
-        role = session.ask([ROLE])[0]
+        session.send(REQUEST_ACK)
+        role = session.execute([ROLE])[0]
         if not isinstance(role, bytes) or is_primary(role):
             return
         time.sleep(ACK_INTERVAL_S)
@@ -137,53 +139,57 @@ def _request_acks(session: Session) -> None:
 # ----------------------------------------------------------------------------------------------------------------------
 # The reconcile: the shared loop of `dataplane.reconcile` with this package's observer, planner and executor.
 
-Decide = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
+Planner = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
 
 
-def converge(
+def reconcile_replication(
     spec: ReplicationSpec,
-    directory: Directory,
+    directory: EndpointSource,
     dialer: Dialer,
     *,
     deadline_s: float,
     progress: Callable[[Progress], None],
-    may_go_on: Callable[[], None],
+    check_interrupted: Callable[[], None],
     timeout_s: float = TIMEOUT_S,
     missing_since: Mapping[Member, float] | None = None,
     settle_s: float = reconcile.SETTLE_S,
-    decide: Decide = plan,
+    planner: Planner = plan,
 ) -> ReplicationView:
     """Reconcile the replication group to `spec`, and return the observation that shows the desired state.
 
-    `directory` supplies the endpoints for the observations, `missing_since` is passed to `MemberTracker`, and `decide`
+    `directory` supplies the endpoints for the observations, `missing_since` is passed to `MemberTracker`, and `planner`
     is the planner. See `reconcile.run` for the other arguments and the errors.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as pool:
-        tracker = MemberTracker[ServerView](directory, lambda at: ask(pool, spec, at), missing_since=missing_since)
-        work = _Work(spec, pool, tracker, decide)
-        return reconcile.run(work, deadline_s=deadline_s, progress=progress, may_go_on=may_go_on, settle_s=settle_s)
+        tracker = MemberTracker[ServerView](
+            directory, lambda at: query_members(pool, spec, at), missing_since=missing_since
+        )
+        work = _ReplicationReconciler(spec, pool, tracker, planner)
+        return reconcile.run(
+            work, deadline_s=deadline_s, progress=progress, check_interrupted=check_interrupted, settle_s=settle_s
+        )
 
 
 @dataclass
-class _Work:
+class _ReplicationReconciler:
     """The implementation of `reconcile.Work` for a replication group."""
 
     spec: ReplicationSpec
     pool: ConnectionPool
     tracker: MemberTracker[ServerView]
-    planner: Decide
+    planner: Planner
 
     @property
     def name(self) -> str:
         return self.spec.instance
 
-    def look(self) -> ReplicationView:
-        return ReplicationView(self.spec.instance, self.tracker.look())
+    def observe(self) -> ReplicationView:
+        return ReplicationView(self.spec.instance, self.tracker.observe())
 
-    def decide(self, view: ReplicationView) -> Plan[Action]:
+    def plan(self, view: ReplicationView) -> Plan[Action]:
         return self.planner(self.spec, view)
 
-    def carry_out(self, steps: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
+    def apply(self, steps: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
         return apply_all(self.pool, steps, self.tracker.endpoints)
 
     def summarize(self, view: ReplicationView) -> str:

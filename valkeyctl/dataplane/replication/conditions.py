@@ -15,7 +15,7 @@ from valkeyctl.dataplane.sentinel import plan as sentinel_plan
 from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.view import (
-    DISKS,
+    PERSISTENCE_HEALTHY,
     Absent,
     Condition,
     Phase,
@@ -23,7 +23,7 @@ from valkeyctl.dataplane.view import (
     Status,
     Unreachable,
     disks_written,
-    few,
+    join_truncated,
     not_ready,
 )
 
@@ -83,7 +83,7 @@ def _phase(state: ReplicationState, planned: Plan[Action], primary: ServerView |
         return Phase.READY
     if isinstance(planned, Blocked):
         return Phase.FAILED if primary is None else Phase.DEGRADED
-    # Not Failed even without a primary, since every failover starts that way. See `DatasetReport.given_up`.
+    # Not Failed even without a primary, since every failover starts that way. See `GroupReport.given_up`.
     return Phase.DEGRADED if state.spec.formed else Phase.INITIALIZING
 
 
@@ -93,7 +93,7 @@ def _ready(planned: Plan[Action]) -> Condition:
     if isinstance(planned, Blocked):
         return Condition("Ready", Status.FALSE, "Blocked", _sentence(planned))
     blocked = f"{_sentence(planned.blocked)} " if planned.blocked else ""
-    return Condition("Ready", Status.FALSE, "Reconciling", blocked + few(planned.describe()))
+    return Condition("Ready", Status.FALSE, "Reconciling", blocked + join_truncated(planned.describe()))
 
 
 def _sentence(blocked: Blocked) -> str:
@@ -108,16 +108,16 @@ def _members_present(state: ReplicationState) -> Condition:
     unreachable = [outcome for outcome in missing.values() if not isinstance(outcome, Absent)]
     parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
     parts += [outcome.detail for outcome in unreachable]
-    reasons = {"".join(word.capitalize() for word in outcome.why.split()) for outcome in unreachable}
+    reasons = {"".join(word.capitalize() for word in outcome.reason.split()) for outcome in unreachable}
     reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoReply"
-    return Condition("MembersPresent", Status.FALSE, reason, few(parts))
+    return Condition("MembersPresent", Status.FALSE, reason, join_truncated(parts))
 
 
 def _one_primary(state: ReplicationState, primary: ServerView | None) -> Condition:
-    names = [str(node.member) for node in state.claimants]
+    names = [str(node.member) for node in state.primaries]
     if len(names) > 1:
         suffix = f"; {primary.member} keeps the role" if primary else ""
-        return Condition("OnePrimary", Status.FALSE, "SeveralPrimaries", f"{', '.join(names)} are primaries{suffix}")
+        return Condition("OnePrimary", Status.FALSE, "MultiplePrimaries", f"{', '.join(names)} are primaries{suffix}")
     if primary is None:
         status = Status.UNKNOWN if state.view.missing else Status.FALSE
         message = (
@@ -125,7 +125,7 @@ def _one_primary(state: ReplicationState, primary: ServerView | None) -> Conditi
         )
         return Condition("OnePrimary", status, "NoPrimary", message)
     if primary.member not in state.spec.members:
-        return Condition("OnePrimary", Status.FALSE, "PrimaryLeaving", f"{primary.member} is no longer in the spec")
+        return Condition("OnePrimary", Status.FALSE, "PrimaryRemoved", f"{primary.member} is no longer in the spec")
     return Condition("OnePrimary", Status.TRUE, "SinglePrimary")
 
 
@@ -136,7 +136,7 @@ def _replicas_in_sync(state: ReplicationState, primary: ServerView | None) -> Co
         if node is not primary and member in state.spec.members and not (primary and state.in_sync(node, primary))
     ]
     if behind:
-        return Condition("ReplicasInSync", Status.FALSE, "NotInSync", few(behind))
+        return Condition("ReplicasInSync", Status.FALSE, "NotInSync", join_truncated(behind))
     missing = [str(member) for member in state.view.missing if member in state.spec.members]
     if missing:
         message = f"replication state unknown for {', '.join(missing)}"
@@ -145,16 +145,16 @@ def _replicas_in_sync(state: ReplicationState, primary: ServerView | None) -> Co
 
 
 def _writes_refused(primary: ServerView | None) -> Iterator[Condition]:
-    """Yield a false TakesWrites condition if the primary requires replicas for writes and has no good one.
+    """Yield a false Writable condition if the primary requires replicas for writes and has no good one.
 
     The condition is never reported as true: `INFO` gives the number of good replicas, but not the required number.
     """
-    if primary is not None and primary.in_touch == 0:
+    if primary is not None and primary.good_replicas == 0:
         message = (
             f"{primary.member} rejects writes with NOREPLICAS because no replica is connected and current; "
             "set `minReplicasToWrite: 0` to accept writes without replicas"
         )
-        yield Condition("TakesWrites", Status.FALSE, "NotEnoughReplicas", message)
+        yield Condition("Writable", Status.FALSE, "NotEnoughReplicas", message)
 
 
 def _member(state: ReplicationState, member: Member, primary: ServerView | None) -> MemberReport:
@@ -162,7 +162,7 @@ def _member(state: ReplicationState, member: Member, primary: ServerView | None)
     if isinstance(outcome, Absent):
         return MemberReport(member, pod_name(state.spec.instance, member), "absent")
     if not isinstance(outcome, ServerView):
-        return MemberReport(member, outcome.endpoint.pod, outcome.why.value)
+        return MemberReport(member, outcome.endpoint.pod, outcome.reason.value)
     in_sync = outcome is primary or (primary is not None and state.in_sync(outcome, primary))
     return MemberReport(
         member,
@@ -204,30 +204,30 @@ def report_sentinels(spec: SentinelSpec, view: SentinelsView) -> SentinelReport:
     state = SentinelState(spec, view)
     return SentinelReport(
         ready=isinstance(sentinel_plan.plan(spec, view), Done),
-        primary=state.live.member if state.live else None,
+        primary=state.primary.member if state.primary else None,
         conditions=(_sentinels_present(state), _sentinels_agree(state), _quorum(state)),
     )
 
 
 def _sentinels_present(state: SentinelState) -> Condition:
-    outcomes = [state.view.outcomes[member] for member in state.spec.declared]
+    outcomes = [state.view.outcomes[member] for member in state.spec.members]
     absent = [str(outcome.member) for outcome in outcomes if isinstance(outcome, Absent)]
     silent = [outcome.detail for outcome in outcomes if isinstance(outcome, Unreachable)]
     if not absent and not silent:
         return Condition(PRESENT, Status.TRUE, "AllReachable")
     parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
-    return Condition(PRESENT, Status.FALSE, "PodAbsent" if absent else "NoReply", few([*parts, *silent]))
+    return Condition(PRESENT, Status.FALSE, "PodAbsent" if absent else "NoReply", join_truncated([*parts, *silent]))
 
 
 def _sentinels_agree(state: SentinelState) -> Condition:
     if state.failing_over:
         return Condition(AGREE, Status.FALSE, "FailingOver", f"led by {', '.join(map(str, state.failing_over))}")
-    if state.live is None:
+    if state.primary is None:
         return Condition(AGREE, Status.UNKNOWN, "NoPrimary", "the primary cannot be determined")
     reasons: list[tuple[str, Iterable[str]]] = [
         (
             "WrongPrimary",
-            [f"{m} monitors {state.watching[m].address}, not {state.live.member}" for m in state.disagreeing],
+            [f"{m} monitors {state.monitoring[m].address}, not {state.primary.member}" for m in state.disagreeing],
         ),
         ("NotMonitoring", [f"{m} does not monitor {state.spec.name}" for m in state.not_monitoring]),
         (
@@ -247,12 +247,12 @@ def _sentinels_agree(state: SentinelState) -> Condition:
             [
                 f"{m} has stale entries: {', '.join(s)}"
                 for m in state.agreeing
-                if (s := sentinel_plan.stale_entries(state, state.declared[m]))
+                if (s := sentinel_plan.stale_entries(state, state.sentinels[m]))
             ],
         ),
         (
             "PrimaryDown",
-            [f"{m} cannot reach {state.live.member}" for m in state.agreeing if not state.watching[m].is_healthy],
+            [f"{m} cannot reach {state.primary.member}" for m in state.agreeing if not state.monitoring[m].is_healthy],
         ),
         (
             "RejectedByReplica",
@@ -262,7 +262,7 @@ def _sentinels_agree(state: SentinelState) -> Condition:
             "WrongServer",
             [
                 f"{m} is connected to the wrong server for {server}"
-                for m in state.watching
+                for m in state.monitoring
                 for server in state.misdirected(m)
             ],
         ),
@@ -270,38 +270,38 @@ def _sentinels_agree(state: SentinelState) -> Condition:
     ]
     for reason, messages in reasons:
         if texts := list(messages):
-            return Condition(AGREE, Status.FALSE, reason, few(texts))
+            return Condition(AGREE, Status.FALSE, reason, join_truncated(texts))
     return _unless_missing(state, AGREE, "AllAgree")
 
 
 def _quorum(state: SentinelState) -> Condition:
     failing = [
-        f"{m}: {state.declared[m].quorum_error or 'no quorum'}"
-        for m in state.watching
-        if not state.declared[m].reaches_quorum
+        f"{m}: {state.sentinels[m].quorum_error or 'no quorum'}"
+        for m in state.monitoring
+        if not state.sentinels[m].reaches_quorum
     ]
     if failing:
-        return Condition(QUORUM, Status.FALSE, "NoQuorum", few(failing))
-    if not state.watching:
+        return Condition(QUORUM, Status.FALSE, "NoQuorum", join_truncated(failing))
+    if not state.monitoring:
         return Condition(QUORUM, Status.UNKNOWN, "NotMonitoring", f"no reachable Sentinel monitors {state.spec.name}")
     return Condition(QUORUM, Status.TRUE, "Reachable")
 
 
 def _matches_spec(state: SentinelState, member: Member) -> bool:
-    monitored = next(entry for watching, entry in state.watching.items() if watching == member)
+    monitored = next(entry for watching, entry in state.monitoring.items() if watching == member)
     return monitored.parameters == state.spec.parameters and monitored.quorum == state.spec.quorum
 
 
 def _is_behind(state: SentinelState, member: Member) -> bool:
     return (
-        next(entry for watching, entry in state.watching.items() if watching == member).config_epoch
+        next(entry for watching, entry in state.monitoring.items() if watching == member).config_epoch
         != state.newest_epoch
     )
 
 
 def _unless_missing(state: SentinelState, kind: str, reason: str) -> Condition:
     """Return a True condition if every desired Sentinel answered, and an Unknown one otherwise."""
-    missing = [str(member) for member in state.spec.declared if member not in state.declared]
+    missing = [str(member) for member in state.spec.members if member not in state.sentinels]
     if not missing:
         return Condition(kind, Status.TRUE, reason)
     return Condition(kind, Status.UNKNOWN, "SentinelsMissing", f"state unknown for {', '.join(missing)}")
@@ -310,11 +310,11 @@ def _unless_missing(state: SentinelState, kind: str, reason: str) -> Condition:
 # ----------------------------------------------------------------------------------------------------------------------
 # The combined report on the servers, the Sentinels and the EndpointSlices.
 
-ENDPOINTS = "EndpointsRight"
+ENDPOINTS = "EndpointsSynced"
 
 
 @dataclass(frozen=True)
-class DatasetReport:
+class GroupReport:
     """The combined report on a replication group. `primary` and `server_version` are as in `ReplicationReport`."""
 
     phase: Phase
@@ -328,18 +328,18 @@ class DatasetReport:
         return {"s0": self.primary} if self.primary else {}
 
     @property
-    def given_up(self) -> Phase:
+    def phase_after_failure(self) -> Phase:
         """The phase to record after a reconcile has given up: Degraded without a primary becomes Failed."""
         return Phase.FAILED if self.phase is Phase.DEGRADED and not self.primary else self.phase
 
 
-def together(
+def combine_reports(
     servers: ReplicationReport,
     sentinels: SentinelReport | None = None,
     endpoints: Condition | None = None,
     *,
     formed: bool,
-) -> DatasetReport:
+) -> GroupReport:
     """Combine the reports. The result is Ready only if all parts are. Pure.
 
     Args:
@@ -353,14 +353,14 @@ def together(
     )
     ready, *rest = servers.conditions
     # No step can fix a full disk, so the servers' phase, which follows the plan, does not reflect it.
-    disks = [condition for condition in rest if condition.type == DISKS]
+    disks = [condition for condition in rest if condition.type == PERSISTENCE_HEALTHY]
     unhealthy = [condition for condition in (*disks, *others) if condition.status is not Status.TRUE]
     settling = sentinels is not None and not sentinels.ready
     phase = servers.phase
     if phase is Phase.READY and (unhealthy or settling):
         phase = Phase.DEGRADED if formed else Phase.INITIALIZING
         ready = _not_ready(unhealthy)
-    return DatasetReport(phase, (ready, *rest, *others), servers.primary, servers.server_version)
+    return GroupReport(phase, (ready, *rest, *others), servers.primary, servers.server_version)
 
 
 def _not_ready(unhealthy: Sequence[Condition]) -> Condition:

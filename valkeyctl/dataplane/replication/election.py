@@ -12,22 +12,22 @@ from valkeyctl.dataplane.candidates import (
     initial_primary,
     least_data_loss,
 )
-from valkeyctl.dataplane.info import trouble_of_heir
+from valkeyctl.dataplane.info import candidate_disk_problem
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.plan import Blocked
 from valkeyctl.dataplane.replication.model import Lineage, ReplicationSpec, ReplicationView, ServerView
-from valkeyctl.dataplane.view import Absent, Role, Unreachable, Why
+from valkeyctl.dataplane.view import Absent, Role, Unreachable, UnreachableReason
 
 # ----------------------------------------------------------------------------------------------------------------------
 # State derived from one observation: the replication topology, and which members have or may have the newest data.
 
-MOST_LAG_BYTES = 1 << 20
+MAX_LAG_BYTES = 1 << 20
 """The maximum lag, in bytes, of a replica that counts as in sync. It covers only data in flight under load."""
-NEEDS_INTERVENTION = frozenset({Why.AUTH_FAILED, Why.RIGHT_MISSING})
+NEEDS_INTERVENTION = frozenset({UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION})
 """Failures that need manual intervention: rejected authentication and missing ACL permissions."""
 RESTART_MARGIN_S = 10
 """A replica whose link broke at most this many seconds before its primary restarted replicated it to the end."""
-ALIVE = NEEDS_INTERVENTION | {Why.ERROR_REPLY}
+ALIVE = NEEDS_INTERVENTION | {UnreachableReason.ERROR_REPLY}
 """Failures that prove that the server is running, so it may be the primary."""
 
 
@@ -49,7 +49,7 @@ class ReplicationState:
         return Lineage(node.history for node in self.nodes.values())
 
     @cached_property
-    def claimants(self) -> Sequence[ServerView]:
+    def primaries(self) -> Sequence[ServerView]:
         """The members that report the primary role."""
         return [node for node in self.nodes.values() if node.role is Role.PRIMARY]
 
@@ -67,7 +67,7 @@ class ReplicationState:
             upstream = self.upstream_of.get(upstream)
         return chain
 
-    def followers(self, member: Member, *, linked: bool = True) -> int:
+    def replica_count(self, member: Member, *, linked: bool = True) -> int:
         """Count the other members that replicate `member`. With `linked`, count only those whose link is up."""
         return sum(
             1
@@ -76,7 +76,7 @@ class ReplicationState:
         )
 
     @cached_property
-    def incumbent(self) -> Member | None:
+    def last_primary(self) -> Member | None:
         """The last primary: the recorded one, or else the upstream that all replicas of a member agree on.
 
         A server that starts without a known primary must therefore not be configured to replicate a member, which would
@@ -116,14 +116,16 @@ class ReplicationState:
     @cached_property
     def awaited(self) -> Sequence[Member]:
         """The members that have been unresponsive for less than `spec.patience_s`."""
-        return [m for m, outcome in self.view.missing.items() if outcome.for_s < self.spec.patience_s]
+        return [m for m, outcome in self.view.missing.items() if outcome.for_s < self.spec.member_timeout_s]
 
     @cached_property
     def loading(self) -> Sequence[Member]:
         """The members that are loading their dataset. They will return with data, however long that takes."""
         missing = self.view.missing.items()
         return [
-            member for member, outcome in missing if isinstance(outcome, Unreachable) and outcome.why is Why.LOADING
+            member
+            for member, outcome in missing
+            if isinstance(outcome, Unreachable) and outcome.reason is UnreachableReason.LOADING
         ]
 
     def candidate(self, node: ServerView) -> Candidate:
@@ -135,8 +137,8 @@ class ReplicationState:
             desired=node.member in self.spec.members,
             preferred=node.member.ordinal == self.spec.primary,
             is_primary=node.role is Role.PRIMARY,
-            was_primary=node.member == self.incumbent,
-            replicas=self.followers(node.member, linked=False),
+            was_primary=node.member == self.last_primary,
+            replicas=self.replica_count(node.member, linked=False),
             keys=node.keys,
         )
 
@@ -147,9 +149,9 @@ class ReplicationState:
         another primary's, the choice between primaries is a separate rule. Its own may be ahead only because they were
         queried a moment later.
         """
-        if primary.established:
+        if primary.has_backlog:
             return False
-        primaries = {node.member for node in self.claimants}
+        primaries = {node.member for node in self.primaries}
         return any(
             self.has_more_data(other, primary)
             for other in self.nodes.values()
@@ -160,9 +162,9 @@ class ReplicationState:
         """Return whether `one` has all of `other`'s data and more. Any data is more than none."""
         if not other.has_data:
             return one.has_data
-        return one.placed and other.placed and self.lineage.exceeds(one.history, other.history)
+        return one.has_offset and other.has_offset and self.lineage.exceeds(one.history, other.history)
 
-    def follows_by_name(self, replica: ServerView, primary: ServerView) -> bool:
+    def replicates_by_name(self, replica: ServerView, primary: ServerView) -> bool:
         """Return whether a replica replicates the primary by its DNS name, which survives a change of Pod IP."""
         return replica.upstream == dns_address(primary)
 
@@ -171,14 +173,14 @@ class ReplicationState:
 
         A server that loads an AOF has its keys, but not its replication offset.
         """
-        return node.has_log and self.restarted_without_offset(node)
+        return node.aof_enabled and self.restarted_without_offset(node)
 
     def restarted_without_offset(self, node: ServerView) -> bool:
         """Return whether a server is the former primary, restarted with data but without a replication offset.
 
         If the data came from an RDB file, the primary had had no replica between its start and that snapshot.
         """
-        return node.member == self.incumbent and node.keys > 0 and not node.placed and not node.was_linked
+        return node.member == self.last_primary and node.keys > 0 and not node.has_offset and not node.was_linked
 
     def replicated_until_restart(self, replica: ServerView, former: ServerView) -> bool:
         """Return whether a replica ran continuously and stayed linked until the now restarted former primary stopped.
@@ -189,21 +191,21 @@ class ReplicationState:
         """
         if not replica.was_linked:
             return False
-        lag = self.view.due.get(replica.history.replication_id, 0) - replica.history.offset
-        if former.has_log and lag > MOST_LAG_BYTES:
+        lag = self.view.baseline_offsets.get(replica.history.replication_id, 0) - replica.history.offset
+        if former.aof_enabled and lag > MAX_LAG_BYTES:
             return False
-        cut_off_s = replica.cut_off_s
-        return replica.placed and cut_off_s is not None and cut_off_s <= former.uptime_s + RESTART_MARGIN_S
+        cut_off_s = replica.link_down_s
+        return replica.has_offset and cut_off_s is not None and cut_off_s <= former.uptime_s + RESTART_MARGIN_S
 
     def in_sync(self, replica: ServerView, primary: ServerView) -> bool:
-        """Return whether a replica is linked to this primary and lags by at most `MOST_LAG_BYTES`."""
+        """Return whether a replica is linked to this primary and lags by at most `MAX_LAG_BYTES`."""
         if self.upstream_of.get(replica.member) != primary.member or not replica.linked:
             return False
-        return primary.history.offset - replica.history.offset <= MOST_LAG_BYTES
+        return primary.history.offset - replica.history.offset <= MAX_LAG_BYTES
 
-    def can_take_over(self, replica: ServerView, primary: ServerView) -> bool:
+    def can_switch_over_to(self, replica: ServerView, primary: ServerView) -> bool:
         """Return whether a replica is in sync and has no disk problem that would make it a worse primary."""
-        return self.in_sync(replica, primary) and not trouble_of_heir(replica.disk_trouble, primary.disk_trouble)
+        return self.in_sync(replica, primary) and not candidate_disk_problem(replica.disk_problem, primary.disk_problem)
 
 
 def dns_address(node: ServerView) -> Address:
@@ -212,7 +214,7 @@ def dns_address(node: ServerView) -> Address:
 
 
 def _responds_with_error(outcome: Unreachable | Absent) -> bool:
-    return isinstance(outcome, Unreachable) and outcome.why in ALIVE
+    return isinstance(outcome, Unreachable) and outcome.reason in ALIVE
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -225,38 +227,38 @@ _ALLOW_DATA_LOSS = "set `allowDataLoss: true` on the instance"
 
 
 @dataclass(frozen=True)
-class Choice:
+class PrimaryChoice:
     """The current primary, or the candidate for promotion.
 
     Attributes:
         primary: The server that is the primary and remains so.
-        heir: The candidate to promote if there is no such server.
-        stale: Primaries that have no data of their own and must become replicas of `heir` first.
+        candidate: The candidate to promote if there is no such server.
+        stale: Primaries that have no data of their own and must become replicas of `candidate` first.
         waits: The (member, description) pairs to wait for before a promotion.
         problem: A decision that only the user can make.
     """
 
     primary: ServerView | None = None
-    heir: ServerView | None = None
+    candidate: ServerView | None = None
     stale: tuple[ServerView, ...] = ()
     waits: tuple[tuple[Member, str], ...] = ()
     problem: Blocked | None = None
 
 
-def decide_primary(state: ReplicationState) -> Choice:
+def decide_primary(state: ReplicationState) -> PrimaryChoice:
     """Determine the primary or the candidate for promotion, and what must be resolved first."""
     with_data = [node for node in state.nodes.values() if node.has_data]
     if not with_data:
         return _bootstrap(state)
-    stale = tuple(node for node in state.claimants if state.is_stale(node))
-    claimants = [node for node in state.claimants if node not in stale and node.has_data]
+    stale = tuple(node for node in state.primaries if state.is_stale(node))
+    claimants = [node for node in state.primaries if node not in stale and node.has_data]
     if claimants:
         return _keep_primary(state, claimants)
     best = _most_advanced(state, with_data)
     if isinstance(best, Blocked):
-        return Choice(problem=best)
+        return PrimaryChoice(problem=best)
     waits, problem = _promotion_blockers(state, best)
-    return Choice(heir=best, stale=stale, waits=waits, problem=problem)
+    return PrimaryChoice(candidate=best, stale=stale, waits=waits, problem=problem)
 
 
 def settled_primary(state: ReplicationState) -> Member | None:
@@ -269,14 +271,14 @@ def settled_primary(state: ReplicationState) -> Member | None:
     primary, recorded = decide_primary(state).primary, state.spec.last_primary
     if primary is None or recorded is None:
         return None
-    certain = not state.spec.decided_elsewhere and Member(0, recorded) not in state.awaited
+    certain = not state.spec.external_election and Member(0, recorded) not in state.awaited
     return primary.member if certain or primary.member.ordinal == recorded else None
 
 
 # --- A primary with data exists ---------------------------------------------------------------------------------------
 
 
-def _keep_primary(state: ReplicationState, claimants: Sequence[ServerView]) -> Choice:
+def _keep_primary(state: ReplicationState, claimants: Sequence[ServerView]) -> PrimaryChoice:
     """Choose which primary with data remains, or defer to the user or to the external election.
 
     Until that is decided, all of them keep accepting writes, because demoting one would discard its writes.
@@ -285,15 +287,15 @@ def _keep_primary(state: ReplicationState, claimants: Sequence[ServerView]) -> C
     if survivor is not None and state.linked_to and survivor.member.ordinal != state.spec.last_primary:
         # The unresponsive member may be the real primary and this one a stray, so leave its replicas attached.
         reason = "it responds, because it has connected replicas and may be the primary"
-        return Choice(
+        return PrimaryChoice(
             waits=tuple((member, f"{reason} ({_detail(state, member)})") for member in sorted(state.linked_to))
         )
     if survivor is not None:
-        return Choice(primary=survivor)
+        return PrimaryChoice(primary=survivor)
     names = " and ".join(str(node.member) for node in claimants)
-    if state.spec.decided_elsewhere:
-        return Choice(waits=tuple((node.member, f"one of {names} is elected primary") for node in claimants))
-    return Choice(
+    if state.spec.external_election:
+        return PrimaryChoice(waits=tuple((node.member, f"one of {names} is elected primary") for node in claimants))
+    return PrimaryChoice(
         problem=Blocked(
             f"split brain: {names} are primaries with diverged writes, and none is known to be the elected one",
             "Run REPLICAOF on the primary whose writes can be discarded, "
@@ -312,10 +314,10 @@ def _surviving_primary(state: ReplicationState, claimants: Sequence[ServerView])
     recorded = [node for node in claimants if node.member.ordinal == state.spec.last_primary]
     if len(claimants) == 1 or recorded:
         return (recorded or claimants)[0]
-    if state.spec.decided_elsewhere:
+    if state.spec.external_election:
         return None
-    most = max(state.followers(node.member) for node in claimants)
-    followed = [node for node in claimants if state.followers(node.member) == most]
+    most = max(state.replica_count(node.member) for node in claimants)
+    followed = [node for node in claimants if state.replica_count(node.member) == most]
     if len(followed) == 1:
         return followed[0]
     containing = [node for node in claimants if all(_contains(state, node, other) for other in claimants)]
@@ -325,7 +327,7 @@ def _surviving_primary(state: ReplicationState, claimants: Sequence[ServerView])
 
 
 def _contains(state: ReplicationState, one: ServerView, other: ServerView) -> bool:
-    return one is other or (one.placed and other.placed and state.lineage.contains(one.history, other.history))
+    return one is other or (one.has_offset and other.has_offset and state.lineage.contains(one.history, other.history))
 
 
 # --- No primary with data exists --------------------------------------------------------------------------------------
@@ -345,10 +347,10 @@ def _most_advanced(state: ReplicationState, with_data: Sequence[ServerView]) -> 
     If the former primary loaded an RDB file without an offset, its data may be older or newer than that of group 4, so
     the two cannot be ranked.
     """
-    placed = [node for node in with_data if node.placed]
+    placed = [node for node in with_data if node.has_offset]
     former = [node for node in with_data if state.restarted_without_offset(node)]
     if former:
-        if state.spec.full_log and state.restarted_from_aof(former[0]):
+        if state.spec.aof_is_complete and state.restarted_from_aof(former[0]):
             return former[0]
         placed = [node for node in placed if state.replicated_until_restart(node, former[0])]
         if not placed and state.restarted_from_aof(former[0]):
@@ -439,7 +441,7 @@ def _promotion_blockers(
 
 def _needs_intervention(state: ReplicationState, member: Member) -> bool:
     outcome = state.view.missing[member]
-    return isinstance(outcome, Unreachable) and outcome.why in NEEDS_INTERVENTION
+    return isinstance(outcome, Unreachable) and outcome.reason in NEEDS_INTERVENTION
 
 
 def _detail(state: ReplicationState, member: Member) -> str:
@@ -450,10 +452,10 @@ def _detail(state: ReplicationState, member: Member) -> str:
 # --- No server has data -----------------------------------------------------------------------------------------------
 
 
-def _bootstrap(state: ReplicationState) -> Choice:
+def _bootstrap(state: ReplicationState) -> PrimaryChoice:
     """Choose the first primary among empty servers, and wait for the unresponsive members that may have data."""
     if not state.nodes:
-        return Choice()
+        return PrimaryChoice()
     spec = state.spec
     blocking = {*state.awaited, *state.known_alive, *state.loading}
     if spec.formed and not spec.accept_data_loss:
@@ -462,15 +464,15 @@ def _bootstrap(state: ReplicationState) -> Choice:
         (member, f"it responds, because it may have data ({_detail(state, member)})") for member in sorted(blocking)
     )
     if not waits and spec.formed and spec.persistent and not spec.empty and not spec.accept_data_loss:
-        return Choice(
+        return PrimaryChoice(
             problem=Blocked(
                 "all data is lost: the instance was Ready before, but every volume is now empty",
                 f"Restore the PersistentVolumes, or {_ALLOW_DATA_LOSS} to start with an empty dataset.",
             )
         )
     candidate = initial_primary(
-        state.nodes.values(), lambda node: replace(state.candidate(node), replicas=state.followers(node.member))
+        state.nodes.values(), lambda node: replace(state.candidate(node), replicas=state.replica_count(node.member))
     )
-    if candidate in state.claimants and not waits:
-        return Choice(primary=candidate)
-    return Choice(heir=candidate, stale=() if waits else tuple(state.claimants), waits=waits)
+    if candidate in state.primaries and not waits:
+        return PrimaryChoice(primary=candidate)
+    return PrimaryChoice(candidate=candidate, stale=() if waits else tuple(state.primaries), waits=waits)

@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, TypeAlias, cast
 from valkeyctl.dataplane.info import (
     ListedReplica,
     Memory,
-    StillLoading,
-    disk_trouble,
+    StillLoadingError,
+    disk_problem,
     is_loading,
+    is_rewriting_aof,
     key_count,
     listed_replicas,
-    memory_of,
     parse_info,
+    parse_memory,
     server_version,
-    writes_log,
 )
 from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Endpoint, Member, member_of_host
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 # ----------------------------------------------------------------------------------------------------------------------
 # The desired state.
 
-PATIENCE_S = 10.0
+MEMBER_TIMEOUT_S = 10.0
 """Seconds to wait for unresponsive members before the best responding member is promoted."""
 
 
@@ -51,10 +51,10 @@ class ReplicationSpec:
         accept_data_loss: The user consents to continuing with less data than may exist elsewhere.
         persistent: The members have volumes, so a returning member may have data.
         empty: The group is known to have had no keys when it was last observed.
-        full_log: `last_primary` has loaded an AOF with every write that it acknowledged (`appendfsync always`).
-        patience_s: Seconds to wait for unresponsive members before promoting the best of the others. It may be 0 if the
-            former primary can no longer accept writes, such as after its Lease has expired.
-        decided_elsewhere: The primary is elected externally, by Sentinel or through the Lease. The planner then starts
+        aof_is_complete: `last_primary` has loaded an AOF with every write that it acknowledged (`appendfsync always`).
+        member_timeout_s: Seconds to wait for unresponsive members before promoting the best of the others. It may be 0
+            if the former primary can no longer accept writes, such as after its Lease has expired.
+        external_election: The primary is elected externally, by Sentinel or through the Lease. The planner then starts
             no switchover, promotes no server once the group is formed, and of several primaries accepts only
             `last_primary`.
         leaving: Members that exist but are no longer desired. The primary role is moved away from them, and no replica
@@ -69,9 +69,9 @@ class ReplicationSpec:
     accept_data_loss: bool = False
     persistent: bool = False
     empty: bool = False
-    full_log: bool = False
-    patience_s: float = PATIENCE_S
-    decided_elsewhere: bool = False
+    aof_is_complete: bool = False
+    member_timeout_s: float = MEMBER_TIMEOUT_S
+    external_election: bool = False
     leaving: tuple[Member, ...] = ()
 
     def __post_init__(self) -> None:
@@ -89,7 +89,7 @@ class ReplicationSpec:
         return tuple(Member(0, ordinal) for ordinal in range(self.replicas + 1))
 
     @cached_property
-    def everybody(self) -> tuple[Member, ...]:
+    def all_members(self) -> tuple[Member, ...]:
         """The desired members, followed by those that are leaving."""
         return self.members + self.leaving
 
@@ -153,15 +153,15 @@ class ServerView:
         keys: The number of keys in all databases.
         upstream: The address that a replica is configured to replicate, reachable or not. None for a primary.
         link: The state of a replica's link. None for a primary.
-        handover: The progress of a switchover away from this server.
-        announces: Its `replica-announce-ip`, or "" if it announces its IP address.
-        cut_off_s: Seconds since a replica's link went down. None if the link is up or has never been up.
-        established: The server is a primary that has had a replica since it started, even if nothing was written.
-        has_log: AOF is enabled.
+        switchover: The progress of a switchover away from this server.
+        announced_host: Its `replica-announce-ip`, or "" if it announces its IP address.
+        link_down_s: Seconds since a replica's link went down. None if the link is up or has never been up.
+        has_backlog: The server is a primary that has had a replica since it started, even if nothing was written.
+        aof_enabled: AOF is enabled.
         cluster_mode: Cluster mode is enabled, so the server cannot belong to a replication group.
-        disk_trouble: The error of the last write to disk, or "".
-        writes_log: The server is writing a complete AOF.
-        in_touch: The number of replicas that count toward `min-replicas-to-write`, or None if that is not set.
+        disk_problem: The error of the last write to disk, or "".
+        rewriting_aof: The server is writing a complete AOF.
+        good_replicas: The number of replicas that count toward `min-replicas-to-write`, or None if that is not set.
         memory: The memory usage, or None if it was not queried.
     """
 
@@ -174,16 +174,16 @@ class ServerView:
     upstream: Address | None = None
     link: ReplicaLink | None = None
     replicas: tuple[ListedReplica, ...] = ()
-    handover: SwitchoverState = SwitchoverState.NONE
-    announces: str = ""
+    switchover: SwitchoverState = SwitchoverState.NONE
+    announced_host: str = ""
     uptime_s: int = 0
-    cut_off_s: int | None = None
-    established: bool = False
-    has_log: bool = False
+    link_down_s: int | None = None
+    has_backlog: bool = False
+    aof_enabled: bool = False
     cluster_mode: bool = False
-    disk_trouble: str = ""
-    writes_log: bool = False
-    in_touch: int | None = None
+    disk_problem: str = ""
+    rewriting_aof: bool = False
+    good_replicas: int | None = None
     memory: Memory | None = None
 
     @property
@@ -192,7 +192,7 @@ class ServerView:
         return self.endpoint.member
 
     @property
-    def placed(self) -> bool:
+    def has_offset(self) -> bool:
         """Whether the server has a replication offset, which makes its data comparable."""
         return self.history.offset > 0
 
@@ -203,7 +203,7 @@ class ServerView:
         A primary that has had a replica counts even if it is empty: its state is authoritative, and no missing member
         has more.
         """
-        return self.keys > 0 or self.placed or self.established
+        return self.keys > 0 or self.has_offset or self.has_backlog
 
     @property
     def linked(self) -> bool:
@@ -223,13 +223,13 @@ Outcome: TypeAlias = ServerView | Unreachable | Absent
 class ReplicationView:
     """One observation, with an outcome for every desired or leaving member.
 
-    `due` is additional information from the agents. It maps the last primary's replication ID to the offset that a
-    replica must have reached if it kept up.
+    `baseline_offsets` is additional information from the agents. It maps the last primary's replication ID to the
+    offset that a replica must have reached if it kept up.
     """
 
     instance: str
     outcomes: Mapping[Member, Outcome]
-    due: Mapping[str, int] = field(default_factory=dict[str, int])
+    baseline_offsets: Mapping[str, int] = field(default_factory=dict[str, int])
 
     @cached_property
     def nodes(self) -> Mapping[Member, ServerView]:
@@ -241,19 +241,19 @@ class ReplicationView:
         """The members that are absent or unreachable."""
         return {m: o for m, o in self.outcomes.items() if not isinstance(o, ServerView)}
 
-    def member_at(self, at: Address | None) -> Member | None:
+    def member_at(self, address: Address | None) -> Member | None:
         """Return the member with this DNS name or IP address, or None if it is not in this group.
 
         A member without a Pod is recognized by the DNS name that its Pod will have.
         """
-        if at is None:
+        if address is None:
             return None
         for member, endpoint in self._endpoints.items():
-            if at.host in (endpoint.host, endpoint.address) and at.port == endpoint.port:
+            if address.host in (endpoint.host, endpoint.address) and address.port == endpoint.port:
                 return member
-        named = member_of_host(self.instance, at.host)
+        named = member_of_host(self.instance, address.host)
         domains = {endpoint.host.partition(".")[2] for endpoint in self._endpoints.values()}
-        return named if named in self.outcomes and at.host.partition(".")[2] in domains else None
+        return named if named in self.outcomes and address.host.partition(".")[2] in domains else None
 
     @cached_property
     def _endpoints(self) -> Mapping[Member, Endpoint]:
@@ -264,14 +264,14 @@ class ReplicationView:
 # The commands that observe a server, and the parsing of their replies.
 #
 # Format: https://valkey.io/commands/info/. Unknown fields are ignored, but replies are not trusted: a malformed one
-# raises ValueError, KeyError or IndexError, which the caller turns into NotUnderstood.
+# raises ValueError, KeyError or IndexError, which the caller turns into InvalidReplyError.
 
 INFO: Command = ("INFO", "server", "replication", "persistence", "keyspace", "cluster")
-ANNOUNCED: Command = ("CONFIG", "GET", "replica-announce-ip")
-LEAST_REPLICAS: Command = ("CONFIG", "GET", "min-replicas-to-write")
-OBSERVATION: tuple[Command, ...] = (INFO, ANNOUNCED)
+GET_ANNOUNCE_IP: Command = ("CONFIG", "GET", "replica-announce-ip")
+GET_MIN_REPLICAS: Command = ("CONFIG", "GET", "min-replicas-to-write")
+OBSERVATION: tuple[Command, ...] = (INFO, GET_ANNOUNCE_IP)
 #: OBSERVATION plus the memory section, which agents omit because they poll so often.
-FULL_OBSERVATION: tuple[Command, ...] = ((*INFO, "memory"), ANNOUNCED)
+FULL_OBSERVATION: tuple[Command, ...] = ((*INFO, "memory"), GET_ANNOUNCE_IP)
 
 _SWITCHOVER_STATES = {
     "no-failover": SwitchoverState.NONE,
@@ -285,13 +285,13 @@ _NO_OFFSET = 1
 def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerView:
     """Parse one server's replies to OBSERVATION or FULL_OBSERVATION.
 
-    Raises StillLoading if the server is loading, and ValueError, KeyError or IndexError for a malformed reply.
+    Raises StillLoadingError if the server is loading, and ValueError, KeyError or IndexError for a malformed reply.
     """
     if not isinstance(info, bytes) or not isinstance(announced, list):
         raise ValueError("unexpected reply type")  # noqa: TRY004  (bad input, not a programming error)
     fields = parse_info(info)
     if is_loading(fields):
-        raise StillLoading
+        raise StillLoadingError
     replica = fields["role"] == "slave"
     return ServerView(
         endpoint=endpoint,
@@ -303,18 +303,18 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
         upstream=Address(fields["master_host"], int(fields["master_port"])) if replica else None,
         link=ReplicaLink.from_info(fields) if replica else None,
         replicas=listed_replicas(fields),
-        handover=_SWITCHOVER_STATES[fields.get("master_failover_state", "no-failover")],
-        announces=_text(cast("list[object]", announced)[1]),
+        switchover=_SWITCHOVER_STATES[fields.get("master_failover_state", "no-failover")],
+        announced_host=_text(cast("list[object]", announced)[1]),
         uptime_s=int(fields.get("uptime_in_seconds", "0")),
-        cut_off_s=_cut_off_s(fields),
-        established=not replica and fields.get("repl_backlog_active", "0") != "0",
-        has_log=fields.get("aof_enabled", "0") != "0",
+        link_down_s=_link_down_s(fields),
+        has_backlog=not replica and fields.get("repl_backlog_active", "0") != "0",
+        aof_enabled=fields.get("aof_enabled", "0") != "0",
         cluster_mode=fields.get("cluster_enabled", "0") != "0",
-        disk_trouble=disk_trouble(fields),
-        writes_log=writes_log(fields),
+        disk_problem=disk_problem(fields),
+        rewriting_aof=is_rewriting_aof(fields),
         # The field is present only if `min-replicas-to-write` is set.
-        in_touch=int(fields["min_slaves_good_slaves"]) if "min_slaves_good_slaves" in fields else None,
-        memory=memory_of(fields),
+        good_replicas=int(fields["min_slaves_good_slaves"]) if "min_slaves_good_slaves" in fields else None,
+        memory=parse_memory(fields),
     )
 
 
@@ -330,7 +330,7 @@ def _history(info: Mapping[str, str], *, replica: bool) -> History:
     )
 
 
-def _cut_off_s(info: Mapping[str, str]) -> int | None:
+def _link_down_s(info: Mapping[str, str]) -> int | None:
     # The field is present only while the link is down. -1 means that it has not been up since the server started.
     seconds = int(info.get("master_link_down_since_seconds", "-1"))
     return seconds if seconds >= 0 else None
@@ -378,7 +378,7 @@ class Lineage:
         """Return whether the stream of `one` descends, through promotions, from the stream of `other`."""
         return one.replication_id != other.replication_id and other.replication_id in self._offsets_by_id(one)
 
-    def own_bytes(self, one: History, other: History) -> int | None:
+    def diverged_bytes(self, one: History, other: History) -> int | None:
         """Return the bytes of the stream that `one` has and `other` lacks, or None without a common history."""
         own_offsets, other_offsets = self._offsets_by_id(one), self._offsets_by_id(other)
         common = [min(offset, other_offsets[name]) for name, offset in own_offsets.items() if name in other_offsets]

@@ -7,9 +7,16 @@ from dataclasses import replace
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer, Session
-from valkeyctl.dataplane.info import StillLoading
-from valkeyctl.dataplane.model import Endpoint, Member, where
-from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, disk_trouble_of, outcome_of, patiently
+from valkeyctl.dataplane.info import StillLoadingError
+from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
+from valkeyctl.dataplane.pool import (
+    MAX_PARALLEL,
+    TIMEOUT_S,
+    ConnectionPool,
+    confirm_disk_problem,
+    observe_with_retry,
+    outcome_of,
+)
 from valkeyctl.dataplane.replication.model import (
     FULL_OBSERVATION,
     Outcome,
@@ -30,34 +37,39 @@ def observe(
     """Query every desired or leaving member in parallel. Read-only, and does not raise for a member's failure.
 
     A member without an endpoint is Absent. One that returns an error or does not respond within `timeout_s` seconds is
-    Unreachable, with the reason. If a member times out or cannot be connected to, all members are queried once more.
+    UnreachableError, with the reason. If a member times out or cannot be connected to, all members are queried once
+    more.
     """
 
     def once() -> ReplicationView:
         with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as pool:
-            return ReplicationView(spec.instance, ask(pool, spec, endpoints))
+            return ReplicationView(spec.instance, query_members(pool, spec, endpoints))
 
-    return patiently(once)
+    return observe_with_retry(once)
 
 
-def ask(pool: ConnectionPool, spec: ReplicationSpec, endpoints: Mapping[Member, Endpoint]) -> Mapping[Member, Outcome]:
+def query_members(
+    pool: ConnectionPool, spec: ReplicationSpec, endpoints: Mapping[Member, Endpoint]
+) -> Mapping[Member, Outcome]:
     """Query every desired or leaving member once over existing connections, and return each one's outcome."""
-    wanted = {member: endpoints[member] for member in spec.everybody if member in endpoints}
+    wanted = {member: endpoints[member] for member in spec.all_members if member in endpoints}
     results = pool.each(wanted, _query)
-    return {member: outcome_of(member, wanted, results) for member in spec.everybody}
+    return {member: outcome_of(member, wanted, results) for member in spec.all_members}
 
 
 def _query(session: Session) -> ServerView:
-    info, announced = session.ask(FULL_OBSERVATION)
+    info, announced = session.execute(FULL_OBSERVATION)
     for reply in (info, announced):
         if isinstance(reply, errors.ValkeyctlError):
             raise reply
     try:
         node = server_view(session.endpoint, info, announced)
-    except StillLoading as e:
-        raise errors.Loading("the server is still loading its dataset", where=where(session.endpoint)) from e
-    except (ValueError, LookupError) as e:
-        raise errors.NotUnderstood(
-            "the reply to INFO or CONFIG GET is not from a Valkey server", where=where(session.endpoint)
+    except StillLoadingError as e:
+        raise errors.LoadingError(
+            "the server is still loading its dataset", where=describe_endpoint(session.endpoint)
         ) from e
-    return replace(node, disk_trouble=disk_trouble_of(session, node.disk_trouble))
+    except (ValueError, LookupError) as e:
+        raise errors.InvalidReplyError(
+            "the reply to INFO or CONFIG GET is not from a Valkey server", where=describe_endpoint(session.endpoint)
+        ) from e
+    return replace(node, disk_problem=confirm_disk_problem(session, node.disk_problem))

@@ -8,16 +8,16 @@ from typing import ClassVar, TypeAlias
 
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.plan import IS_REPLACED, Gathered, Plan
+from valkeyctl.dataplane.plan import WAIT_FOR_REPLACEMENT, Plan, PlanBuilder
 from valkeyctl.dataplane.replication.election import (
     NEEDS_INTERVENTION,
-    Choice,
+    PrimaryChoice,
     ReplicationState,
     decide_primary,
     dns_address,
 )
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, SwitchoverState
-from valkeyctl.dataplane.steps import AtMember
+from valkeyctl.dataplane.steps import BaseStep
 from valkeyctl.dataplane.view import Absent, Role, Unreachable
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -28,7 +28,7 @@ SWITCHOVER_TIMEOUT_MS = 5000
 
 
 @dataclass(frozen=True)
-class Announce(AtMember):
+class Announce(BaseStep):
     """A step that sets `replica-announce-ip` to the server's DNS name, because its IP address changes with its Pod."""
 
     settles_in_s: ClassVar[float] = 1.0
@@ -39,25 +39,25 @@ class Announce(AtMember):
 
 
 @dataclass(frozen=True)
-class Promote(AtMember):
+class Promote(BaseStep):
     """A step that promotes a replica with `REPLICAOF NO ONE` when there is no primary.
 
     A second observation must confirm it. Members respond at slightly different times, so a single observation during a
-    switchover can show no primary. `lost` means that no member has any data left.
+    switchover can show no primary. `data_lost` means that no member has any data left.
     """
 
-    lost: bool = False
+    data_lost: bool = False
     settles_in_s: ClassVar[float] = 1.0
     sure_in_s: ClassVar[float] = 0.2
 
     def describe(self) -> str:
         """Return a one-line description for the user."""
         text = f"{self.member}: promote to primary (REPLICAOF NO ONE)"
-        return f"{text}; DATA LOSS: no member has any data left" if self.lost else text
+        return f"{text}; DATA LOSS: no member has any data left" if self.data_lost else text
 
 
 @dataclass(frozen=True)
-class Replicate(AtMember):
+class Replicate(BaseStep):
     """A step that points a replica or an empty server at `primary` with `REPLICAOF`.
 
     `to` is the primary's stable address, which is its DNS name if it has one.
@@ -73,51 +73,53 @@ class Replicate(AtMember):
 
 
 @dataclass(frozen=True)
-class Demote(AtMember):
+class Demote(BaseStep):
     """A step that makes a second primary a replica of `primary`, which discards the writes that only it has.
 
-    The step is delayed, so that it is reported beforehand and confirmed by another observation. `own_bytes` is the size
-    of those writes. It is excluded from equality because it can grow between observations.
+    The step is delayed, so that it is reported beforehand and confirmed by another observation. `discarded_bytes` is
+    the size of those writes. It is excluded from equality because it can grow between observations.
     """
 
     primary: Member
     to: Address
-    own_bytes: int = field(default=0, compare=False)
+    discarded_bytes: int = field(default=0, compare=False)
     settles_in_s: ClassVar[float] = 1.0
     sure_in_s: ClassVar[float] = 1.0
 
     @property
     def discards_writes(self) -> bool:
         """Whether this server accepted writes after it diverged from the primary that stays."""
-        return bool(self.own_bytes)
+        return bool(self.discarded_bytes)
 
     def describe(self) -> str:
         """Return a one-line description for the user."""
         text = f"{self.member}: demote extra primary to a replica of {self.primary}"
-        if not self.own_bytes:
+        if not self.discarded_bytes:
             return text
-        return f"{text}; DATA LOSS: discards {self.own_bytes:,} bytes of writes that it accepted after they diverged"
+        return (
+            f"{text}; DATA LOSS: discards {self.discarded_bytes:,} bytes of writes that it accepted after they diverged"
+        )
 
 
 @dataclass(frozen=True)
-class Switchover(AtMember):
-    """A step that transfers the primary role from `member` to the in-sync replica `heir` with `FAILOVER TO`.
+class Switchover(BaseStep):
+    """A step that transfers the primary role from `member` to the in-sync replica `target` with `FAILOVER TO`.
 
     The primary pauses writes until the replica has caught up, so no acknowledged write is lost. `to` is the replica's
     address as the primary lists it.
     """
 
-    heir: Member
+    target: Member
     to: Address
     settles_in_s: ClassVar[float] = 1.0 + SWITCHOVER_TIMEOUT_MS / 1000
 
     def describe(self) -> str:
         """Return a one-line description for the user."""
-        return f"{self.member}: switch over to {self.heir} (FAILOVER TO)"
+        return f"{self.member}: switch over to {self.target} (FAILOVER TO)"
 
 
 @dataclass(frozen=True)
-class AbortSwitchover(AtMember):
+class AbortSwitchover(BaseStep):
     """A step that ends a stuck switchover with `FAILOVER ABORT`, so that the primary accepts writes again.
 
     A switchover with a timeout normally ends before `sure_in_s` has passed. It gets stuck if it has no timeout, or if
@@ -139,7 +141,7 @@ Action: TypeAlias = Announce | Promote | Replicate | Demote | Switchover | Abort
 # Protection of foreign servers.
 
 
-def refuse_foreign(state: ReplicationState, builder: Gathered[Action]) -> None:
+def refuse_foreign(state: ReplicationState, builder: PlanBuilder[Action]) -> None:
     """Block the plan if a server runs in cluster mode or two members are the same server.
 
     Any step could then affect a server that does not belong to this group.
@@ -147,14 +149,14 @@ def refuse_foreign(state: ReplicationState, builder: Gathered[Action]) -> None:
     by_run_id: dict[str, Member] = {}
     for member, node in state.nodes.items():
         if node.cluster_mode:
-            builder.refuse(
+            builder.block(
                 f"{member} (Pod {node.endpoint.pod}) runs in cluster mode, so it does not belong to this instance",
                 "Use a different instance name, or delete that Pod.",
                 member,
             )
         first = by_run_id.setdefault(node.run_id, member)
         if first != member:
-            builder.refuse(
+            builder.block(
                 f"{first} and {member} are the same server: they report the same run_id",
                 f"Check which Pod has the IP address {node.endpoint.address}.",
                 first,
@@ -166,14 +168,14 @@ def refuse_foreign(state: ReplicationState, builder: Gathered[Action]) -> None:
 # Promotion, and attachment of the other members as replicas without losing data that only they hold.
 
 
-def announce_names(state: ReplicationState, builder: Gathered[Action]) -> None:
+def announce_names(state: ReplicationState, builder: PlanBuilder[Action]) -> None:
     """Plan for every desired member to announce its DNS name, because an IP address changes with the Pod."""
     for node in state.nodes.values():
-        if node.announces != node.endpoint.host and node.member in state.spec.members:
-            builder.do(Announce(node.member))
+        if node.announced_host != node.endpoint.host and node.member in state.spec.members:
+            builder.add(Announce(node.member))
 
 
-def plan_promotion(state: ReplicationState, choice: Choice, builder: Gathered[Action]) -> None:
+def plan_promotion(state: ReplicationState, choice: PrimaryChoice, builder: PlanBuilder[Action]) -> None:
     """Plan the promotion of the chosen candidate, after the primaries in `choice.stale` have been demoted.
 
     This order ensures that two servers never accept writes at once. The next pass chooses the same candidate, because
@@ -183,24 +185,24 @@ def plan_promotion(state: ReplicationState, choice: Choice, builder: Gathered[Ac
         builder.wait(member, description)
     if choice.problem is not None:
         builder.problems.append(choice.problem)
-    candidate = choice.heir
+    candidate = choice.candidate
     if candidate is None or choice.problem is not None:
         return
-    if state.spec.decided_elsewhere and state.spec.formed:
+    if state.spec.external_election and state.spec.formed:
         builder.wait(candidate.member, "a primary is elected", WaitReason.PRIMARY_UNDECIDED)
         return
     others = [node for node in choice.stale if node is not candidate]
     for node in others:
-        builder.do(_demotion(state, node, candidate))
+        builder.add(_demotion(state, node, candidate))
     if not choice.waits and not others:
-        builder.do(Promote(candidate.member, lost=state.spec.formed and not candidate.has_data))
+        builder.add(Promote(candidate.member, data_lost=state.spec.formed and not candidate.has_data))
 
 
-def attach_replicas(state: ReplicationState, primary: ServerView, builder: Gathered[Action]) -> None:
+def attach_replicas(state: ReplicationState, primary: ServerView, builder: PlanBuilder[Action]) -> None:
     """Plan to attach the other members to the primary, and wait until the desired ones are in sync."""
     at_risk = [node for node in state.nodes.values() if _would_lose_keys(state, node, primary)]
     for node in at_risk:
-        builder.refuse(
+        builder.block(
             f"{node.member} has {node.keys} keys that a sync from the empty primary {primary.member} would erase",
             f"To keep the keys, promote {node.member} manually. To discard them, "
             f"run REPLICAOF NO ONE and FLUSHALL on {node.endpoint.pod}.",
@@ -215,10 +217,10 @@ def attach_replicas(state: ReplicationState, primary: ServerView, builder: Gathe
             continue
         if node.role is Role.PRIMARY:
             _attach_second_primary(state, node, primary, builder)
-        elif not state.follows_by_name(node, primary):
+        elif not state.replicates_by_name(node, primary):
             # A leaving replica is harmless wherever it points, so it is not reattached.
             if node.member in state.spec.members:
-                builder.do(Replicate(node.member, primary.member, dns_address(primary)))
+                builder.add(Replicate(node.member, primary.member, dns_address(primary)))
         elif node.member in state.spec.members and not state.in_sync(node, primary):
             builder.wait(node.member, f"it is in sync with {primary.member}", WaitReason.REPLICA_SYNC)
 
@@ -230,12 +232,12 @@ def _would_lose_keys(state: ReplicationState, node: ServerView, primary: ServerV
     """
     if node.role is Role.PRIMARY or not node.keys or primary.keys or state.spec.accept_data_loss:
         return False
-    related = node.placed and state.lineage.own_bytes(node.history, primary.history) is not None
+    related = node.has_offset and state.lineage.diverged_bytes(node.history, primary.history) is not None
     return not related and state.upstream_of[node.member] != primary.member
 
 
 def _attach_second_primary(
-    state: ReplicationState, node: ServerView, primary: ServerView, builder: Gathered[Action]
+    state: ReplicationState, node: ServerView, primary: ServerView, builder: PlanBuilder[Action]
 ) -> None:
     """Plan to make a second primary a replica.
 
@@ -246,24 +248,24 @@ def _attach_second_primary(
     Data without any common history is different: only the user can decide to discard it. If the primary is elected
     externally, the plan just waits, because that mechanism demotes the server within seconds anyway.
     """
-    own_bytes = state.lineage.own_bytes(node.history, primary.history) if node.placed else None
-    if node.keys and own_bytes is None and state.spec.decided_elsewhere and state.spec.formed:
+    own_bytes = state.lineage.diverged_bytes(node.history, primary.history) if node.has_offset else None
+    if node.keys and own_bytes is None and state.spec.external_election and state.spec.formed:
         builder.wait(node.member, f"the failover that promoted {primary.member} demotes it")
     elif node.keys and own_bytes is None and not state.spec.accept_data_loss:
-        builder.refuse(
+        builder.block(
             f"{node.member} is a second primary with {node.keys} keys, and shares no replication history with "
             f"the primary {primary.member}",
             f"Back up the keys if you need them, and then run FLUSHALL on {node.endpoint.pod}.",
             node.member,
         )
     else:
-        builder.do(_demotion(state, node, primary))
+        builder.add(_demotion(state, node, primary))
 
 
 def _demotion(state: ReplicationState, node: ServerView, primary: ServerView) -> Action:
     if not node.has_data:
         return Replicate(node.member, primary.member, dns_address(primary))
-    own_bytes = state.lineage.own_bytes(node.history, primary.history) if node.placed else None
+    own_bytes = state.lineage.diverged_bytes(node.history, primary.history) if node.has_offset else None
     return Demote(node.member, primary.member, dns_address(primary), own_bytes or 0)
 
 
@@ -273,7 +275,7 @@ def _demotion(state: ReplicationState, node: ServerView, primary: ServerView) ->
 # No acknowledged write is lost, because the primary pauses writes until the replica has caught up.
 
 
-def await_switchover(state: ReplicationState, builder: Gathered[Action]) -> bool:
+def await_switchover(state: ReplicationState, builder: PlanBuilder[Action]) -> bool:
     """Plan to wait for a running switchover or to abort a stuck one, and return whether one is running.
 
     A primary pauses writes while it waits for the target, and does so forever if `FAILOVER` had no timeout. Once it has
@@ -281,14 +283,14 @@ def await_switchover(state: ReplicationState, builder: Gathered[Action]) -> bool
     or is gone.
     """
     for node in state.nodes.values():
-        if node.handover is SwitchoverState.NONE:
+        if node.switchover is SwitchoverState.NONE:
             continue
         builder.wait(node.member, "its switchover completes")
-        if not state.spec.decided_elsewhere and (
-            node.handover is SwitchoverState.WAITING or _target_did_not_take_over(state, node)
+        if not state.spec.external_election and (
+            node.switchover is SwitchoverState.WAITING or _target_did_not_take_over(state, node)
         ):
-            builder.do(AbortSwitchover(node.member))
-    return any(node.handover is not SwitchoverState.NONE for node in state.nodes.values())
+            builder.add(AbortSwitchover(node.member))
+    return any(node.switchover is not SwitchoverState.NONE for node in state.nodes.values())
 
 
 def _target_did_not_take_over(state: ReplicationState, node: ServerView) -> bool:
@@ -297,11 +299,11 @@ def _target_did_not_take_over(state: ReplicationState, node: ServerView) -> bool
         return False
     outcome = state.view.outcomes[target]
     if isinstance(outcome, Unreachable):
-        return outcome.for_s >= state.spec.patience_s and target not in state.known_alive
+        return outcome.for_s >= state.spec.member_timeout_s and target not in state.known_alive
     return isinstance(outcome, Absent) or outcome.role is Role.REPLICA
 
 
-def plan_switchover(state: ReplicationState, primary: ServerView, builder: Gathered[Action]) -> None:
+def plan_switchover(state: ReplicationState, primary: ServerView, builder: PlanBuilder[Action]) -> None:
     """Plan a switchover to the preferred primary, or away from a leaving member.
 
     It comes last: the target must be in sync, and the plan must have no other action.
@@ -315,12 +317,12 @@ def plan_switchover(state: ReplicationState, primary: ServerView, builder: Gathe
         builder.actions
         or node is None
         or listed is None
-        or not state.can_take_over(node, primary)
-        or state.spec.decided_elsewhere
+        or not state.can_switch_over_to(node, primary)
+        or state.spec.external_election
     ):
         builder.symptom(target, f"it is ready for a switchover from {primary.member}")
     else:
-        builder.do(Switchover(primary.member, target, listed))
+        builder.add(Switchover(primary.member, target, listed))
 
 
 def _switchover_target(state: ReplicationState, primary: ServerView) -> Member | None:
@@ -332,7 +334,9 @@ def _switchover_target(state: ReplicationState, primary: ServerView) -> Member |
     if primary.member in spec.members:
         return None
     ready = [
-        member for member in spec.members if member in state.nodes and state.can_take_over(state.nodes[member], primary)
+        member
+        for member in spec.members
+        if member in state.nodes and state.can_switch_over_to(state.nodes[member], primary)
     ]
     return ready[0] if ready else spec.members[0]
 
@@ -358,7 +362,7 @@ def plan(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
     nothing else to do or wait for.
     """
     state = ReplicationState(spec, view)
-    builder = Gathered[Action]()
+    builder = PlanBuilder[Action]()
     refuse_foreign(state, builder)
     if builder.problems:
         return builder.plan()
@@ -376,17 +380,17 @@ def plan(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
     return builder.plan()
 
 
-def _await_members(state: ReplicationState, skip: Collection[Member], builder: Gathered[Action]) -> None:
+def _await_members(state: ReplicationState, skip: Collection[Member], builder: PlanBuilder[Action]) -> None:
     """Plan to wait for desired members that are unresponsive (except those in `skip`) and for terminating Pods."""
     for member, outcome in state.view.missing.items():
         if member in skip or member in state.spec.leaving:
             continue
         if isinstance(outcome, Absent):
             builder.wait(member, "its Pod is running", WaitReason.POD_MISSING)
-        elif outcome.why in NEEDS_INTERVENTION:
-            builder.refuse(outcome.detail, "", member)
+        elif outcome.reason in NEEDS_INTERVENTION:
+            builder.block(outcome.detail, "", member)
         else:
             builder.wait(member, f"it responds ({outcome.detail})")
     for node in state.nodes.values():
-        if node.endpoint.leaving:
-            builder.wait(node.member, IS_REPLACED)
+        if node.endpoint.terminating:
+            builder.wait(node.member, WAIT_FOR_REPLACEMENT)

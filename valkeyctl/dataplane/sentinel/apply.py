@@ -9,17 +9,17 @@ from contextlib import contextmanager
 
 from valkeyctl.dataplane import errors, reconcile
 from valkeyctl.dataplane.client import Command, Credentials, Dialer, Session
-from valkeyctl.dataplane.cluster.parse import SAY_HOW_FAR
+from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.info import parse_info
-from valkeyctl.dataplane.model import Directory, Endpoint, Member, where
-from valkeyctl.dataplane.plan import Done, Plan, Round
+from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
+from valkeyctl.dataplane.plan import Done, Plan, Steps
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.replication.apply import send_steps
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 from valkeyctl.dataplane.sentinel import observe, steps
-from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelSpec, SentinelsView, SentinelView, ServerView
-from valkeyctl.dataplane.sentinel.observe import observe_servers, sentinels_over
+from valkeyctl.dataplane.sentinel.model import MonitoredServerView, Sentinel, SentinelSpec, SentinelsView, SentinelView
+from valkeyctl.dataplane.sentinel.observe import query_sentinels, query_servers
 from valkeyctl.dataplane.sentinel.plan import await_reachable_replicas, plan
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import Action
@@ -50,7 +50,7 @@ class SwitchoverRunner:
 
     def run(
         self,
-        step: steps.Switchover | steps.CoordinatedSwitchover,
+        step: steps.SentinelFailover | steps.CoordinatedSwitchover,
         sentinels: Mapping[Member, Endpoint],
         servers: Mapping[Member, Endpoint],
     ) -> errors.ValkeyctlError | None:
@@ -60,14 +60,14 @@ class SwitchoverRunner:
         completed or that a Sentinel is performing it; the next observation shows which.
         """
         primary, leader = (
-            (step.member, step.sentinel) if isinstance(step, steps.Switchover) else (step.primary, step.member)
+            (step.member, step.sentinel) if isinstance(step, steps.SentinelFailover) else (step.primary, step.member)
         )
         known = {**servers, **sentinels}
         missing = next((member for member in (primary, step.to, leader) if member not in known), None)
         if missing is not None:
-            return errors.ConnectFailed(f"{missing} has no Pod with an IP address", where=step.describe())
+            return errors.ConnectFailedError(f"{missing} has no Pod with an IP address", where=step.describe())
         endpoints = {member: servers[member] for member in (primary, step.to)}
-        if isinstance(step, steps.Switchover):
+        if isinstance(step, steps.SentinelFailover):
             command = failover_to(step.target, step.timeout_ms)
             error = self._await_switchover(endpoints, primary, step.timeout_ms / 1000 + GRACE_S, command)
             return error or self._send_to_sentinel(leader, sentinels, ("SENTINEL", "FAILOVER", step.name))
@@ -79,7 +79,7 @@ class SwitchoverRunner:
     def _send_to_sentinel(
         self, leader: Member, sentinels: Mapping[Member, Endpoint], command: Command
     ) -> errors.ValkeyctlError | None:
-        reply = self._sentinels.each({leader: sentinels[leader]}, lambda session: session.ask([command])[0])[leader]
+        reply = self._sentinels.each({leader: sentinels[leader]}, lambda session: session.execute([command])[0])[leader]
         refused = isinstance(reply, errors.ValkeyctlError) and "INPROG" not in reply.problem
         return reply if refused and isinstance(reply, errors.ValkeyctlError) else None
 
@@ -93,26 +93,26 @@ class SwitchoverRunner:
                 _request_acks(session, finished, within_s)
                 return
             try:
-                move(session, within_s, command)
+                run_switchover(session, within_s, command)
             finally:
                 finished.set()
 
-        pool = self._servers.patient(within_s + 1, lane=0 if command is None else 1)
+        pool = self._servers.slow_pool(within_s + 1, lane=0 if command is None else 1)
         outcome = pool.each(at, run)[primary]
         return outcome if isinstance(outcome, errors.ValkeyctlError) else None
 
 
-def move(session: Session, within_s: float, command: Command | None) -> None:
+def run_switchover(session: Session, within_s: float, command: Command | None) -> None:
     """Send the `FAILOVER` command `command` to a primary, and wait up to `within_s` seconds until it is a replica.
 
     If `command` is None, only wait for a switchover that a Sentinel started.
 
     Raises:
-        errors.ErrorReply: The server rejected the command or aborted the switchover.
+        errors.ReplyError: The server rejected the command or aborted the switchover.
         errors.NoAnswer: The switchover neither completed nor was aborted in time.
     """
     if command is not None:
-        result = session.ask([command])[0]
+        result = session.execute([command])[0]
         # An interrupted run may already have started or completed this switchover.
         if isinstance(result, errors.ValkeyctlError) and not any(
             text in result.problem for text in ("already in progress", "not valid when server is a replica")
@@ -120,20 +120,22 @@ def move(session: Session, within_s: float, command: Command | None) -> None:
             raise result
     deadline = time.monotonic() + within_s
     while time.monotonic() < deadline:
-        reply = session.ask([observe.ROLE])[0]
+        reply = session.execute([observe.ROLE])[0]
         if isinstance(reply, errors.ValkeyctlError):
             raise reply
         switched = switchover_result(parse_info(reply) if isinstance(reply, bytes) else {})
         if switched:
             return
         if switched is False and command is not None:
-            raise errors.ErrorReply(
+            raise errors.ReplyError(
                 "the server aborted the switchover and remains the primary",
-                where=where(session.endpoint),
+                where=describe_endpoint(session.endpoint),
                 cause="the replica did not catch up before the FAILOVER timeout",
             )
         time.sleep(_POLL_S)
-    raise errors.NoAnswer("the switchover neither completed nor aborted in time", where=where(session.endpoint))
+    raise errors.ReplyTimeoutError(
+        "the switchover neither completed nor aborted in time", where=describe_endpoint(session.endpoint)
+    )
 
 
 def _request_acks(session: Session, finished: threading.Event, within_s: float) -> None:
@@ -144,10 +146,10 @@ def _request_acks(session: Session, finished: threading.Event, within_s: float) 
     """
     deadline = time.monotonic() + within_s
     while not finished.is_set() and time.monotonic() < deadline:
-        session.tell(SAY_HOW_FAR)
+        session.send(REQUEST_ACK)
         finished.wait(_POLL_S)
-    raise errors.ConnectFailed(
-        "discarding the connection that was used for REPLCONF GETACK", where=where(session.endpoint)
+    raise errors.ConnectFailedError(
+        "discarding the connection that was used for REPLCONF GETACK", where=describe_endpoint(session.endpoint)
     )
 
 
@@ -162,8 +164,8 @@ Failures = Mapping[Action, errors.ValkeyctlError]
 _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
     steps.Monitor: ("Duplicate master name", "Duplicate primary name"),
     steps.Remove: ("No such master",),
-    steps.Drop: ("No such master",),
-    steps.StandDown: ("No such master",),
+    steps.RemoveWrongPrimary: ("No such master",),
+    steps.StopMonitoring: ("No such master",),
     steps.FollowPrimary: ("INPROG",),
 }
 
@@ -178,7 +180,7 @@ class StepExecutor:
         self._switchovers = SwitchoverRunner(sentinels, servers)
         self._monitor_as = monitor_as
 
-    def carry_out(
+    def apply(
         self,
         actions: Sequence[Action],
         sentinels: Mapping[Member, Endpoint],
@@ -189,8 +191,12 @@ class StepExecutor:
         The Sentinels' steps run first, then the servers': in parallel across targets, and in order for each target.
         Switchovers run last, one at a time, so that no other step waits for them.
         """
-        switchovers = [step for step in actions if isinstance(step, steps.Switchover | steps.CoordinatedSwitchover)]
-        others = [step for step in actions if not isinstance(step, steps.Switchover | steps.CoordinatedSwitchover)]
+        switchovers = [
+            step for step in actions if isinstance(step, steps.SentinelFailover | steps.CoordinatedSwitchover)
+        ]
+        others = [
+            step for step in actions if not isinstance(step, steps.SentinelFailover | steps.CoordinatedSwitchover)
+        ]
         at_sentinels = [step for step in others if isinstance(step.member, Sentinel)]
         at_servers = [step for step in others if not isinstance(step.member, Sentinel)]
         failed = {
@@ -223,7 +229,7 @@ def commands_of(step: Action, monitor_as: Credentials) -> list[Command]:  # noqa
             return [("SENTINEL", "REMOVE", name), *_monitor(step, monitor_as)]
         case steps.Monitor():
             return _monitor(step, monitor_as)
-        case steps.Remove(name=name) | steps.Drop(name=name) | steps.StandDown(name=name):
+        case steps.Remove(name=name) | steps.RemoveWrongPrimary(name=name) | steps.StopMonitoring(name=name):
             return [("SENTINEL", "REMOVE", name)]
         case steps.SetParameters(name=name, parameters=parameters):
             return [("SENTINEL", "SET", name, *_flat(observe.set_parameters(parameters)))]
@@ -239,7 +245,7 @@ def commands_of(step: Action, monitor_as: Credentials) -> list[Command]:  # noqa
             return [observe.set_info_period_command(period_ms)]
         case steps.FollowPrimary(name=name):
             return [("SENTINEL", "FAILOVER", name)]
-        case steps.Switchover() | steps.CoordinatedSwitchover():
+        case steps.SentinelFailover() | steps.CoordinatedSwitchover():
             raise AssertionError("switchover steps must be run by SwitchoverRunner")
 
 
@@ -269,10 +275,10 @@ def _flat(options: Mapping[str, int]) -> Command:
 
 
 def _translate_error(reply: errors.ValkeyctlError) -> errors.ValkeyctlError:
-    """Convert a hostname error to ConnectFailed: DNS can lag, so this must not count as a rejected step."""
+    """Convert a hostname error to ConnectFailedError: DNS can lag, so this must not count as a rejected step."""
     if "Invalid IP address or hostname" not in reply.problem:
         return reply
-    return errors.ConnectFailed(
+    return errors.ConnectFailedError(
         "the Sentinel cannot resolve the primary's hostname",
         where=reply.where,
         remedy="Check that the name resolves in DNS and that the Sentinel has `sentinel resolve-hostnames yes`.",
@@ -291,46 +297,46 @@ def _took_effect(step: Action, command: Command, reply: errors.ValkeyctlError) -
 NO_CREDENTIALS = Credentials()
 
 
-class SentinelWork:
+class MonitorReconciler:
     """The reconcile target for `reconcile.run`: the Sentinels and servers of one monitored name."""
 
     def __init__(
         self,
         spec: SentinelSpec,
-        sentinels: Directory,
-        servers: Directory,
-        links: tuple[ConnectionPool, ConnectionPool],
+        sentinels: EndpointSource,
+        servers: EndpointSource,
+        pools: tuple[ConnectionPool, ConnectionPool],
         monitor_as: Credentials = NO_CREDENTIALS,
     ) -> None:
         """Set up observation and execution.
 
-        `links` are the connection pools for the Sentinels and the servers, in that order. `monitor_as` holds the
+        `pools` are the connection pools for the Sentinels and the servers, in that order. `monitor_as` holds the
         credentials with which the Sentinels authenticate to the servers.
         """
         self.spec = spec
-        to_sentinels, to_servers = links
+        to_sentinels, to_servers = pools
         self._executor = StepExecutor(to_sentinels, to_servers, monitor_as)
-        self._sentinels = MemberTracker[SentinelView](sentinels, lambda at: sentinels_over(to_sentinels, spec, at))
-        self._servers = MemberTracker[ServerView](servers, lambda at: observe_servers(to_servers, spec, at))
+        self._sentinels = MemberTracker[SentinelView](sentinels, lambda at: query_sentinels(to_sentinels, spec, at))
+        self._servers = MemberTracker[MonitoredServerView](servers, lambda at: query_servers(to_servers, spec, at))
 
     @property
     def name(self) -> str:
         """Return the monitored name."""
         return self.spec.name
 
-    def look(self) -> SentinelsView:
+    def observe(self) -> SentinelsView:
         """Observe all Sentinels and servers once."""
-        return SentinelsView(self._sentinels.look(), self._servers.look())
+        return SentinelsView(self._sentinels.observe(), self._servers.observe())
 
-    def decide(self, view: SentinelsView) -> Plan[Action]:
+    def plan(self, view: SentinelsView) -> Plan[Action]:
         """Plan the next pass. The result is `Done` only once every Sentinel also reaches every replica."""
         result = plan(self.spec, view)
         waits = tuple(await_reachable_replicas(SentinelState(self.spec, view))) if isinstance(result, Done) else ()
-        return Round((), waits) if waits else result
+        return Steps((), waits) if waits else result
 
-    def carry_out(self, actions: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
+    def apply(self, actions: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
         """Run the steps and return the error of each one that failed."""
-        return self._executor.carry_out(actions, self._sentinels.endpoints, self._servers.endpoints)
+        return self._executor.apply(actions, self._sentinels.endpoints, self._servers.endpoints)
 
     def summarize(self, view: SentinelsView) -> str:
         """Return a progress message with the number of Sentinels that answered."""
@@ -338,35 +344,35 @@ class SentinelWork:
 
 
 @contextmanager
-def working(
+def open_reconciler(
     spec: SentinelSpec,
-    sentinels: Directory,
-    servers: Directory,
+    sentinels: EndpointSource,
+    servers: EndpointSource,
     sentinel_dialer: Dialer,
     server_dialer: Dialer,
     *,
     monitor_as: Credentials = NO_CREDENTIALS,
     timeout_s: float = TIMEOUT_S,
     max_parallel: int = MAX_PARALLEL,
-) -> Generator[SentinelWork]:
-    """Yield a `SentinelWork` with new connection pools, and close them afterward."""
+) -> Generator[MonitorReconciler]:
+    """Yield a `MonitorReconciler` with new connection pools, and close them afterward."""
     with (
         ConnectionPool(sentinel_dialer, timeout_s=timeout_s, max_parallel=max_parallel) as to_sentinels,
         ConnectionPool(server_dialer, timeout_s=timeout_s, max_parallel=max_parallel) as to_servers,
     ):
-        yield SentinelWork(spec, sentinels, servers, (to_sentinels, to_servers), monitor_as)
+        yield MonitorReconciler(spec, sentinels, servers, (to_sentinels, to_servers), monitor_as)
 
 
 def reconcile_sentinels(
     spec: SentinelSpec,
-    sentinels: Directory,
-    servers: Directory,
+    sentinels: EndpointSource,
+    servers: EndpointSource,
     sentinel_dialer: Dialer,
     server_dialer: Dialer,
     *,
     deadline_s: float,
     progress: Callable[[Progress], None],
-    may_go_on: Callable[[], None],
+    check_interrupted: Callable[[], None],
     monitor_as: Credentials = NO_CREDENTIALS,
     timeout_s: float = TIMEOUT_S,
     max_parallel: int = MAX_PARALLEL,
@@ -379,7 +385,7 @@ def reconcile_sentinels(
     Idempotent and resumable; sends no changes if the state already matches. `reconcile.run` documents the deadline, the
     callbacks and the errors.
     """
-    with working(
+    with open_reconciler(
         spec,
         sentinels,
         servers,
@@ -389,4 +395,4 @@ def reconcile_sentinels(
         timeout_s=timeout_s,
         max_parallel=max_parallel,
     ) as work:
-        return reconcile.run(work, deadline_s=deadline_s, progress=progress, may_go_on=may_go_on)
+        return reconcile.run(work, deadline_s=deadline_s, progress=progress, check_interrupted=check_interrupted)

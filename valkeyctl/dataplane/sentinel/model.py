@@ -20,7 +20,7 @@ PROMOTED = ("reconf_slaves", "update_config")
 """The `failover-state` values in which the replica has already been promoted."""
 
 
-def named_by(entry: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> Mapping[str, str]:
+def reported_primary_entry(entry: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> Mapping[str, str]:
     """Return the primary's entry, given the replies to `SENTINEL MASTER` (`entry`) and `SENTINEL REPLICAS`.
 
     The leader of a failover keeps listing the old primary, with the new epoch, until all replicas are reconfigured. It
@@ -40,7 +40,7 @@ PING_TIMEOUT_MS = 2_500
 UPTIME_TOLERANCE_S = 2.0
 
 
-def is_refused(entry: Mapping[str, str]) -> bool:
+def is_rejected(entry: Mapping[str, str]) -> bool:
     """Return whether the server or Sentinel in the entry `entry` answers this Sentinel only with errors.
 
     The Sentinel authenticated before its credentials were valid there, or connected to another Pod that briefly had the
@@ -50,7 +50,7 @@ def is_refused(entry: Mapping[str, str]) -> bool:
     return down and int(entry["last-ping-reply"]) <= PING_TIMEOUT_MS < int(entry["last-ok-ping-reply"])
 
 
-def asks_another(run_id: str, info_age_ms: int, own_run_id: str, uptime_s: int) -> bool:
+def is_misdirected(run_id: str, info_age_ms: int, own_run_id: str, uptime_s: int) -> bool:
     """Return whether a Sentinel's connection for a server leads to a different server.
 
     That is the case if the `run_id` that it received `info_age_ms` milliseconds ago differs from the server's
@@ -75,7 +75,7 @@ OPERATOR, SENTINEL = "_operator", "_sentinel"
 OPERATOR_KEY, CLIENTS_KEY = "operator", "password"
 """The keys of the Secret."""
 
-SENTINELS_AT_SERVERS: tuple[str, ...] = (
+SENTINEL_RULES_ON_SERVERS: tuple[str, ...] = (
     "resetchannels",
     "&__sentinel__:hello",
     "+ping",
@@ -102,7 +102,7 @@ SENTINELS_AT_SERVERS: tuple[str, ...] = (
 Source: https://valkey.io/topics/sentinel/, "Sentinel and Valkey authentication", and `sentinel.conf`.
 """
 
-SENTINELS_AT_SENTINELS: tuple[str, ...] = (
+SENTINEL_RULES_ON_SENTINELS: tuple[str, ...] = (
     "resetchannels",
     "&__sentinel__:hello",
     "+ping",
@@ -114,7 +114,7 @@ SENTINELS_AT_SENTINELS: tuple[str, ...] = (
 )
 """The ACL rules of `SENTINEL` on other Sentinels: `PING`, hello messages, down checks and votes."""
 
-CLIENTS_AT_SENTINELS: tuple[str, ...] = (
+CLIENT_RULES_ON_SENTINELS: tuple[str, ...] = (
     "allchannels",
     "+ping",
     "+auth",
@@ -170,7 +170,7 @@ SENTINEL_PORT = 26379
 DEFAULT_PRIORITY = 100
 """Valkey's default `replica-priority`."""
 
-CRASH_AT_HANDOVER = frozenset({"9.1.0"})
+CRASHES_ON_SWITCHOVER = frozenset({"9.1.0"})
 """Releases whose Sentinels may crash on `SENTINEL FAILOVER … COORDINATED`, so that it is not used with them.
 
 Source: https://github.com/valkey-io/valkey/issues/4066
@@ -221,15 +221,16 @@ class SentinelSpec:
             Sentinels that could discover each other.
         servers: The members of the replication group and their DNS addresses.
         sentinels: The number of Sentinels. Their ordinals start at 0.
-        quorum: How many Sentinels must flag the primary as down. At least a majority, unless `any_quorum` is set.
+        quorum: How many Sentinels must flag the primary as down. At least a majority, unless `allow_minority_quorum` is
+            set.
         primary: The primary as far as the caller knows. Used only if the Sentinels and servers do not determine one.
         parameters: The Sentinel settings.
         user: The user as which the Sentinels authenticate to the servers; None for the default user.
         authenticated: Whether that user has a password. The password goes to the executor and is never in a spec.
-        any_quorum: Whether a quorum below a majority is allowed.
+        allow_minority_quorum: Whether a quorum below a majority is allowed.
         ids: The fixed Sentinel IDs, by ordinal. The Sentinels' config files set them; the planner only verifies them.
         leaving: The Sentinels that still exist but are being scaled in.
-        wanted: The member that should be the primary; None leaves the role where it is.
+        requested_primary: The member that should be the primary; None leaves the role where it is.
         priorities: The members' `replica-priority` values that differ from the default.
         switchover_timeout_ms: Milliseconds for which `FAILOVER TO` may pause writes before the old primary resumes.
 
@@ -245,10 +246,10 @@ class SentinelSpec:
     parameters: Parameters = Parameters()
     user: str | None = None
     authenticated: bool = False
-    any_quorum: bool = False
+    allow_minority_quorum: bool = False
     ids: Mapping[int, str] = field(default_factory=dict[int, str], hash=False)
     leaving: tuple[Sentinel, ...] = ()
-    wanted: Member | None = None
+    requested_primary: Member | None = None
     priorities: Mapping[Member, int] = field(default_factory=dict[Member, int], hash=False)
     switchover_timeout_ms: int = 2_000
 
@@ -261,11 +262,11 @@ class SentinelSpec:
             raise ValueError(f"there must be at least one Sentinel, got {self.sentinels}")
         if not 1 <= self.quorum <= self.sentinels:
             raise ValueError(f"the quorum must be 1 to {self.sentinels}, got {self.quorum}")
-        if self.quorum < majority(self.sentinels) and not self.any_quorum:
+        if self.quorum < majority(self.sentinels) and not self.allow_minority_quorum:
             raise ValueError(f"the quorum must be at least {majority(self.sentinels)} of {self.sentinels} Sentinels")
         if min(self.parameters.down_after_ms, self.parameters.failover_timeout_ms, self.parameters.parallel_syncs) < 1:
             raise ValueError(f"each parameter must be at least 1, got {self.parameters}")
-        for member in (self.primary, self.wanted, *self.priorities):
+        for member in (self.primary, self.requested_primary, *self.priorities):
             if member is not None and member not in self.servers:
                 raise ValueError(f"{member} is not a server in the spec")
         if any(ordinal.ordinal < self.sentinels for ordinal in self.leaving):
@@ -276,14 +277,14 @@ class SentinelSpec:
             raise ValueError("Sentinel IDs must be unique")
 
     @cached_property
-    def declared(self) -> tuple[Sentinel, ...]:
+    def members(self) -> tuple[Sentinel, ...]:
         """Return the desired Sentinels, ordered by ordinal."""
         return tuple(sentinel(ordinal) for ordinal in range(self.sentinels))
 
     @cached_property
-    def everybody(self) -> tuple[Sentinel, ...]:
+    def all_members(self) -> tuple[Sentinel, ...]:
         """Return the desired Sentinels, followed by those that are being scaled in."""
-        return self.declared + self.leaving
+        return self.members + self.leaving
 
     def priority(self, member: Member) -> int:
         """Return a member's desired `replica-priority`."""
@@ -338,14 +339,14 @@ class Monitored:
     info_age_ms: int = 0
 
     @property
-    def is_reached(self) -> bool:
+    def is_reachable(self) -> bool:
         """Return whether the Sentinel is connected to the primary and gets valid replies."""
         return self.linked and not self.down and self.ping_age_ms <= SILENT_MS
 
     @property
     def is_healthy(self) -> bool:
         """Return whether the Sentinel reaches the primary, and sees neither `o_down` nor a failover."""
-        return self.is_reached and not (self.objectively_down or self.failing_over)
+        return self.is_reachable and not (self.objectively_down or self.failing_over)
 
 
 @dataclass(frozen=True)
@@ -355,7 +356,7 @@ class KnownReplica:
     Attributes:
         down: Whether the replica is flagged as down.
         linked: Whether the Sentinel's connections to it are open.
-        rejects: Whether it answers only with errors; see `is_refused`.
+        rejects: Whether it answers only with errors; see `is_rejected`.
         ping_age_ms: Milliseconds since its last valid reply to `PING`.
         info_age_ms: Milliseconds since its last `INFO` reply.
         link_down_ms: Milliseconds for which its link to the primary has been down; 0 if it is up.
@@ -379,7 +380,7 @@ class KnownSentinel:
 
     Attributes:
         linked: Whether the connection that carries vote requests is open. It opens some time after discovery.
-        rejects: Whether the other Sentinel answers only with errors and so cannot vote; see `is_refused`.
+        rejects: Whether the other Sentinel answers only with errors and so cannot vote; see `is_rejected`.
         hello_age_ms: Milliseconds since its last hello message.
     """
 
@@ -422,23 +423,23 @@ class SentinelView:
     @property
     def knows_servers(self) -> bool:
         """Return whether the Sentinel reaches the primary or has already discovered replicas."""
-        return self.monitored is not None and (self.monitored.is_reached or bool(self.replicas))
+        return self.monitored is not None and (self.monitored.is_reachable or bool(self.replicas))
 
     @property
-    def coordinates(self) -> bool:
-        """Return whether `SENTINEL FAILOVER … COORDINATED` is usable: 9.0 or later, except `CRASH_AT_HANDOVER`."""
-        return int(self.version.partition(".")[0] or 0) >= 9 and self.version not in CRASH_AT_HANDOVER
+    def supports_coordinated(self) -> bool:
+        """Return whether `SENTINEL FAILOVER … COORDINATED` is usable: 9.0 or later, except `CRASHES_ON_SWITCHOVER`."""
+        return int(self.version.partition(".")[0] or 0) >= 9 and self.version not in CRASHES_ON_SWITCHOVER
 
 
 @dataclass(frozen=True)
-class ServerView:
+class MonitoredServerView:
     """The observed state of one server of the replication group.
 
     Attributes:
         priority: Its current `replica-priority`.
         primary: For a replica, the address of its primary.
         link: For a replica, the state of its replication link.
-        followers: Its connected replicas, by the addresses that they announce.
+        replicas: Its connected replicas, by the addresses that they announce.
         failing_over: Whether a `FAILOVER` is in progress.
         run_id: The ID of the process, which changes at every start.
         uptime_s: Seconds since that start.
@@ -451,7 +452,7 @@ class ServerView:
     priority: int
     primary: Address | None = None
     link: ReplicaLink | None = None
-    followers: tuple[Address, ...] = ()
+    replicas: tuple[Address, ...] = ()
     failing_over: bool = False
     run_id: str = ""
     uptime_s: int = 0
@@ -463,7 +464,7 @@ class ServerView:
 
 
 SentinelOutcome = SentinelView | Unreachable | Absent
-ServerOutcome = ServerView | Unreachable | Absent
+ServerOutcome = MonitoredServerView | Unreachable | Absent
 
 
 @dataclass(frozen=True)
@@ -483,6 +484,6 @@ class SentinelsView:
         }
 
     @cached_property
-    def nodes(self) -> Mapping[Member, ServerView]:
+    def nodes(self) -> Mapping[Member, MonitoredServerView]:
         """Return the servers that answered."""
-        return {member: outcome for member, outcome in self.servers.items() if isinstance(outcome, ServerView)}
+        return {member: outcome for member, outcome in self.servers.items() if isinstance(outcome, MonitoredServerView)}

@@ -13,21 +13,21 @@ from valkeyctl.dataplane.info import (
     parse_subfields,
     server_version,
 )
-from valkeyctl.dataplane.model import Address, Endpoint, Member, where
+from valkeyctl.dataplane.model import Address, Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, outcome_of, still_loading
 from valkeyctl.dataplane.sentinel.model import (
     KnownReplica,
     KnownSentinel,
     Monitored,
+    MonitoredServerView,
     Parameters,
     SentinelOutcome,
     SentinelSpec,
     SentinelsView,
     SentinelView,
     ServerOutcome,
-    ServerView,
-    is_refused,
-    named_by,
+    is_rejected,
+    reported_primary_entry,
 )
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 # Commands to Sentinels and servers, and parsing of their replies.
 #
 # Formats: https://valkey.io/topics/sentinel/, /commands/info/. A malformed reply raises ValueError, KeyError or
-# IndexError, which the caller converts to NotUnderstood.
+# IndexError, which the caller converts to InvalidReplyError.
 
 SERVER_COMMANDS: tuple[Command, ...] = (
     ("INFO", "server", "replication", "persistence"),
@@ -68,15 +68,15 @@ def set_info_period_command(period_ms: int) -> Command:
     return ("SENTINEL", "DEBUG", "INFO-PERIOD", period_ms)
 
 
-NAMES: Command = ("INFO", "sentinel")
+INFO_SENTINEL: Command = ("INFO", "sentinel")
 
 
-def quorum_question(name: str) -> Command:
+def ckquorum_command(name: str) -> Command:
     """Return the command that checks whether enough Sentinels are reachable to fail `name` over."""
     return ("SENTINEL", "CKQUORUM", name)
 
 
-def names(reply: object) -> Mapping[str, tuple[bool, int]]:
+def parse_monitored_names(reply: object) -> Mapping[str, tuple[bool, int]]:
     """Parse the reply to `NAMES`: for each monitored name, whether its primary is up, and its number of Sentinels."""
     lines = (value for key, value in parse_info(reply).items() if key.startswith("master") and "name=" in value)
     entries = [parse_subfields(line) for line in lines]
@@ -118,13 +118,13 @@ def sentinel_view(endpoint: Endpoint, replies: Sequence[object], error_replies: 
     )
 
 
-def server_view(endpoint: Endpoint, replies: Sequence[object]) -> ServerView | None:
+def server_view(endpoint: Endpoint, replies: Sequence[object]) -> MonitoredServerView | None:
     """Parse a server's replies to `SERVER_COMMANDS`; return None if it is still loading its data."""
     info = parse_info(replies[0])
     if is_loading(info):
         return None
     replica = info["role"] == "slave"
-    return ServerView(
+    return MonitoredServerView(
         endpoint=endpoint,
         role=Role.REPLICA if replica else Role.PRIMARY,
         version=server_version(info),
@@ -132,7 +132,7 @@ def server_view(endpoint: Endpoint, replies: Sequence[object]) -> ServerView | N
         priority=int(_pairs(replies[1])["replica-priority"]),
         primary=Address(info["master_host"], int(info["master_port"])) if replica else None,
         link=ReplicaLink.from_info(info) if replica else None,
-        followers=tuple(_follower(text) for name, text in info.items() if _is_follower(name)),
+        replicas=tuple(_follower(text) for name, text in info.items() if _is_follower(name)),
         failing_over=info.get("master_failover_state", "no-failover") != "no-failover",
         run_id=info.get("run_id", ""),
         uptime_s=int(info.get("uptime_in_seconds", "0")),
@@ -149,7 +149,7 @@ def set_parameters(parameters: Parameters) -> Mapping[str, int]:
 
 
 def _monitored(entry: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> Monitored:
-    flags, named = set(entry["flags"].split(",")), named_by(entry, replicas)
+    flags, named = set(entry["flags"].split(",")), reported_primary_entry(entry, replicas)
     return Monitored(
         address=_address(named),
         quorum=int(entry["quorum"]),
@@ -177,7 +177,7 @@ def _replica(entry: Mapping[str, str]) -> KnownReplica:
         offset=int(entry["slave-repl-offset"]),
         down=bool(flags & {"s_down", "o_down"}),
         linked="disconnected" not in flags,
-        rejects=is_refused(entry),
+        rejects=is_rejected(entry),
         ping_age_ms=int(entry["last-ok-ping-reply"]),
         info_age_ms=int(entry["info-refresh"]),
         link_down_ms=int(entry["master-link-down-time"]),
@@ -191,7 +191,7 @@ def _other_sentinel(entry: Mapping[str, str]) -> KnownSentinel:
         address=_address(entry),
         down=bool(flags & {"s_down", "o_down"}),
         linked="disconnected" not in flags,
-        rejects=is_refused(entry),
+        rejects=is_rejected(entry),
         hello_age_ms=int(entry["last-hello-message"]),
     )
 
@@ -230,7 +230,7 @@ def _text(part: object) -> str:
 # ----------------------------------------------------------------------------------------------------------------------
 # Parallel observation of all Sentinels and servers.
 
-Seen = TypeVar("Seen")
+_Parsed = TypeVar("_Parsed")
 
 
 def observe(
@@ -254,39 +254,39 @@ def observe(
         ConnectionPool(server_dialer, timeout_s=timeout_s, max_parallel=max_parallel) as to_servers,
     ):
         return SentinelsView(
-            sentinels_over(to_sentinels, spec, sentinels),
-            observe_servers(to_servers, spec, servers),
+            query_sentinels(to_sentinels, spec, sentinels),
+            query_servers(to_servers, spec, servers),
         )
 
 
-def sentinels_over(
+def query_sentinels(
     pool: ConnectionPool, spec: SentinelSpec, endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Member, SentinelOutcome]:
     """Observe the Sentinels over pooled connections, with one round trip each."""
-    targets: dict[Member, Endpoint] = {member: endpoints[member] for member in spec.everybody if member in endpoints}
+    targets: dict[Member, Endpoint] = {member: endpoints[member] for member in spec.all_members if member in endpoints}
 
     def run(session: Session) -> SentinelOutcome:
         error_replies: dict[int, str] = {}
-        replies = session.ask(observation_commands(spec.name))
+        replies = session.execute(observation_commands(spec.name))
         for index, reply in enumerate(replies):
             if isinstance(reply, errors.ValkeyctlError):
-                if not (isinstance(reply, errors.ErrorReply) and is_expected_error(index, reply.problem)):
+                if not (isinstance(reply, errors.ReplyError) and is_expected_error(index, reply.problem)):
                     raise reply
                 error_replies[index] = reply.problem
         return _parse_or_raise(session, lambda: sentinel_view(session.endpoint, replies, error_replies))
 
     results = pool.each(targets, run)
-    return {member: outcome_of(member, targets, results) for member in spec.everybody}
+    return {member: outcome_of(member, targets, results) for member in spec.all_members}
 
 
-def observe_servers(
+def query_servers(
     pool: ConnectionPool, spec: SentinelSpec, endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Member, ServerOutcome]:
     """Observe the servers over pooled connections, with one round trip each."""
     targets = {member: endpoints[member] for member in spec.servers if member in endpoints}
 
     def run(session: Session) -> ServerOutcome:
-        replies = _without_errors(session.ask(SERVER_COMMANDS))
+        replies = _without_errors(session.execute(SERVER_COMMANDS))
         view = _parse_or_raise(session, lambda: server_view(session.endpoint, replies))
         if view is None:
             return still_loading(session.endpoint)
@@ -303,10 +303,10 @@ def _without_errors(replies: Sequence[Reply]) -> Sequence[Reply]:
     return replies
 
 
-def _parse_or_raise(session: Session, read: Callable[[], Seen]) -> Seen:
+def _parse_or_raise(session: Session, read: Callable[[], _Parsed]) -> _Parsed:
     try:
         return read()
     except (ValueError, LookupError) as e:
-        raise errors.NotUnderstood(
-            "the reply is not from a Sentinel or a Valkey server", where=where(session.endpoint)
+        raise errors.InvalidReplyError(
+            "the reply is not from a Sentinel or a Valkey server", where=describe_endpoint(session.endpoint)
         ) from e

@@ -10,35 +10,35 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.plan import Gathered, Plan
+from valkeyctl.dataplane.plan import Plan, PlanBuilder
 from valkeyctl.dataplane.sentinel.model import (
     KnownReplica,
     KnownSentinel,
+    MonitoredServerView,
     Sentinel,
     SentinelSpec,
     SentinelsView,
     SentinelView,
-    ServerView,
     majority,
 )
 from valkeyctl.dataplane.sentinel.state import SentinelState, eligible
 from valkeyctl.dataplane.sentinel.steps import (
     Action,
     CoordinatedSwitchover,
-    Drop,
     FollowPrimary,
     Monitor,
     Reconnect,
     Remonitor,
     Remove,
+    RemoveWrongPrimary,
     Reset,
+    SentinelFailover,
     SetAuth,
     SetInfoPeriod,
     SetParameters,
     SetPriority,
     SetQuorum,
-    StandDown,
-    Switchover,
+    StopMonitoring,
 )
 from valkeyctl.dataplane.steps import Wait
 from valkeyctl.dataplane.view import Absent, Role, Unreachable
@@ -66,7 +66,7 @@ class Preference:
     priority: int
 
 
-def set_priorities(state: SentinelState, builder: Gathered[Action], preference: Preference | None) -> None:
+def set_priorities(state: SentinelState, builder: PlanBuilder[Action], preference: Preference | None) -> None:
     """Set each priority that differs from the required value. This also repairs what an interrupted run left."""
     for server in state.servers.values():
         wanted = state.spec.priority(server.member)
@@ -75,80 +75,80 @@ def set_priorities(state: SentinelState, builder: Gathered[Action], preference: 
             wanted = preference.priority + 1
         is_starting = server.priority == 0 and server.role is Role.REPLICA and not state.is_in_sync(server)
         if server.priority != wanted and not is_starting:
-            builder.do(SetPriority(server.member, wanted))
+            builder.add(SetPriority(server.member, wanted))
 
 
-def set_info_period(state: SentinelState, builder: Gathered[Action], *, fast: bool) -> None:
+def set_info_period(state: SentinelState, builder: PlanBuilder[Action], *, fast: bool) -> None:
     """Shorten the Sentinels' `INFO` interval if `fast` is set, and restore it otherwise.
 
     Nothing changes in a pass that runs a switchover or a `FollowPrimary`: the Sentinel already has the priorities. An
     interval other than `DEFAULT_INFO_PERIOD_MS` or `FAST_INFO_PERIOD_MS` was set by the user and is left alone.
     """
-    if any(isinstance(step, CoordinatedSwitchover | Switchover | FollowPrimary) for step in builder.actions):
+    if any(isinstance(step, CoordinatedSwitchover | SentinelFailover | FollowPrimary) for step in builder.actions):
         return
     before, after = (
         (DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS) if fast else (FAST_INFO_PERIOD_MS, DEFAULT_INFO_PERIOD_MS)
     )
     for member in state.agreeing:
-        if state.declared[member].info_period_ms == before:
-            builder.do(SetInfoPeriod(member, after))
+        if state.sentinels[member].info_period_ms == before:
+            builder.add(SetInfoPeriod(member, after))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Availability, identity and mutual discovery.
 
 
-def await_sentinels(state: SentinelState, builder: Gathered[Action]) -> None:
+def await_sentinels(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Wait for the desired Sentinels that have no Pod or do not answer."""
-    for member in state.spec.declared:
+    for member in state.spec.members:
         outcome = state.view.outcomes[member]
         if isinstance(outcome, Absent):
             builder.wait(member, "its Pod is running")
         elif isinstance(outcome, Unreachable):
-            builder.wait(member, f"it responds ({outcome.why.value})")
+            builder.wait(member, f"it responds ({outcome.reason.value})")
 
 
-def check_ids(state: SentinelState, builder: Gathered[Action]) -> None:
+def check_ids(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Report a problem for each Sentinel with a wrong or duplicate ID. Two Sentinels with one ID have one vote."""
-    for member, view in state.declared.items():
+    for member, view in state.sentinels.items():
         declared = state.spec.ids.get(member.ordinal)
         if declared is not None and view.sentinel_id != declared:
-            builder.refuse(
+            builder.block(
                 f"{member} has the Sentinel ID {view.sentinel_id}, expected {declared}",
                 "Restart it with the expected `sentinel myid` in its configuration file.",
                 member,
             )
-    counted = Counter(view.sentinel_id for view in state.declared.values())
-    for member, view in state.declared.items():
+    counted = Counter(view.sentinel_id for view in state.sentinels.values())
+    for member, view in state.sentinels.items():
         if counted[view.sentinel_id] > 1:
-            builder.refuse(
+            builder.block(
                 f"{member} shares the ID {view.sentinel_id} with another Sentinel",
                 "Give each Sentinel a unique `sentinel myid`.",
                 member,
             )
 
 
-def handle_unknown_primary(state: SentinelState, builder: Gathered[Action]) -> None:
+def handle_unknown_primary(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Handle an uncertain primary: wait for a failover or for missing servers, or report why it is ambiguous."""
     primaries = [server.member for server in state.servers.values() if server.role is Role.PRIMARY]
     missing = [member for member in state.spec.servers if member not in state.servers]
-    for member, monitored in state.watching.items():
+    for member, monitored in state.monitoring.items():
         if not monitored.is_healthy:
             builder.wait(member, f"it reaches a primary again (it flags {monitored.address} as down)")
     for member in missing:
         builder.wait(member, "it responds, because it may be the primary")
     if not primaries and not missing:
-        builder.refuse(
+        builder.block(
             "every server is a replica, so there is nothing to monitor",
             "Run REPLICAOF NO ONE on the server with the newest data.",
         )
     elif len(primaries) > 1:
-        builder.refuse(
+        builder.block(
             f"{', '.join(map(str, primaries))} all report the primary role, and the Sentinels do not agree on one",
             "Choose the primary whose data you want to keep, and point the others at it with REPLICAOF.",
         )
     elif primaries and not missing:
-        builder.refuse(
+        builder.block(
             f"{primaries[0]} reports the primary role, but most servers replicate another server",
             "Use REPLICAOF to make it a replica, or to point the other servers at it.",
         )
@@ -163,10 +163,10 @@ def await_reachable_replicas(state: SentinelState) -> Sequence[Wait]:
     return [Wait(member, f"it reaches {', '.join(map(str, replicas))}") for member, replicas in missed if replicas]
 
 
-def await_discovery(state: SentinelState, builder: Gathered[Action]) -> None:
+def await_discovery(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Wait until the Sentinels know each other and all replicas, and are able to fail over."""
     for member in state.agreeing:
-        view, monitored = state.declared[member], state.watching[member]
+        view, monitored = state.sentinels[member], state.monitoring[member]
         lacking = state.undiscovered(member)
         if lacking:
             builder.symptom(member, f"it discovers {', '.join(lacking)}")
@@ -187,9 +187,9 @@ def await_discovery(state: SentinelState, builder: Gathered[Action]) -> None:
 # newest wins. Most steps here therefore run only after they have been planned continuously for a while (`sure_in_s`).
 
 
-def monitor_primary(state: SentinelState, builder: Gathered[Action]) -> None:
+def monitor_primary(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Start monitoring where the name is missing, and repoint Sentinels that monitor the wrong server one by one."""
-    primary = state.live
+    primary = state.primary
     if primary is None:
         return
     if state.disagreeing and not state.agreeing:
@@ -197,36 +197,36 @@ def monitor_primary(state: SentinelState, builder: Gathered[Action]) -> None:
             _drop(state, builder, state.disagreeing)
         return
     for member in state.not_monitoring:
-        builder.do(_monitor(state, Monitor, member, primary.member))
+        builder.add(_monitor(state, Monitor, member, primary.member))
     if not state.disagreeing:
         return
-    propagating = tuple(m for m in state.disagreeing if 0 < state.watching[m].config_epoch >= state.newest_epoch)
+    propagating = tuple(m for m in state.disagreeing if 0 < state.monitoring[m].config_epoch >= state.newest_epoch)
     if propagating:
         # Their epoch is high enough to spread the wrong primary, at least to a Sentinel that was just repointed.
         _drop(state, builder, propagating)
         return
     for member in state.disagreeing:
-        builder.symptom(member, f"it monitors the primary instead of {state.watching[member].address}")
+        builder.symptom(member, f"it monitors the primary instead of {state.monitoring[member].address}")
     if state.majority_responds and all(
-        state.watching[m].is_healthy and not state.undiscovered(m, state.agreeing) for m in state.agreeing
+        state.monitoring[m].is_healthy and not state.undiscovered(m, state.agreeing) for m in state.agreeing
     ):
-        builder.do(_monitor(state, Remonitor, state.disagreeing[0], primary.member))
+        builder.add(_monitor(state, Remonitor, state.disagreeing[0], primary.member))
 
 
-def follow_new_primary(state: SentinelState, builder: Gathered[Action]) -> Preference | None:
+def follow_new_primary(state: SentinelState, builder: PlanBuilder[Action]) -> Preference | None:
     """Update the Sentinels after the primary role moved without them; return the member that they should select.
 
     All Sentinels then monitor a server that has become a replica. They would fail over only after
     `down-after-milliseconds` plus 20 s, and possibly to a third server. One of them is therefore sent
     `SENTINEL FAILOVER` as soon as it is certain to select the server that is already the primary.
     """
-    if state.live is None or not can_follow(state):
+    if state.primary is None or not can_follow(state):
         return None
-    to = state.live.member
-    known = {member: state.replica_of(state.declared[member], to) for member in state.disagreeing}
+    to = state.primary.member
+    known = {member: state.replica_of(state.sentinels[member], to) for member in state.disagreeing}
     for member in known:
-        if state.watching[member].is_healthy and state.would_promote(member, to):
-            builder.do(FollowPrimary(member, state.spec.name, to))
+        if state.monitoring[member].is_healthy and state.would_promote(member, to):
+            builder.add(FollowPrimary(member, state.spec.name, to))
             break
     else:
         builder.wait(state.disagreeing[0], f"it would select {to}, which is already the primary")
@@ -235,12 +235,12 @@ def follow_new_primary(state: SentinelState, builder: Gathered[Action]) -> Prefe
 
 def can_follow(state: SentinelState) -> bool:
     """Return whether `SENTINEL FAILOVER` can move the Sentinels from the former primary to the current one."""
-    if state.live is None or state.agreeing or not state.majority_responds or not state.disagreeing:
+    if state.primary is None or state.agreeing or not state.majority_responds or not state.disagreeing:
         return False
-    former = {state.member_at(state.watching[member].address) for member in state.disagreeing}
+    former = {state.member_at(state.monitoring[member].address) for member in state.disagreeing}
     if len(former) > 1 or None in former:
         return False
-    known = [state.replica_of(state.declared[member], state.live.member) for member in state.disagreeing]
+    known = [state.replica_of(state.sentinels[member], state.primary.member) for member in state.disagreeing]
     return any(replica is not None and replica.priority != 0 for replica in known)
 
 
@@ -248,33 +248,33 @@ def _monitor(state: SentinelState, kind: type[Monitor], member: Sentinel, primar
     return kind(member, state.spec.name, state.spec.servers[primary], state.spec.quorum, state.spec.parameters)
 
 
-def _drop(state: SentinelState, builder: Gathered[Action], members: tuple[Sentinel, ...]) -> None:
+def _drop(state: SentinelState, builder: PlanBuilder[Action], members: tuple[Sentinel, ...]) -> None:
     if not state.majority_responds:
         builder.symptom(members[0], "a majority of the Sentinels responds")
         return
     for member in members:
-        builder.do(Drop(member, state.spec.name))
+        builder.add(RemoveWrongPrimary(member, state.spec.name))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Parameters, quorum and credentials.
 
 
-def update_settings(state: SentinelState, builder: Gathered[Action]) -> None:
+def update_settings(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Set the credentials, parameters and quorum that need it, on all Sentinels at once. Monitoring continues."""
-    for member, monitored in state.watching.items():
+    for member, monitored in state.monitoring.items():
         is_running = any(state.is_at(monitored.address, server) for server in state.servers.values())
-        if is_running and state.spec.authenticated and (not monitored.is_reached or state.rejected_by(member)):
-            builder.do(SetAuth(member, state.spec.name, state.spec.user))
+        if is_running and state.spec.authenticated and (not monitored.is_reachable or state.rejected_by(member)):
+            builder.add(SetAuth(member, state.spec.name, state.spec.user))
         elif state.spec.authenticated and state.misdirected(member):
-            builder.do(Reconnect(member, state.spec.name, state.spec.user))
+            builder.add(Reconnect(member, state.spec.name, state.spec.user))
     for member in state.agreeing:
-        monitored = state.watching[member]
+        monitored = state.monitoring[member]
         if monitored.parameters != state.spec.parameters:
-            builder.do(SetParameters(member, state.spec.name, state.spec.parameters))
+            builder.add(SetParameters(member, state.spec.name, state.spec.parameters))
         if monitored.quorum != state.spec.quorum:
             if may_set_quorum(state, member):
-                builder.do(SetQuorum(member, state.spec.name, state.spec.quorum))
+                builder.add(SetQuorum(member, state.spec.name, state.spec.quorum))
             else:
                 builder.symptom(member, f"its quorum can safely change from {monitored.quorum} to {state.spec.quorum}")
 
@@ -286,7 +286,7 @@ def may_set_quorum(state: SentinelState, member: Sentinel) -> bool:
     quorum that is below their majority waits until the surplus Sentinels are forgotten, unless the old quorum can no
     longer be reached.
     """
-    voters, old, new = len(state.declared[member].others) + 1, state.watching[member].quorum, state.spec.quorum
+    voters, old, new = len(state.sentinels[member].others) + 1, state.monitoring[member].quorum, state.spec.quorum
     if new > old:
         return new <= majority(voters) or voters >= state.spec.sentinels
     return new >= majority(voters) or voters <= state.spec.sentinels or old > state.voters
@@ -305,7 +305,7 @@ SILENT_MS = 7_000
 """Milliseconds without a hello message, sent every 2 s, after which a Sentinel no longer monitors the name."""
 
 
-def release_leaving(state: SentinelState, builder: Gathered[Action]) -> None:
+def release_leaving(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Remove the name from leaving Sentinels once the others are healthy, or if they monitor the wrong server."""
     for member in state.spec.leaving:
         view = state.view.sentinels.get(member)
@@ -313,24 +313,24 @@ def release_leaving(state: SentinelState, builder: Gathered[Action]) -> None:
             continue
         blocker = _why_unsafe(state)
         if member in state.leaving_disagreeing:
-            builder.do(Drop(member, state.spec.name))
+            builder.add(RemoveWrongPrimary(member, state.spec.name))
         elif blocker or builder.actions:
             builder.symptom(member, f"it can be removed safely{f' ({blocker})' if blocker else ''}")
         else:
-            builder.do(Remove(member, state.spec.name))
+            builder.add(Remove(member, state.spec.name))
 
 
-def prune(state: SentinelState, builder: Gathered[Action]) -> None:
+def prune(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Reset at most one Sentinel that has entries for peers that are permanently gone."""
-    stale = {member: names for member in state.agreeing if (names := stale_entries(state, state.declared[member]))}
+    stale = {member: names for member in state.agreeing if (names := stale_entries(state, state.sentinels[member]))}
     for member, names in stale.items():
         builder.symptom(member, f"it forgets {', '.join(names)}")
-    ready = {member: names for member, names in stale.items() if has_removable_entries(state, state.declared[member])}
+    ready = {member: names for member, names in stale.items() if has_removable_entries(state, state.sentinels[member])}
     if not ready or builder.actions:
         return
     for member, names in ready.items():
         if not _why_unsafe(state, skip=member):
-            builder.do(Reset(member, state.spec.name, names))
+            builder.add(Reset(member, state.spec.name, names))
             return
 
 
@@ -365,19 +365,19 @@ def has_removable_entries(state: SentinelState, view: SentinelView) -> bool:
 
 
 def _foreign_sentinels(state: SentinelState, view: SentinelView) -> list[KnownSentinel]:
-    if any(member not in state.declared and member.ordinal not in state.spec.ids for member in state.spec.declared):
+    if any(member not in state.sentinels and member.ordinal not in state.spec.ids for member in state.spec.members):
         return []  # any unknown ID may belong to the desired Sentinel that did not answer
-    own_ids = {other.sentinel_id for other in state.declared.values()} | set(state.spec.ids.values())
+    own_ids = {other.sentinel_id for other in state.sentinels.values()} | set(state.spec.ids.values())
     return [other for other in view.others if other.sentinel_id not in own_ids]
 
 
 def _rejecting_sentinels(state: SentinelState, view: SentinelView) -> list[KnownSentinel]:
-    own_ids = {other.sentinel_id for other in state.declared.values()}
+    own_ids = {other.sentinel_id for other in state.sentinels.values()}
     return [other for other in view.others if other.rejects and other.sentinel_id in own_ids]
 
 
 def _foreign_replicas(state: SentinelState, view: SentinelView) -> list[KnownReplica]:
-    followers = state.live.followers if state.live else ()
+    followers = state.primary.replicas if state.primary else ()
     return [
         replica
         for replica in view.replicas
@@ -388,19 +388,19 @@ def _foreign_replicas(state: SentinelState, view: SentinelView) -> list[KnownRep
 def _why_unsafe(state: SentinelState, *, skip: Sentinel | None = None) -> str:
     """Return why a reset or removal is unsafe now, or "". `skip` is the Sentinel that is about to be reset."""
     silent = [
-        *(m for m in state.spec.declared if m not in state.declared),
+        *(m for m in state.spec.members if m not in state.sentinels),
         *(m for m in state.spec.servers if m not in state.servers),
     ]
     if silent:
         return f"{', '.join(map(str, silent))} must respond first"
     if len(state.agreeing) < state.spec.sentinels:
         return "all Sentinels must monitor the primary first"
-    if any(not state.watching[m].is_healthy or state.declared[m].in_tilt for m in state.agreeing):
+    if any(not state.monitoring[m].is_healthy or state.sentinels[m].in_tilt for m in state.agreeing):
         return "all Sentinels must reach the primary first"
     # If stale Sentinel entries are what prevents a quorum, the reset is what restores it.
-    if not all(view.reaches_quorum or _foreign_sentinels(state, view) for view in state.declared.values()):
+    if not all(view.reaches_quorum or _foreign_sentinels(state, view) for view in state.sentinels.values()):
         return "a quorum must be reachable first"
-    if not all(state.is_in_sync(server) for server in state.servers.values() if server is not state.live):
+    if not all(state.is_in_sync(server) for server in state.servers.values() if server is not state.primary):
         return "all replicas must be in sync first"
     learning = [m for m in state.agreeing if m != skip and state.undiscovered(m)]
     return f"{', '.join(map(str, learning))} must rediscover all peers first" if learning else ""
@@ -410,7 +410,7 @@ def _why_unsafe(state: SentinelState, *, skip: Sentinel | None = None) -> str:
 # Deadlock: Sentinels that can no longer fail over leave the choice of the primary to the replication planner.
 
 
-def stop_monitoring(state: SentinelState, builder: Gathered[Action]) -> None:
+def stop_monitoring(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Remove the name from all Sentinels if there is no primary and none of them can promote one.
 
     The replication planner promotes no server while the Sentinels monitor the name, so both would wait forever. A
@@ -419,7 +419,7 @@ def stop_monitoring(state: SentinelState, builder: Gathered[Action]) -> None:
     watching = [view for view in state.view.sentinels.values() if view.monitored is not None]
     if _lacks_a_primary(state) and not any(_could_fail_over(state, view) for view in watching):
         for view in watching:
-            builder.do(StandDown(view.member, state.spec.name))
+            builder.add(StopMonitoring(view.member, state.spec.name))
 
 
 def _lacks_a_primary(state: SentinelState) -> bool:
@@ -434,8 +434,8 @@ def _lacks_a_primary(state: SentinelState) -> bool:
     # A server outside the spec that the Sentinels can reach may be the primary.
     foreign = [
         monitored
-        for monitored in state.watching.values()
-        if state.member_at(monitored.address) is None and monitored.is_reached
+        for monitored in state.monitoring.values()
+        if state.member_at(monitored.address) is None and monitored.is_reachable
     ]
     return not foreign and all(server.role is Role.REPLICA for server in state.servers.values())
 
@@ -445,12 +445,12 @@ def _is_lost(state: SentinelState, member: Member) -> bool:
 
     Every monitoring Sentinel must flag it as down, and no replica may still be linked to it.
     """
-    flagged_down = all(entry.down and state.member_at(entry.address) == member for entry in state.watching.values())
+    flagged_down = all(entry.down and state.member_at(entry.address) == member for entry in state.monitoring.values())
     # After `SENTINEL RESET`, a Sentinel knows no replicas and can learn them only from the primary. Eligibility is not
     # checked here: a Sentinel that knows replicas and can win the vote waits until one is eligible.
     may_fail_over = any(entry.replicas and _gets_votes(state, entry) for entry in state.view.sentinels.values())
     return (
-        bool(state.watching and state.servers)
+        bool(state.monitoring and state.servers)
         and flagged_down
         and not may_fail_over
         and not _is_followed(state, member)
@@ -488,42 +488,42 @@ MAX_LAG_BYTES = 16 * 1024 * 1024
 """Maximum lag of a switchover target, in bytes. Any network transfers this in a fraction of a second."""
 
 
-def plan_switchover(state: SentinelState, builder: Gathered[Action]) -> Preference | None:
+def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Preference | None:
     """Plan a switchover once the target has nearly caught up and a Sentinel is certain to select it.
 
     Return the member that the priorities should favor, or None.
     """
-    primary, wanted = state.live, state.spec.wanted
+    primary, wanted = state.primary, state.spec.requested_primary
     if primary is None or wanted is None or primary.member == wanted:
         return None
     preference = Preference(wanted, state.spec.priority(wanted))
     if preference.priority == 0:
-        builder.refuse(
+        builder.block(
             f"{wanted} cannot be promoted: its replica-priority is 0",
             "Choose another member, or raise its replica-priority.",
         )
         return None
     replica = state.servers.get(wanted)
     target = _announced_address(state, primary, replica) if replica is not None else None
-    healthy = [member for member in state.agreeing if state.watching[member].is_healthy]
+    healthy = [member for member in state.agreeing if state.monitoring[member].is_healthy]
     ready = len(healthy) >= majority(state.spec.sentinels) and not state.disagreeing
     if replica is None or target is None or not _is_caught_up(state, primary, replica) or not ready or builder.actions:
         builder.symptom(wanted, f"it is ready for a switchover from {primary.member}")
         # Keep the adjusted priorities while other steps run first.
         return preference if ready and builder.actions else None
-    for member in sorted(healthy, key=lambda m: not state.declared[m].coordinates):
+    for member in sorted(healthy, key=lambda m: not state.sentinels[m].supports_coordinated):
         if can_lead(state, member, replica):
-            builder.do(_switchover_step(state, member, primary, replica, target))
+            builder.add(_switchover_step(state, member, primary, replica, target))
             return preference
     builder.symptom(wanted, "the Sentinels have read the replica priorities that select it")
     return preference
 
 
-def can_lead(state: SentinelState, member: Sentinel, replica: ServerView) -> bool:
+def can_lead(state: SentinelState, member: Sentinel, replica: MonitoredServerView) -> bool:
     """Return whether a switchover led by this Sentinel would succeed and promote `replica`."""
-    view = state.declared[member]
+    view = state.sentinels[member]
     return (
-        state.watching[member].config_epoch == state.newest_epoch
+        state.monitoring[member].config_epoch == state.newest_epoch
         and view.reaches_quorum
         and _can_be_elected(state, member)
         and not view.in_tilt
@@ -533,27 +533,31 @@ def can_lead(state: SentinelState, member: Sentinel, replica: ServerView) -> boo
 
 def _can_be_elected(state: SentinelState, member: Sentinel) -> bool:
     """Return whether a Sentinel is connected to enough voters. It requests votes once, over open connections only."""
-    others = state.declared[member].others
+    others = state.sentinels[member].others
     reached = 1 + sum(1 for other in others if other.linked and not other.down)
-    return reached >= max(state.watching[member].quorum, majority(len(others) + 1))
+    return reached >= max(state.monitoring[member].quorum, majority(len(others) + 1))
 
 
-def _is_caught_up(state: SentinelState, primary: ServerView, replica: ServerView) -> bool:
+def _is_caught_up(state: SentinelState, primary: MonitoredServerView, replica: MonitoredServerView) -> bool:
     """Return whether the target's lag is small enough for the write pause to be short."""
     return state.is_in_sync(replica) and primary.offset - replica.offset <= MAX_LAG_BYTES
 
 
 def _switchover_step(
-    state: SentinelState, member: Sentinel, primary: ServerView, replica: ServerView, target: Address
+    state: SentinelState, member: Sentinel, primary: MonitoredServerView, replica: MonitoredServerView, target: Address
 ) -> Action:
-    if state.declared[member].coordinates:
+    if state.sentinels[member].supports_coordinated:
         return CoordinatedSwitchover(member, state.spec.name, primary.member, replica.member)
-    return Switchover(primary.member, state.spec.name, replica.member, target, member, state.spec.switchover_timeout_ms)
+    return SentinelFailover(
+        primary.member, state.spec.name, replica.member, target, member, state.spec.switchover_timeout_ms
+    )
 
 
-def _announced_address(state: SentinelState, primary: ServerView, replica: ServerView) -> Address | None:
+def _announced_address(
+    state: SentinelState, primary: MonitoredServerView, replica: MonitoredServerView
+) -> Address | None:
     """Return the address that the target announces, under which the primary lists it."""
-    return next((address for address in primary.followers if state.is_at(address, replica)), None)
+    return next((address for address in primary.replicas if state.is_at(address, replica)), None)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -570,14 +574,14 @@ def plan(spec: SentinelSpec, view: SentinelsView) -> Plan[Action]:
     that these Sentinels monitor are never changed.
     """
     state = SentinelState(spec, view)
-    builder = Gathered[Action]()
+    builder = PlanBuilder[Action]()
     await_sentinels(state, builder)
     check_ids(state, builder)
     if state.failing_over:
         for member in state.failing_over:
             builder.wait(member, f"the failover of {spec.name} completes")
         return builder.plan()
-    if state.live is None:
+    if state.primary is None:
         stop_monitoring(state, builder)
         handle_unknown_primary(state, builder)
         return builder.plan()

@@ -12,13 +12,13 @@ from valkeyctl.dataplane.sentinel.model import (
     PROMOTED,
     KnownReplica,
     Monitored,
+    MonitoredServerView,
     Sentinel,
     SentinelOutcome,
     SentinelSpec,
     SentinelsView,
     SentinelView,
-    ServerView,
-    asks_another,
+    is_misdirected,
     majority,
 )
 from valkeyctl.dataplane.view import Absent, Role
@@ -74,17 +74,17 @@ class SentinelState:
         self.view = view
 
     @cached_property
-    def declared(self) -> Mapping[Sentinel, SentinelView]:
+    def sentinels(self) -> Mapping[Sentinel, SentinelView]:
         """Return the desired Sentinels that answered."""
-        return {member: self.view.sentinels[member] for member in self.spec.declared if member in self.view.sentinels}
+        return {member: self.view.sentinels[member] for member in self.spec.members if member in self.view.sentinels}
 
     @cached_property
-    def watching(self) -> Mapping[Sentinel, Monitored]:
+    def monitoring(self) -> Mapping[Sentinel, Monitored]:
         """Return the view of the primary of each desired Sentinel that answered and monitors the name."""
-        return {member: view.monitored for member, view in self.declared.items() if view.monitored is not None}
+        return {member: view.monitored for member, view in self.sentinels.items() if view.monitored is not None}
 
     @property
-    def servers(self) -> Mapping[Member, ServerView]:
+    def servers(self) -> Mapping[Member, MonitoredServerView]:
         """Return the servers in the spec that answered."""
         return self.view.nodes
 
@@ -97,10 +97,10 @@ class SentinelState:
     @property
     def majority_responds(self) -> bool:
         """Return whether a majority of the desired Sentinels answered."""
-        return len(self.declared) >= majority(self.spec.sentinels)
+        return len(self.sentinels) >= majority(self.spec.sentinels)
 
     @cached_property
-    def live(self) -> ServerView | None:
+    def primary(self) -> MonitoredServerView | None:
         """Return the current primary, or None while that is uncertain.
 
         A server's own role is not enough. Among the servers that report the primary role, the one that Sentinels report
@@ -112,7 +112,7 @@ class SentinelState:
         """
         primaries = [server for server in self.servers.values() if server.role is Role.PRIMARY]
         votes = Counter[tuple[int, Member]]()
-        for monitored in self.watching.values():
+        for monitored in self.monitoring.values():
             votes.update(
                 (monitored.config_epoch, server.member) for server in primaries if self.is_at(monitored.address, server)
             )
@@ -125,13 +125,13 @@ class SentinelState:
             return next((self.servers[member] for member in ranked if member == self.spec.primary), None)
         return self._primary_from_servers(primaries)
 
-    def _primary_from_servers(self, primaries: list[ServerView]) -> ServerView | None:
+    def _primary_from_servers(self, primaries: list[MonitoredServerView]) -> MonitoredServerView | None:
         # An unresponsive monitored server may still be the primary or be failed over; leave that to the Sentinels.
-        if any(self._is_silent(monitored.address) for monitored in self.watching.values()):
+        if any(self._is_silent(monitored.address) for monitored in self.monitoring.values()):
             return None
         if len(primaries) != 1:
             by_name = [server for server in primaries if server.member == self.spec.primary]
-            return by_name[0] if by_name and not self.watching else None
+            return by_name[0] if by_name and not self.monitoring else None
         only = primaries[0]
         following = [s for s in self.servers.values() if s.primary is not None and self.is_at(s.primary, only)]
         followed = 1 + len(following) >= majority(len(self.spec.servers))
@@ -150,7 +150,7 @@ class SentinelState:
         outcome = self.view.servers[member]
         return None if isinstance(outcome, Absent) else outcome.endpoint
 
-    def is_at(self, address: Address, server: ServerView) -> bool:
+    def is_at(self, address: Address, server: MonitoredServerView) -> bool:
         """Return whether `address` is the DNS or IP address of `server`."""
         return self.spec.is_at(address, server.member, server.endpoint)
 
@@ -161,48 +161,48 @@ class SentinelState:
     @cached_property
     def agreeing(self) -> tuple[Sentinel, ...]:
         """Return the Sentinels that monitor the current primary."""
-        live = self.live
+        live = self.primary
         return tuple(
-            m for m, monitored in self.watching.items() if live is not None and self.is_at(monitored.address, live)
+            m for m, monitored in self.monitoring.items() if live is not None and self.is_at(monitored.address, live)
         )
 
     @cached_property
     def disagreeing(self) -> tuple[Sentinel, ...]:
         """Return the Sentinels that monitor another server under the name."""
-        return tuple(member for member in self.watching if member not in self.agreeing)
+        return tuple(member for member in self.monitoring if member not in self.agreeing)
 
     @cached_property
     def leaving_disagreeing(self) -> tuple[Sentinel, ...]:
         """Return the leaving Sentinels that monitor another server than the primary, and would propagate it."""
-        live, views = self.live, self.view.sentinels
+        live, views = self.primary, self.view.sentinels
         entries = {member: views[member].monitored for member in self.spec.leaving if member in views}
         return tuple(m for m, entry in entries.items() if live and entry and not self.is_at(entry.address, live))
 
     @cached_property
     def voters(self) -> int:
         """Return the number of Sentinels, including leaving ones, that monitor the current primary and can vote."""
-        live, entries = self.live, [entries.monitored for entries in self.view.sentinels.values()]
+        live, entries = self.primary, [entries.monitored for entries in self.view.sentinels.values()]
         return sum(1 for monitored in entries if live and monitored and self.is_at(monitored.address, live))
 
     @cached_property
     def not_monitoring(self) -> tuple[Sentinel, ...]:
         """Return the Sentinels that answered and do not monitor the name."""
-        return tuple(member for member in self.declared if member not in self.watching)
+        return tuple(member for member in self.sentinels if member not in self.monitoring)
 
     @cached_property
     def newest_epoch(self) -> int:
         """Return the highest config epoch among the Sentinels that monitor the current primary."""
-        return max((self.watching[member].config_epoch for member in self.agreeing), default=0)
+        return max((self.monitoring[member].config_epoch for member in self.agreeing), default=0)
 
     @cached_property
-    def followers(self) -> tuple[ServerView, ...]:
+    def replicas(self) -> tuple[MonitoredServerView, ...]:
         """Return the servers that are configured as replicas of the primary, whether or not they are in sync."""
-        live = self.live
+        live = self.primary
         return tuple(s for s in self.servers.values() if live and s.primary is not None and self.is_at(s.primary, live))
 
-    def is_in_sync(self, server: ServerView) -> bool:
+    def is_in_sync(self, server: MonitoredServerView) -> bool:
         """Return whether a server is a replica of the primary with its link up."""
-        return server in self.followers and server.link is not None and server.link.up
+        return server in self.replicas and server.link is not None and server.link.up
 
     def replica_of(self, view: SentinelView, member: Member) -> KnownReplica | None:
         """Return the Sentinel's replica entry for `member`, preferring one that is not down; None if there is none."""
@@ -216,14 +216,14 @@ class SentinelState:
         Its cached priorities can be 10 s old, so the live ones are checked too: a replica that was deprioritized for an
         earlier switchover may be tied again.
         """
-        known = self.replica_of(self.declared[member], server)
+        known = self.replica_of(self.sentinels[member], server)
         rivals = (
             other.priority for other in self.servers.values() if other.role is Role.REPLICA and other.member != server
         )
         return (
             known is not None
             and server not in self.misdirected(member)
-            and would_select(self.declared[member], known)
+            and would_select(self.sentinels[member], known)
             and all(priority == 0 or priority > known.priority for priority in rivals)
         )
 
@@ -237,19 +237,19 @@ class SentinelState:
 
     def misdirected(self, member: Sentinel) -> tuple[Member, ...]:
         """Return the members for which a Sentinel is connected to the wrong server. This does not recover by itself."""
-        monitored = self.watching[member]
+        monitored = self.monitoring[member]
         known = [(self.member_at(monitored.address), monitored), *self._known_replicas(member)]
         pairs = ((self.servers[name], entry) for name, entry in known if name is not None and name in self.servers)
         return tuple(
             server.member
             for server, entry in pairs
-            if asks_another(entry.run_id, entry.info_age_ms, server.run_id, server.uptime_s)
+            if is_misdirected(entry.run_id, entry.info_age_ms, server.run_id, server.uptime_s)
         )
 
     def _known_replicas(self, member: Sentinel) -> Iterator[tuple[Member, KnownReplica]]:
         """Yield each responding replica that a Sentinel knows, with the Sentinel's entry for it."""
-        for server in self.followers:
-            if replica := self.replica_of(self.declared[member], server.member):
+        for server in self.replicas:
+            if replica := self.replica_of(self.sentinels[member], server.member):
                 yield server.member, replica
 
     def undiscovered(self, member: Sentinel, only: Iterable[Sentinel] | None = None) -> tuple[str, ...]:
@@ -258,13 +258,13 @@ class SentinelState:
         These are the Sentinels to which it is not connected and the replicas that it has not discovered. If `only` is
         given, only those Sentinels are checked, and no replicas.
         """
-        view = self.declared[member]
+        view = self.sentinels[member]
         known = {other.sentinel_id for other in view.others if other.linked}
-        expected = self.declared if only is None else only
-        others = [m for m in expected if m != member and self.declared[m].sentinel_id not in known]
+        expected = self.sentinels if only is None else only
+        others = [m for m in expected if m != member and self.sentinels[m].sentinel_id not in known]
         if only is not None:
             return tuple(map(str, others))
-        replicas = [s.member for s in self.followers if self.replica_of(view, s.member) is None]
+        replicas = [s.member for s in self.replicas if self.replica_of(view, s.member) is None]
         return tuple(str(lacking) for lacking in (*others, *replicas))
 
 
@@ -277,17 +277,17 @@ class ReportedPrimary:
     """The primary according to the Sentinels.
 
     Attributes:
-        decides: Whether the Sentinels are responsible for choosing the primary, even if they are unreachable.
+        authoritative: Whether the Sentinels are responsible for choosing the primary, even if they are unreachable.
         primary: The member that they report; None if there is none or it is not in the spec.
-        is_open: Whether the report may be outdated, because a promotion is in progress or too few Sentinels answered.
+        uncertain: Whether the report may be outdated, because a promotion is in progress or too few Sentinels answered.
     """
 
-    decides: bool
+    authoritative: bool
     primary: Member | None = None
-    is_open: bool = False
+    uncertain: bool = False
 
 
-def word_of(spec: SentinelSpec, outcomes: Mapping[Member, SentinelOutcome]) -> ReportedPrimary:
+def primary_reported_by(spec: SentinelSpec, outcomes: Mapping[Member, SentinelOutcome]) -> ReportedPrimary:
     """Return the primary reported by the Sentinel with the highest config epoch. Pure.
 
     If a majority answers and none monitors the name, the Sentinels are not responsible for the primary. If fewer
@@ -295,11 +295,11 @@ def word_of(spec: SentinelSpec, outcomes: Mapping[Member, SentinelOutcome]) -> R
     """
     answered = [outcome for outcome in outcomes.values() if isinstance(outcome, SentinelView)]
     watching = [view.monitored for view in answered if view.monitored is not None]
-    too_few = sum(view.member in spec.declared for view in answered) < majority(spec.sentinels)
+    too_few = sum(view.member in spec.members for view in answered) < majority(spec.sentinels)
     if not watching:
-        return ReportedPrimary(decides=too_few, is_open=too_few)
+        return ReportedPrimary(authoritative=too_few, uncertain=too_few)
     newest = max(watching, key=lambda monitored: monitored.config_epoch)
     named = next((member for member in spec.servers if spec.is_at(newest.address, member)), None)
     # Once the replica is promoted, it is reported as the primary, although the failover continues.
     deciding = any(monitored.failing_over and monitored.failover_state not in PROMOTED for monitored in watching)
-    return ReportedPrimary(decides=True, primary=named, is_open=too_few or deciding)
+    return ReportedPrimary(authoritative=True, primary=named, uncertain=too_few or deciding)

@@ -10,11 +10,11 @@ from typing import ClassVar
 
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import Parameters
-from valkeyctl.dataplane.steps import AtMember
+from valkeyctl.dataplane.steps import BaseStep
 
 
 @dataclass(frozen=True)
-class Monitor(AtMember):
+class Monitor(BaseStep):
     """`SENTINEL MONITOR` with all parameters, on a Sentinel that does not monitor the name."""
 
     name: str
@@ -44,7 +44,7 @@ class Remonitor(Monitor):
 
 
 @dataclass(frozen=True)
-class Remove(AtMember):
+class Remove(BaseStep):
     """`SENTINEL REMOVE` on a Sentinel that is being scaled in."""
 
     name: str
@@ -55,14 +55,14 @@ class Remove(AtMember):
 
 
 @dataclass(frozen=True)
-class Drop(Remove):
+class RemoveWrongPrimary(Remove):
     """`SENTINEL REMOVE` on a Sentinel that monitors the wrong server and would propagate it to the others."""
 
     sure_in_s: ClassVar[float] = 6.0
 
 
 @dataclass(frozen=True)
-class StandDown(Remove):
+class StopMonitoring(Remove):
     """`SENTINEL REMOVE` when there is no primary and no Sentinel can promote one, so that the reconciler may.
 
     It is delayed so that the Sentinels have time to discover each other and the servers.
@@ -76,7 +76,7 @@ class StandDown(Remove):
 
 
 @dataclass(frozen=True)
-class SetParameters(AtMember):
+class SetParameters(BaseStep):
     """`SENTINEL SET` of the monitoring parameters."""
 
     name: str
@@ -92,7 +92,7 @@ class SetParameters(AtMember):
 
 
 @dataclass(frozen=True)
-class SetQuorum(AtMember):
+class SetQuorum(BaseStep):
     """`SENTINEL SET` of the quorum."""
 
     name: str
@@ -104,7 +104,7 @@ class SetQuorum(AtMember):
 
 
 @dataclass(frozen=True)
-class SetAuth(AtMember):
+class SetAuth(BaseStep):
     """`SENTINEL SET` of the credentials, on a Sentinel that cannot reach a running server.
 
     This also makes the Sentinel close its connections to all servers, resolve their names again and reconnect.
@@ -132,7 +132,7 @@ class Reconnect(SetAuth):
 
 
 @dataclass(frozen=True)
-class Reset(AtMember):
+class Reset(BaseStep):
     """`SENTINEL RESET`, which forgets all replicas and Sentinels and rediscovers the live ones.
 
     `stale` names the entries that are expected to disappear.
@@ -148,7 +148,7 @@ class Reset(AtMember):
 
 
 @dataclass(frozen=True)
-class SetPriority(AtMember):
+class SetPriority(BaseStep):
     """`CONFIG SET replica-priority` on a server, to steer a switchover or to restore the desired value."""
 
     priority: int
@@ -160,7 +160,7 @@ class SetPriority(AtMember):
 
 
 @dataclass(frozen=True)
-class SetInfoPeriod(AtMember):
+class SetInfoPeriod(BaseStep):
     """A change of the interval at which a Sentinel sends `INFO` to its servers, until the Sentinel restarts."""
 
     period_ms: int
@@ -171,7 +171,7 @@ class SetInfoPeriod(AtMember):
 
 
 @dataclass(frozen=True)
-class FollowPrimary(AtMember):
+class FollowPrimary(BaseStep):
     """`SENTINEL FAILOVER` to `to`, which is already the primary but which the Sentinel still lists as a replica."""
 
     name: str
@@ -184,7 +184,7 @@ class FollowPrimary(AtMember):
 
 
 @dataclass(frozen=True)
-class CoordinatedSwitchover(AtMember):
+class CoordinatedSwitchover(BaseStep):
     """A switchover with `SENTINEL FAILOVER … COORDINATED`, on a Sentinel of version 9.0 or later."""
 
     name: str
@@ -198,7 +198,7 @@ class CoordinatedSwitchover(AtMember):
 
 
 @dataclass(frozen=True)
-class Switchover(AtMember):
+class SentinelFailover(BaseStep):
     """A switchover for Sentinels that cannot coordinate: `FAILOVER TO` on the primary, then `SENTINEL FAILOVER`.
 
     `member` is the primary, which pauses writes for at most `timeout_ms` milliseconds while the replica `to` catches
@@ -221,8 +221,8 @@ Action = (
     Monitor
     | Remonitor
     | Remove
-    | Drop
-    | StandDown
+    | RemoveWrongPrimary
+    | StopMonitoring
     | SetParameters
     | SetQuorum
     | SetAuth
@@ -232,5 +232,5 @@ Action = (
     | SetInfoPeriod
     | FollowPrimary
     | CoordinatedSwitchover
-    | Switchover
+    | SentinelFailover
 )

@@ -8,11 +8,11 @@ from contextlib import suppress
 from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.info import line_of, numbers_of
+from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.desired_state import SentinelConfig, declared_architecture
-from valkeyctl.kube.discovery import Directory, SentinelDirectory, shard_of
-from valkeyctl.kube.errors import ApiError, KubeError, SecretMissing
+from valkeyctl.kube.desired_state import SentinelConfig, published_architecture
+from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, shard_of
+from valkeyctl.kube.errors import ApiError, KubeError, SecretMissingError
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
@@ -20,7 +20,7 @@ from valkeyctl.kube.labels import (
     OWNER_ANNOTATION,
     REPLICA,
     SENTINEL,
-    declared_name,
+    desired_state_name,
     primary_lease_name,
     primary_service_name,
     replicas_service_name,
@@ -28,13 +28,20 @@ from valkeyctl.kube.labels import (
     sentinel_set_name,
     status_name,
 )
-from valkeyctl.kube.ownership import Wanted, find, owner_of, refuse_foreign
-from valkeyctl.kube.pods import Orphan, delete_now, find_orphans
-from valkeyctl.kube.secrets import copying, password_in_use, read_credentials, running_servers, runs, signs_in_by
+from valkeyctl.kube.ownership import ObjectRef, check_ownership, find_objects, owner_of
+from valkeyctl.kube.pods import Orphan, delete_pod, find_orphans
+from valkeyctl.kube.secrets import (
+    is_pod_running,
+    mounts_password_secret,
+    password_in_use,
+    password_restore_commands,
+    read_credentials,
+    running_servers,
+)
 from valkeyctl.kube.status import InstanceStatus, parse_status, read_status
-from valkeyctl.operations.drift import SecretReference, present
+from valkeyctl.operations.drift import SecretReference, find_cluster
 from valkeyctl.operations.preflight.immutable import (
-    ChangeRefused,
+    ChangeRefusedError,
     owners,
     refuse_fewer_shards,
     refuse_storage_change,
@@ -49,10 +56,10 @@ from valkeyctl.operations.preflight.storage import (
 )
 from valkeyctl.operations.preflight.tls import PodGroup, check_certificates, refuse_incompatible_tls
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import Place, Props, is_unknown, place_of, watch_of
-from valkeyctl.operations.rollout_plan import Versioned, downgrades
-from valkeyctl.operations.session import api_of
-from valkeyctl.operations.teardown import REMEMBERED_ANNOTATION, recall
+from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, is_unknown, parse_sentinel_config
+from valkeyctl.operations.rollout_plan import VersionedServer, nodes_blocking_downgrade
+from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION, read_retained_state
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Accessors for the inputs of `Preflight`.
@@ -78,9 +85,9 @@ def shards_of(props: Props) -> int | None:
     return None if props.get("shards") is None else int(props["shards"])
 
 
-def objects_of(props: Props) -> list[Wanted]:
+def objects_of(props: Props) -> list[ObjectRef]:
     """Return the Kubernetes objects that the instance writes."""
-    return [Wanted(str(o["apiVersion"]), str(o["kind"]), str(o["name"])) for o in props.get("objects") or []]
+    return [ObjectRef(str(o["apiVersion"]), str(o["kind"]), str(o["name"])) for o in props.get("objects") or []]
 
 
 def claims_of(props: Props) -> list[str]:
@@ -95,13 +102,13 @@ def settings_of(values: Mapping[str, Any]) -> dict[str, str]:
 
 def sentinels_of(props: Props) -> SentinelConfig | None:
     """Return the settings of the Sentinels that monitor the instance, or None if there are none."""
-    return watch_of(props.get("sentinels"), place_of(props).namespace)
+    return parse_sentinel_config(props.get("sentinels"), instance_ref_of(props).namespace)
 
 
-def workloads_of(api: Api, place: Place) -> set[Wanted]:
+def workloads_of(api: Api, place: InstanceRef) -> set[ObjectRef]:
     """Return the instance's existing shard StatefulSets, whether declared or not. Raises API errors."""
-    found = Directory(api, place.namespace, place.instance).workloads()
-    return {Wanted("apps/v1", "StatefulSet", str(item["metadata"]["name"])) for item in found}
+    found = MemberDiscovery(api, place.namespace, place.instance).workloads()
+    return {ObjectRef("apps/v1", "StatefulSet", str(item["metadata"]["name"])) for item in found}
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -114,11 +121,11 @@ def workloads_of(api: Api, place: Place) -> set[Wanted]:
 def refuse_orphan_removal(olds: Props, news: Props, engine: Engine) -> None:
     """Reject a spec that removes or pauses an orphaned Pod, and warn about those that will be adopted. Read-only.
 
-    Raises ChangeRefused, or API errors.
+    Raises ChangeRefusedError, or API errors.
     """
     found = _orphans(news, _workloads(olds) | _workloads(news))
     if dropped := [orphan for orphan in found if not _is_declared(orphan, news)]:
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot remove or pause orphaned Pods: {_pod_names(dropped, ', ')}",
             where="paused" if news.get("paused") else str(news["instance"]),
             cause="their StatefulSet was deleted, and slot migration, switchover and pausing require it",
@@ -135,27 +142,27 @@ def refuse_orphan_removal(olds: Props, news: Props, engine: Engine) -> None:
 
 def delete_orphans(props: Props, engine: Engine) -> None:
     """Delete the orphaned Pods of a destroyed instance, unless another stack owns it. Idempotent; raises API errors."""
-    place, found = place_of(props), _orphans(props, _workloads(props))
-    api = api_of(place)
+    place, found = instance_ref_of(props), _orphans(props, _workloads(props))
+    api = kube_client(place)
     # Pods have no owner annotation, so the status ConfigMap decides.
     status = api.find(path_of("v1", "configmaps", place.namespace, status_name(place.instance))) if found else None
     if status is not None and owner_of(status) not in owners({}, props):
         return
     for orphan in found:
-        delete_now(api, place.namespace, orphan.pod, uid=orphan.uid)
+        delete_pod(api, place.namespace, orphan.pod, uid=orphan.uid)
         engine.info(f"deleted orphaned Pod {orphan.pod}")
 
 
 def _orphans(props: Props, workloads: set[str]) -> list[Orphan]:
     """Return the orphaned Pods of the StatefulSets in `workloads`, and of any shard of the instance."""
-    place = place_of(props)
+    place = instance_ref_of(props)
     # For a standalone set of Sentinels, the `instance` input includes the suffix `-sentinel`.
     name = place.instance if has_servers(props) else place.instance.removesuffix(sentinel_set_name(""))
 
     def belongs_to_instance(workload: str) -> bool:
         return workload in workloads or (has_servers(props) and shard_of(workload, name) is not None)
 
-    return find_orphans(api_of(place), place.namespace, name, belongs_to_instance)
+    return find_orphans(kube_client(place), place.namespace, name, belongs_to_instance)
 
 
 def _workloads(props: Props) -> set[str]:
@@ -176,27 +183,27 @@ def _pod_names(orphans: Sequence[Orphan], separator: str) -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Checks that run before any write. A failed check raises a ValkeyctlError, usually ChangeRefused. Any check can also
-# raise API errors.
+# Checks that run before any write. A failed check raises a ValkeyctlError, usually ChangeRefusedError. Any check can
+# also raise API errors.
 
 
-def refuse_foreign_objects(props: Props) -> Mapping[Wanted, Object]:
-    """Return the instance's existing objects. Raises OwnedByOthers if any has another owner.
+def refuse_foreign_objects(props: Props) -> Mapping[ObjectRef, Object]:
+    """Return the instance's existing objects. Raises OwnershipError if any has another owner.
 
     Also rejects an unsupported Kubernetes version.
     """
-    place = place_of(props)
-    check_kubernetes_version(api_of(place))
+    place = instance_ref_of(props)
+    check_kubernetes_version(kube_client(place))
     wanted = objects_of(props)
     if has_servers(props):
-        wanted.append(Wanted("v1", "ConfigMap", status_name(place.instance)))
-        wanted.append(Wanted("v1", "ConfigMap", declared_name(place.instance)))
-        wanted.append(Wanted("coordination.k8s.io/v1", "Lease", place.instance))
+        wanted.append(ObjectRef("v1", "ConfigMap", status_name(place.instance)))
+        wanted.append(ObjectRef("v1", "ConfigMap", desired_state_name(place.instance)))
+        wanted.append(ObjectRef("coordination.k8s.io/v1", "Lease", place.instance))
     if is_replication_group(props):
-        wanted.append(Wanted("coordination.k8s.io/v1", "Lease", primary_lease_name(place.instance)))
+        wanted.append(ObjectRef("coordination.k8s.io/v1", "Lease", primary_lease_name(place.instance)))
         for service in (primary_service_name(place.instance), replicas_service_name(place.instance)):
-            wanted.append(Wanted("discovery.k8s.io/v1", "EndpointSlice", service))
-    return refuse_foreign(api_of(place), place.namespace, wanted, owners({}, props))
+            wanted.append(ObjectRef("discovery.k8s.io/v1", "EndpointSlice", service))
+    return check_ownership(kube_client(place), place.namespace, wanted, owners({}, props))
 
 
 def check_storage(olds: Props, news: Props) -> None:
@@ -205,24 +212,26 @@ def check_storage(olds: Props, news: Props) -> None:
         refuse_storage_change(olds, news)
         return
     try:
-        refuse_storage_change(with_accepted_sizes(place_of(news), olds, news, objects_of(news)), news)
-    except ChangeRefused as refused:
-        refuse_unless_deleted(place_of(news), {*objects_of(olds), *objects_of(news)}, refused)
+        refuse_storage_change(with_accepted_sizes(instance_ref_of(news), olds, news, objects_of(news)), news)
+    except ChangeRefusedError as refused:
+        refuse_unless_deleted(instance_ref_of(news), {*objects_of(olds), *objects_of(news)}, refused)
 
 
 def check_architecture(props: Props) -> None:
     """Reject a change from a cluster to a replication group, or the reverse."""
     claims = [item for item in objects_of(props) if item.kind == "PersistentVolumeClaim"]
-    refuse_topology_change(place_of(props), architecture_of(props), owners({}, props), claims)
+    refuse_topology_change(instance_ref_of(props), architecture_of(props), owners({}, props), claims)
 
 
-def check_existing_volumes(news: Props, found: Mapping[Wanted, Object]) -> None:
+def check_existing_volumes(news: Props, found: Mapping[ObjectRef, Object]) -> None:
     """Reject storage that differs from the existing volumes of an instance that is not in Pulumi's state."""
     # Ignore terminating objects, such as after a recent destroy: `create` waits until they are gone.
-    refuse_mismatch_with_existing(place_of(news), news, [key for key, item in found.items() if not terminating(item)])
+    refuse_mismatch_with_existing(
+        instance_ref_of(news), news, [key for key, item in found.items() if not terminating(item)]
+    )
 
 
-def warn_of_adoption(news: Props, found: Mapping[Wanted, Object], engine: Engine) -> None:
+def warn_of_adoption(news: Props, found: Mapping[ObjectRef, Object], engine: Engine) -> None:
     """Warn before adopting a running instance that has this stack's owner annotation but is not in its state.
 
     Backends without organizations all use the name `organization`, so the stacks of two users can have the same owner.
@@ -237,19 +246,21 @@ def warn_of_adoption(news: Props, found: Mapping[Wanted, Object], engine: Engine
 
 def warn_of_missing_classes(olds: Props, news: Props, engine: Engine) -> None:
     """Warn if the StorageClass of new volumes does not exist."""
-    for line in missing_classes(api_of(place_of(news)), olds, news):
+    for line in missing_classes(kube_client(instance_ref_of(news)), olds, news):
         engine.warn(line)
 
 
 def refuse_unsafe_changes(olds: Props, news: Props, running: Sequence[Object]) -> None:
     """Reject changes that lose data without `allow_data_loss`, and a Secret whose password the servers do not use."""
-    place = place_of(news)
-    api = api_of(place)
+    place = instance_ref_of(news)
+    api = kube_client(place)
     status = read_status(api, place.namespace, place.instance)
     refuse_unsafe(olds, news, status, runs=bool(running))
     _refuse_password_change(place, news.get("credentials"), status, running)
     shards = shards_of(news)
-    last_status = status or parse_status({"metadata": {}, "data": recall(api, place.namespace, claims_of(news))})
+    last_status = status or parse_status(
+        {"metadata": {}, "data": read_retained_state(api, place.namespace, claims_of(news))}
+    )
     refuse_without_last_primaries(place, int(news.get("replicas") or 0), last_status.primaries)
     if shards is not None and not olds and status is None:
         refuse_fewer_shards(shards, last_status.layout)
@@ -257,20 +268,20 @@ def refuse_unsafe_changes(olds: Props, news: Props, running: Sequence[Object]) -
 
 def running_pods(props: Props) -> Sequence[Object]:
     """Return the running server Pods, or the running Sentinel Pods of a standalone set."""
-    place = place_of(props)
+    place = instance_ref_of(props)
     if has_servers(props):
-        return running_servers(api_of(place), place.namespace, place.instance)
+        return running_servers(kube_client(place), place.namespace, place.instance)
     return _running_sentinels(place, place.instance)
 
 
-def _running_sentinels(place: Place, name: str) -> Sequence[Object]:
+def _running_sentinels(place: InstanceRef, name: str) -> Sequence[Object]:
     """Return the running Pods of a set of Sentinels. The other Pods can safely be replaced with any spec."""
-    return [pod for pod in SentinelDirectory(api_of(place), place.namespace, name).pods() if runs(pod)]
+    return [pod for pod in SentinelDiscovery(kube_client(place), place.namespace, name).pods() if is_pod_running(pod)]
 
 
 def check_tls_change(props: Props, running: Sequence[Object]) -> None:
     """Reject enabling or disabling TLS, or changing the CA, while servers or Sentinels are running."""
-    place, secret = place_of(props), str((props.get("tls") or {}).get("secretName") or "")
+    place, secret = instance_ref_of(props), str((props.get("tls") or {}).get("secretName") or "")
     refuse_incompatible_tls(
         place, secret, running, PodGroup.SERVERS if has_servers(props) else PodGroup.SHARED_SENTINELS
     )
@@ -281,7 +292,7 @@ def check_tls_change(props: Props, running: Sequence[Object]) -> None:
 def check_version_change(olds: Props, props: Props) -> None:
     """Reject a downgrade to a minor version that may be unable to read the existing data."""
     _refuse_downgrade(
-        place_of(props),
+        instance_ref_of(props),
         shards=shards_of(props),
         version=str(props.get("version") or ""),
         previous_version=str(olds.get("version") or ""),
@@ -294,7 +305,7 @@ def check_version_change(olds: Props, props: Props) -> None:
 def check_certificate(props: Props, engine: Engine, *, planning: bool = False) -> None:
     """Reject an unusable TLS certificate. With `planning`, the Secret may be missing: the run may still create it."""
     if props.get("tls"):
-        check_certificates(place_of(props), props["tls"], engine, planning=planning)
+        check_certificates(instance_ref_of(props), props["tls"], engine, planning=planning)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -306,12 +317,12 @@ MIN_KUBERNETES_VERSION = (1, 29)
 _VERSION_PATTERN = re.compile(r"v?(\d+)\.(\d+)")
 
 
-class KubernetesTooOld(KubeError):  # noqa: N818 - named after the event
+class KubernetesTooOldError(KubeError):
     """The Kubernetes cluster is older than the oldest supported version."""
 
 
 def check_kubernetes_version(api: Api) -> None:
-    """Raise KubernetesTooOld if the API server reports a version older than `MIN_KUBERNETES_VERSION`.
+    """Raise KubernetesTooOldError if the API server reports a version older than `MIN_KUBERNETES_VERSION`.
 
     A server that does not report its version is accepted, because it is most likely a recent one behind a proxy.
     """
@@ -321,7 +332,7 @@ def check_kubernetes_version(api: Api) -> None:
         return
     version = parse_kubernetes_version(version_info)
     if version is not None and version < MIN_KUBERNETES_VERSION:
-        raise KubernetesTooOld(
+        raise KubernetesTooOldError(
             f"Kubernetes {_format_version(version)} is not supported",
             cause="the agent runs as a native sidecar container, which requires Kubernetes "
             f"{_format_version(MIN_KUBERNETES_VERSION)} or later",
@@ -347,20 +358,20 @@ def _format_version(version: tuple[int, int]) -> str:
 
 
 def refuse_topology_change(
-    place: Place, architecture: str, owners: Collection[str], claims: Collection[Wanted] = ()
+    place: InstanceRef, architecture: str, owners: Collection[str], claims: Collection[ObjectRef] = ()
 ) -> None:
     """Refuse a change between cluster and replication, for a running instance or for its retained PVCs.
 
     `claims` are the desired PVCs. Changes between `replica` and `failover` are allowed, because both use the same data
-    and objects. Raises ChangeRefused or KubeError.
+    and objects. Raises ChangeRefusedError or KubeError.
     """
-    api = api_of(place)
+    api = kube_client(place)
     status = read_status(api, place.namespace, place.instance)
     if status is not None and not status.destroying:
-        config_map = api.find(path_of("v1", "configmaps", place.namespace, declared_name(place.instance)))
-        before = declared_architecture(config_map) if _owner(config_map) in owners else ""
+        config_map = api.find(path_of("v1", "configmaps", place.namespace, desired_state_name(place.instance)))
+        before = published_architecture(config_map) if _owner(config_map) in owners else ""
         if _is_incompatible(before, architecture):
-            raise ChangeRefused(
+            raise ChangeRefusedError(
                 f"cannot change {place.instance} from {before} to {architecture}",
                 where="architecture",
                 cause=_incompatibility_reason(before),
@@ -370,13 +381,13 @@ def refuse_topology_change(
         return
     retained = {
         claim.name: str((item["metadata"].get("labels") or {}).get(COMPONENT_LABEL) or "")
-        for claim, item in find(api, place.namespace, claims).items()
-        if status is not None or REMEMBERED_ANNOTATION in (item["metadata"].get("annotations") or {})
+        for claim, item in find_objects(api, place.namespace, claims).items()
+        if status is not None or RETAINED_STATE_ANNOTATION in (item["metadata"].get("annotations") or {})
     }
     incompatible = sorted(name for name, before in retained.items() if _is_incompatible(before, architecture))
     if incompatible:
         before = retained[incompatible[0]]
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot create {place.instance} as a {architecture} instance on the retained PVCs of a {before} instance",
             where="architecture",
             cause=_incompatibility_reason(before),
@@ -405,7 +416,7 @@ def _owner(obj: Object | None) -> str:
 
 
 def _refuse_downgrade(
-    place: Place,
+    place: InstanceRef,
     *,
     version: str,
     previous_version: str,
@@ -414,43 +425,44 @@ def _refuse_downgrade(
     persistent: bool,
     shards: int | None,
 ) -> None:
-    """Raise ChangeRefused if `version` is an older minor version than the one that holds the data.
+    """Raise ChangeRefusedError if `version` is an older minor version than the one that holds the data.
 
     If the status or `previous_version` indicates a newer version, the servers are queried, because an upgrade that
-    has reached only replicas may still be reversible (see `downgrades`). If no server is reachable, the status decides.
+    has reached only replicas may still be reversible (see `nodes_blocking_downgrade`). If no server is reachable, the
+    status decides.
 
     Args:
         previous_version: The target of the previous update, which may have been killed after upgrading some servers.
         shards: The desired shard count, or None for a replication group.
     """
-    desired = numbers_of(version)
-    status = read_status(api_of(place), place.namespace, place.instance)
+    desired = minor_version_tuple(version)
+    status = read_status(kube_client(place), place.namespace, place.instance)
     if desired is None or status is None or not status.formed or status.destroying:
         return
-    known = [v for v in status.server_version.split(", ") if (numbers_of(v) or desired) > desired]
-    if not known and (numbers_of(previous_version) or desired) <= desired:
+    known = [v for v in status.server_version.split(", ") if (minor_version_tuple(v) or desired) > desired]
+    if not known and (minor_version_tuple(previous_version) or desired) <= desired:
         return
-    servers: Collection[Versioned] = ()
+    servers: Collection[VersionedServer] = ()
     with suppress(ValkeyctlError):
-        cluster = present(place, port=port, credentials=credentials)
+        cluster = find_cluster(place, port=port, credentials=credentials)
         servers = cluster.servers(shards) if cluster else ()
     if servers:
-        newer = downgrades(persistent, servers, desired)
+        newer = nodes_blocking_downgrade(persistent, servers, desired)
         if not newer:
             return
         known = sorted({node.version for node in newer})
     if not known:
         return
-    raise ChangeRefused(
+    raise ChangeRefusedError(
         f"cannot downgrade from Valkey {', '.join(known)} to {version}",
         where="version",
         cause="an older minor version cannot read the data of a newer one",
-        remedy=f'Set `version: "{line_of(known[-1])}"`, or create a new instance and copy the data.',
+        remedy=f'Set `version: "{minor_version(known[-1])}"`, or create a new instance and copy the data.',
     )
 
 
 def _refuse_password_change(
-    place: Place, credentials: SecretReference, status: InstanceStatus | None, servers: Sequence[Object]
+    place: InstanceRef, credentials: SecretReference, status: InstanceStatus | None, servers: Sequence[Object]
 ) -> None:
     """Refuse to switch a running instance to a Secret that holds a different password, or none.
 
@@ -458,11 +470,11 @@ def _refuse_password_change(
     A different Secret causes a rollout, in which old and new Pods could not authenticate to each other.
 
     The current Secret is taken from `servers`, the running Pods. The status is not reliable for this, because an update
-    that failed on this very change may have written the new spec there. Raises ChangeRefused or KubeError.
+    that failed on this very change may have written the new spec there. Raises ChangeRefusedError or KubeError.
     """
     if credentials is None or status is None or not status.formed or status.destroying:
         return
-    api = api_of(place)
+    api = kube_client(place)
     old = password_in_use(servers)
     # Certificates are checked separately.
     credentials = {"user": None, **credentials, "tls": None}
@@ -470,20 +482,20 @@ def _refuse_password_change(
         return
     try:
         desired = read_credentials(api, place.namespace, credentials, instance=place.instance)
-    except SecretMissing as error:
-        matching_pods = [pod for pod in servers if signs_in_by(pod, old["secretName"])]
+    except SecretMissingError as error:
+        matching_pods = [pod for pod in servers if mounts_password_secret(pod, old["secretName"])]
         name, key = str(credentials["secretName"]), str(credentials.get("key") or "password")
         owner = place.owner if name == secret_name(place.instance) else ""
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot switch from Secret '{old['secretName']}', whose password the running servers use",
             where="auth.passwordSecret",
             cause=error.problem,
             remedy="Revert `auth`, or copy the current password first:\n"
-            + copying(place.namespace, matching_pods, name, key, owner=owner),
+            + password_restore_commands(place.namespace, matching_pods, name, key, owner=owner),
         ) from error
-    with suppress(SecretMissing):  # Without the old Secret, the passwords cannot be compared.
+    with suppress(SecretMissingError):  # Without the old Secret, the passwords cannot be compared.
         if read_credentials(api, place.namespace, {**old, "tls": None}).password != desired.password:
-            raise ChangeRefused(
+            raise ChangeRefusedError(
                 f"cannot switch to Secret '{credentials['secretName']}'",
                 where="auth.passwordSecret",
                 cause="its password differs from the one that the running servers use",

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from valkeyctl.dataplane.errors import InvalidSlots, ValkeyctlError
-from valkeyctl.dataplane.info import numbers_of
+from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError
+from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.slots import Layout, describe_layout, planned_layout
 from valkeyctl.kube.desired_state import layout_of
 from valkeyctl.kube.labels import CLUSTER
-from valkeyctl.operations.props import Props, handover_of, is_unknown
+from valkeyctl.operations.props import Props, is_unknown, parse_switchover
 
 if TYPE_CHECKING:
     from valkeyctl.kube.status import InstanceStatus
@@ -25,15 +25,15 @@ _RECREATE_REMEDY = "Revert the change, or create a new instance with this settin
 _CHANGE_BEFORE_PAUSE_REMEDY = "Apply this change first, and set `paused: true` in a later `pulumi up`."
 
 #: The inputs whose change causes switchovers or Pod replacements. A preview queries the servers to list those.
-ROLLING_KEYS = ("workload_revision", "primary_ordinals", "spread_primaries", "prefer_ordinal_zero")
+ROLLOUT_KEYS = ("workload_revision", "primary_ordinals", "spread_primaries", "prefer_ordinal_zero")
 
 
-class ChangeRefused(ValkeyctlError):  # noqa: N818 - named after the event
+class ChangeRefusedError(ValkeyctlError):
     """The program requests a change that cannot be applied safely."""
 
 
 def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dict[str, Any]:
-    """Return the new inputs with the planned `layout`, such as `{"s0": "0-5460"}`. Raises InvalidSlots.
+    """Return the new inputs with the planned `layout`, such as `{"s0": "0-5460"}`. Raises InvalidSlotsError.
 
     The inputs are returned unchanged while `shards` or `slots` is unknown.
     """
@@ -43,7 +43,7 @@ def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dic
     shards, slots = int(news["shards"]), news.get("slots")
     explicit = layout_of(slots) if slots else None
     if explicit is not None and len(explicit) != shards:
-        raise InvalidSlots(
+        raise InvalidSlotsError(
             f"`slots` has entries for {len(explicit)} shards, but `shards` is {shards}",
             where="slots",
             remedy="Add one entry for each shard, or omit `slots`.",
@@ -64,13 +64,13 @@ def current_layout(olds: Props, live: InstanceStatus | None) -> Layout | None:
     if live is not None and live.formed and not live.destroying and live.layout:
         try:
             return layout_of(live.layout)
-        except InvalidSlots:
+        except InvalidSlotsError:
             return None  # Some slots are unassigned. The update finds the owners of the rest by observation.
     return None
 
 
 def refuse_unsafe(olds: Props, news: Props, live: InstanceStatus | None, *, runs: bool = True) -> None:
-    """Refuse changes that are unsafe for the existing instance. Raises ChangeRefused or InvalidSlots.
+    """Refuse changes that are unsafe for the existing instance. Raises ChangeRefusedError or InvalidSlotsError.
 
     `olds` and `news` are fully known inputs of `Preflight`. `runs` is whether Pods are running, and so may hold data.
     """
@@ -88,7 +88,7 @@ def refuse_unsafe(olds: Props, news: Props, live: InstanceStatus | None, *, runs
 
 
 def refuse_fewer_shards(shards: int, kept: Mapping[str, str]) -> None:
-    """Raise ChangeRefused if a recreated cluster has fewer shards than held slots on its retained PVCs.
+    """Raise ChangeRefusedError if a recreated cluster has fewer shards than held slots on its retained PVCs.
 
     `kept` has the slots of each shard at the time of deletion, or is empty if no PVC records them. The slots of a shard
     without servers could be neither migrated nor served.
@@ -98,7 +98,7 @@ def refuse_fewer_shards(shards: int, kept: Mapping[str, str]) -> None:
     if old <= shards:
         return
     lost = ", ".join(f"{slots} of shard {shard}" for shard, slots in sorted(slots_by_shard.items()) if shard >= shards)
-    raise ChangeRefused(
+    raise ChangeRefusedError(
         f"cannot recreate the instance with {shards} shards on the retained PVCs of {old} shards",
         where="shards",
         cause=f"slots {lost} would be lost with their keys",
@@ -114,7 +114,7 @@ def _refuse_lost_copies(olds: Props, news: Props) -> None:
     persisted = news.get("persistent") and olds.get("persistent", True)
     if not before or before == after or persisted or news.get("allow_data_loss") or news.get("replicas"):
         return
-    raise ChangeRefused(
+    raise ChangeRefusedError(
         "this change replaces all Pods and would lose all data",
         where="replicas",
         cause="without replicas or persistence, each Pod holds the only copy of its data",
@@ -124,9 +124,9 @@ def _refuse_lost_copies(olds: Props, news: Props) -> None:
 
 def _effective_olds(olds: Props, live: InstanceStatus | None) -> Props:
     """Return the old inputs as corrected by the status. The inputs may stem from an update that did not finish."""
-    if live is None or live.destroying or live.declared is None:
+    if live is None or live.destroying or live.desired is None:
         return olds
-    declared = live.declared
+    declared = live.desired
     return {
         "paused": declared.paused or olds.get("paused"),
         "architecture": declared.architecture,
@@ -154,7 +154,7 @@ def _refuse_resize_around_pause(before: Props, news: Props, live: InstanceStatus
         if was_paused and is_paused
         else f"in the update that {'pauses' if is_paused else 'resumes'} the instance"
     )
-    raise ChangeRefused(
+    raise ChangeRefusedError(
         f"cannot change {description} {when}",
         where=where,
         cause="the change requires running servers",
@@ -168,7 +168,7 @@ def _refuse_enabling_aof(olds: Props, news: Props) -> None:
     """Refuse to enable `appendonly` in the update that pauses. The servers would stop before they have an AOF."""
     before, after = ((props.get("settings") or {}).get("appendonly") for props in (olds, news))
     if (before, after) == ("no", "yes"):
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             "cannot enable `appendonly` in the update that pauses the instance",
             where="config.appendonly",
             cause="the servers would stop before they have written an AOF, and lose their data",
@@ -180,7 +180,7 @@ def _refuse_discarding_aof(olds: Props, news: Props) -> None:
     """Refuse to disable persistence while paused: the data is only in the AOFs, and the servers would start empty."""
     has_aof = (olds.get("settings") or {}).get("appendonly") == "yes"
     if has_aof and news.get("persistent") is False and not news.get("allow_data_loss"):
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             "cannot disable both `appendonly` and `save` while the instance is paused",
             where="config.appendonly",
             cause="all data is in the AOFs, which the servers would not load when they resume",
@@ -205,7 +205,7 @@ def _structural_changes(before: Props, news: Props, live: InstanceStatus | None)
         and planned_inputs({}, news, live)["layout"] != describe_layout(layout)
     ):
         yield "slots", "the slot layout"
-    versions = [numbers_of(str(props.get("version") or "")) for props in (before, news)]
+    versions = [minor_version_tuple(str(props.get("version") or "")) for props in (before, news)]
     if None not in versions and versions[0] != versions[1]:
         yield "version", f"the version from {before['version']} to {news['version']}"
 
@@ -216,14 +216,14 @@ def _format_value(value: object) -> str:
 
 
 def refuse_move(olds: Props, news: Props) -> None:
-    """Raise ChangeRefused if an existing instance's namespace or name changes: an empty one would replace it.
+    """Raise ChangeRefusedError if an existing instance's namespace or name changes: an empty one would replace it.
 
     The name changes when a program renames the component with an alias. Without an alias, as with a rename in the stack
     config, Pulumi passes no old inputs and this check does not apply.
     """
     before, after = olds.get("namespace"), news.get("namespace")
     if _differ(before, after):
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot move the instance from namespace {before} to {after}",
             where="kubernetes.namespace",
             cause=_RECREATED_EMPTY,
@@ -232,7 +232,7 @@ def refuse_move(olds: Props, news: Props) -> None:
         )
     before, after = olds.get("instance"), news.get("instance")
     if _differ(before, after):
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot rename the instance from {before} to {after}",
             where=str(after),
             cause=_RECREATED_EMPTY,
@@ -246,7 +246,7 @@ def _differ(before: object, after: object) -> bool:
 
 
 def refuse_storage_change(olds: Props, news: Props) -> None:
-    """Raise ChangeRefused if storage is added, removed, shrunk or given another StorageClass. It may only grow.
+    """Raise ChangeRefusedError if storage is added, removed, shrunk or given another StorageClass. It may only grow.
 
     The `storage` input is None or `{"size": "1Gi", "bytes": 1073741824, "storageClassName": ...}`. `sentinel_storage`
     has the same form for the instance's own Sentinels; it is False if they have no storage, and None if there are no
@@ -266,7 +266,7 @@ def refuse_storage_difference(before: Any, after: Any, where: str, used_by: str)
     if is_unknown(before) or is_unknown(after):
         return
     if (before is None) != (after is None):
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot {'remove' if after is None else 'add'} persistence for {used_by}",
             where=where,
             cause="they would restart without their data"
@@ -277,14 +277,14 @@ def refuse_storage_difference(before: Any, after: Any, where: str, used_by: str)
     if before is None or after is None:
         return
     if int(after["bytes"]) < int(before["bytes"]):
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot shrink the volumes from {before['size']} to {after['size']}",
             where=f"{where}.size",
             cause="a PVC can only grow",
             remedy=f"Set the size to {before['size']} or more. To shrink, create a new instance and copy the data.",
         )
     if after.get("storageClassName") != before.get("storageClassName"):
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot change the StorageClass from {before.get('storageClassName') or 'the default'} to "
             f"{after.get('storageClassName') or 'the default'}",
             cause="the StorageClass of a PVC is immutable",
@@ -307,16 +307,16 @@ def owners(olds: Props, news: Props, limit: int = 8) -> list[str]:
     return [str(news.get("owner") or ""), *list(former)[:limit]]
 
 
-def refuse_nobody(news: Props) -> None:
-    """Raise ChangeRefused if `primary` and `handover` are both set, or if one names a member that will not exist.
+def refuse_invalid_primary(news: Props) -> None:
+    """Raise ChangeRefusedError if `primary` and `handover` are both set, or if one names a member that will not exist.
 
     The components validate this too. This check covers programs that use the resource directly.
     """
     if is_unknown([news.get(key) for key in ("replicas", "primary_ordinal", "handover")]):
         return
-    replicas, pinned, switchover = int(news["replicas"]), news.get("primary_ordinal"), handover_of(news)
+    replicas, pinned, switchover = int(news["replicas"]), news.get("primary_ordinal"), parse_switchover(news)
     if pinned is not None and switchover is not None:
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             "`primary` and `handover` are mutually exclusive",
             where="handover",
             cause="`primary` pins the primary, which would undo the switchover",
@@ -324,7 +324,7 @@ def refuse_nobody(news: Props) -> None:
         )
     for where, ordinal in (("primary", pinned), ("handover.to", switchover.to if switchover else None)):
         if ordinal is not None and not 0 <= int(ordinal) <= replicas:
-            raise ChangeRefused(
+            raise ChangeRefusedError(
                 f"there is no member {int(ordinal)}",
                 where=where,
                 cause=f"with {replicas} replicas, the ordinals are 0 to {replicas}",

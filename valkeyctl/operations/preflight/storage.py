@@ -8,13 +8,13 @@ from typing import Any
 
 from valkeyctl.dataplane.model import member_of_host
 from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.errors import ApiForbidden, ApiInvalid
+from valkeyctl.kube.errors import ApiForbiddenError, ApiInvalidError
 from valkeyctl.kube.labels import sentinel_set_name, status_name, workload_name
-from valkeyctl.kube.ownership import PLURALS, Wanted, find
+from valkeyctl.kube.ownership import PLURALS, ObjectRef, find_objects
 from valkeyctl.kube.status import read_status
-from valkeyctl.operations.preflight.immutable import ChangeRefused, refuse_storage_difference
-from valkeyctl.operations.props import Place, Props
-from valkeyctl.operations.session import api_of
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError, refuse_storage_difference
+from valkeyctl.operations.props import InstanceRef, Props
+from valkeyctl.operations.session import kube_client
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Storage changes, validated against the existing objects with server-side dry runs.
@@ -31,26 +31,26 @@ _CLAIM, _SET = "PersistentVolumeClaim", "StatefulSet"
 _DRY_RUN_UNAVAILABLE = re.compile("cannot patch resource|support dry run")
 
 
-def with_accepted_sizes(place: Place, olds: Props, news: Props, objects: Collection[Wanted]) -> Props:
+def with_accepted_sizes(place: InstanceRef, olds: Props, news: Props, objects: Collection[ObjectRef]) -> Props:
     """Return the old inputs, with the new size wherever a dry run shows that the PVCs accept it.
 
     The PVCs may never have had the size in the old inputs, so an apparent shrink can be valid. `objects` are all
-    objects of the instance. Raises ChangeRefused if the PVCs cannot grow as desired, or KubeError.
+    objects of the instance. Raises ChangeRefusedError if the PVCs cannot grow as desired, or KubeError.
     """
     adjusted = dict(olds)
     for key, where, _, for_sentinels in _STORAGES:
         before, after = olds.get(key), news.get(key)
         if not before or not after or int(before["bytes"]) == int(after["bytes"]):
             continue
-        api, growth = api_of(place), int(after["bytes"]) - int(before["bytes"])
-        existing = find(api, place.namespace, [obj for obj in objects if obj.kind == _CLAIM])
+        api, growth = kube_client(place), int(after["bytes"]) - int(before["bytes"])
+        existing = find_objects(api, place.namespace, [obj for obj in objects if obj.kind == _CLAIM])
         refusal = _dry_run_resize(api, _paths(place, existing, _CLAIM, for_sentinels=for_sentinels), after, growth)
         if not refusal:
             adjusted[key] = {**before, "size": after["size"], "bytes": after["bytes"]}
         elif growth > 0:
             if for_sentinels:
                 _refuse_if_all_pending(place, _paths(place, existing, _CLAIM, for_sentinels=True), where)
-            raise ChangeRefused(
+            raise ChangeRefusedError(
                 f"cannot expand the volumes from {before['size']} to {after['size']}",
                 where=f"{where}.size",
                 cause=refusal,
@@ -59,13 +59,13 @@ def with_accepted_sizes(place: Place, olds: Props, news: Props, objects: Collect
     return adjusted
 
 
-def _refuse_if_all_pending(place: Place, claims: Sequence[str], where: str) -> None:
-    """Raise ChangeRefused, naming what to delete, if all Sentinel PVCs are Pending. An unbound PVC cannot grow."""
-    api = api_of(place)
+def _refuse_if_all_pending(place: InstanceRef, claims: Sequence[str], where: str) -> None:
+    """Raise ChangeRefusedError, naming what to delete, if all Sentinel PVCs are Pending. An unbound PVC cannot grow."""
+    api = kube_client(place)
     if any((api.get(path).get("status") or {}).get("phase") != "Pending" for path in claims):
         return
     targets = " ".join(f"pvc/{path.rpartition('/')[2]}" for path in claims)
-    raise ChangeRefused(
+    raise ChangeRefusedError(
         "cannot expand the volumes",
         cause="all PVCs are Pending: their StorageClass has provisioned no volume of the previous size",
         where=f"{where}.size",
@@ -74,12 +74,12 @@ def _refuse_if_all_pending(place: Place, claims: Sequence[str], where: str) -> N
     )
 
 
-def refuse_mismatch_with_existing(place: Place, news: Props, existing_objects: Collection[Wanted]) -> None:
+def refuse_mismatch_with_existing(place: InstanceRef, news: Props, existing_objects: Collection[ObjectRef]) -> None:
     """Refuse storage that differs from the StatefulSets and PVCs in `existing_objects`, which Pulumi's state lacks.
 
-    Pulumi would apply them as new objects, and fail partway through. Raises ChangeRefused or KubeError.
+    Pulumi would apply them as new objects, and fail partway through. Raises ChangeRefusedError or KubeError.
     """
-    api = api_of(place)
+    api = kube_client(place)
     outdated: list[str] = []
     for key, where, used_by, for_sentinels in _STORAGES:
         desired = news.get(key) or None
@@ -99,7 +99,7 @@ def refuse_mismatch_with_existing(place: Place, news: Props, existing_objects: C
                 place, _paths(place, existing_objects, _CLAIM, for_sentinels=for_sentinels), desired, where
             )
     if outdated:
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot adopt StatefulSet {', '.join(outdated)}, which is not in Pulumi's state",
             cause="its volumeClaimTemplates are immutable, and have another size or StorageClass than the spec",
             where="persistence",
@@ -108,14 +108,14 @@ def refuse_mismatch_with_existing(place: Place, news: Props, existing_objects: C
         )
 
 
-def refuse_without_last_primaries(place: Place, replicas: int, last: Mapping[str, str]) -> None:
+def refuse_without_last_primaries(place: InstanceRef, replicas: int, last: Mapping[str, str]) -> None:
     """Refuse to recreate an instance without the member whose retained PVC has the newest data.
 
     `last` maps each shard to the Pod of its last primary, such as `{"s0": "sessions-s0-1"}`. No member waits for one
     that is not desired, so an older copy would become primary, or none could be elected. Shards that still have a
-    StatefulSet are exempt, because a switchover precedes their scale-in. Raises ChangeRefused or KubeError.
+    StatefulSet are exempt, because a switchover precedes their scale-in. Raises ChangeRefusedError or KubeError.
     """
-    api = api_of(place)
+    api = kube_client(place)
     for pod in last.values():
         member = member_of_host(place.instance, pod)
         if member is None or member.ordinal <= replicas:
@@ -125,7 +125,7 @@ def refuse_without_last_primaries(place: Place, replicas: int, last: Mapping[str
             continue
         if api.find(path_of("v1", PLURALS[_CLAIM], place.namespace, claim)) is None:
             continue
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot recreate the instance with `replicas: {replicas}`: an older copy of the data would become primary",
             where="replicas",
             cause=f"{member} was the primary when the instance was destroyed, and its PVC {claim} has the newest data",
@@ -134,10 +134,12 @@ def refuse_without_last_primaries(place: Place, replicas: int, last: Mapping[str
         )
 
 
-def _refuse_mismatched_claims(place: Place, claims: Sequence[str], desired: Mapping[str, Any], where: str) -> None:
+def _refuse_mismatched_claims(
+    place: InstanceRef, claims: Sequence[str], desired: Mapping[str, Any], where: str
+) -> None:
     for path in claims:
-        if refusal := _dry_run_patch(api_of(place), path, _spec(desired)):
-            raise ChangeRefused(
+        if refusal := _dry_run_patch(kube_client(place), path, _spec(desired)):
+            raise ChangeRefusedError(
                 "an existing PVC of this instance cannot be changed to match the spec",
                 where=where,
                 cause=refusal,
@@ -166,12 +168,12 @@ def _dry_run_patch(api: Api, path: str, spec: Object, *, if_unavailable: str = "
     """
     try:
         api.merge(f"{path}?dryRun=All", {"spec": spec})
-    except (ApiForbidden, ApiInvalid) as error:
+    except (ApiForbiddenError, ApiInvalidError) as error:
         return if_unavailable if _DRY_RUN_UNAVAILABLE.search(error.server_message) else error.problem
     return ""
 
 
-def _paths(place: Place, existing_objects: Collection[Wanted], kind: str, *, for_sentinels: bool) -> list[str]:
+def _paths(place: InstanceRef, existing_objects: Collection[ObjectRef], kind: str, *, for_sentinels: bool) -> list[str]:
     """Return the API paths of the objects of one kind, for either the instance's own Sentinels or its servers."""
     sentinel_set = sentinel_set_name(place.instance)
     names = sorted(
@@ -219,7 +221,7 @@ def missing_classes(api: Api, olds: Props, news: Props) -> Iterator[str]:
         return
     try:
         classes = api.items(path_of("storage.k8s.io/v1", "storageclasses"))
-    except ApiForbidden:
+    except ApiForbiddenError:
         return
     names = ", ".join(sorted(str(obj["metadata"]["name"]) for obj in classes)) or "none"
     for where, storage in new.items():
@@ -251,22 +253,22 @@ def _missing_class(name: str, classes: Sequence[Object]) -> str:
 _IMMUTABLE_KINDS = {"StatefulSet": "sts", "PersistentVolumeClaim": "pvc"}
 
 
-def refuse_unless_deleted(place: Place, objects: Collection[Wanted], refused: ChangeRefused) -> None:
+def refuse_unless_deleted(place: InstanceRef, objects: Collection[ObjectRef], refused: ChangeRefusedError) -> None:
     """Allow a `refused` storage change if the instance was never Ready and its StatefulSets and PVCs are gone.
 
     The user must delete those by hand. Pulumi would have to replace them, which `protect` forbids and which would leave
     a retained PVC unchanged. After a manual deletion, a refresh finds them missing and the update recreates them.
     `objects` are all objects of the instance.
 
-    Raises `refused` if the instance may have been Ready, a ChangeRefused that names what to delete if objects remain,
-    or KubeError.
+    Raises `refused` if the instance may have been Ready, a ChangeRefusedError that names what to delete if objects
+    remain, or KubeError.
     """
     leftovers = _leftovers(place, objects)
     if leftovers is None:
         raise refused
     if leftovers:
         targets = " ".join(f"{_IMMUTABLE_KINDS[obj.kind]}/{obj.name}" for obj in leftovers)
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             "cannot change the storage of the objects that the first `pulumi up` created",
             where=refused.where,
             cause="the storage settings of StatefulSets and PVCs are immutable",
@@ -275,17 +277,17 @@ def refuse_unless_deleted(place: Place, objects: Collection[Wanted], refused: Ch
         )
 
 
-def _leftovers(place: Place, objects: Collection[Wanted]) -> Sequence[Wanted] | None:
+def _leftovers(place: InstanceRef, objects: Collection[ObjectRef]) -> Sequence[ObjectRef] | None:
     """Return the StatefulSets and PVCs created for an instance that was never Ready, or None if it may have been.
 
     PVCs older than the status are excluded, because they may hold the data of an earlier instance of the same name.
     """
-    api = api_of(place)
+    api = kube_client(place)
     status = read_status(api, place.namespace, place.instance)
     status_map = api.find(path_of("v1", "configmaps", place.namespace, status_name(place.instance)))
     if status is None or status.formed or status_map is None:
         return None
-    existing = find(api, place.namespace, [obj for obj in objects if obj.kind in _IMMUTABLE_KINDS])
+    existing = find_objects(api, place.namespace, [obj for obj in objects if obj.kind in _IMMUTABLE_KINDS])
     preexisting = {obj for obj, item in existing.items() if _created_at(item) < _created_at(status_map)}
     # A StatefulSet older than the status means that the original status, with its history, was deleted.
     return None if any(obj.kind == "StatefulSet" for obj in preexisting) else sorted(existing.keys() - preexisting)

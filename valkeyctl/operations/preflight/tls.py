@@ -6,15 +6,15 @@ from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from enum import StrEnum
 
-from valkeyctl.dataplane.tls import Certificates, judge
-from valkeyctl.dataplane.view import few
+from valkeyctl.dataplane.tls import Certificates, verify_certificates
+from valkeyctl.dataplane.view import join_truncated
 from valkeyctl.kube.client import Object
-from valkeyctl.kube.errors import SecretMissing
+from valkeyctl.kube.errors import SecretMissingError
 from valkeyctl.kube.secrets import mounted_certificates, read_certificates
-from valkeyctl.operations.preflight.immutable import ChangeRefused
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import Place, Props
-from valkeyctl.operations.session import api_of
+from valkeyctl.operations.props import InstanceRef, Props
+from valkeyctl.operations.session import kube_client
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Validation of the certificates, before any Pod is created with them.
@@ -26,10 +26,10 @@ _CERTIFICATE_REMEDY = (
 )
 
 
-def check_certificates(place: Place, tls: Props, engine: Engine, *, planning: bool) -> None:
+def check_certificates(place: InstanceRef, tls: Props, engine: Engine, *, planning: bool) -> None:
     """Refuse a certificate that members or `pulumi up` could not use, and warn about lesser problems.
 
-    Raises ChangeRefused, SecretMissing or another KubeError.
+    Raises ChangeRefusedError, SecretMissingError or another KubeError.
 
     Args:
         told: A map of `secretName`, the host names that the certificate must cover (`members`), and those that clients
@@ -39,36 +39,39 @@ def check_certificates(place: Place, tls: Props, engine: Engine, *, planning: bo
     secret, suffix = str(tls["secretName"]), f".{place.namespace}.svc"
     members, services = ([f"{name}{suffix}" for name in tls.get(kind) or ()] for kind in ("members", "services"))
     try:
-        result = judge(read_certificates(api_of(place), place.namespace, secret), [*members, *services])
-    except SecretMissing as error:
+        result = verify_certificates(
+            read_certificates(kube_client(place), place.namespace, secret), [*members, *services]
+        )
+    except SecretMissingError as error:
         if not planning:
             raise
         engine.warn(f"{error.where}: {error.problem}. It must exist before `pulumi up` creates the first Pod.")
         return
     if result.problem:
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"the certificate in Secret '{secret}' is not usable",
             where=CONFIG_PATH,
             cause=result.problem,
             remedy=_CERTIFICATE_REMEDY,
         )
-    if missing_members := [name for name in members if name in result.lacking]:
-        raise ChangeRefused(
-            f"the certificate in Secret '{secret}' is not valid for {few(missing_members)}",
+    if missing_members := [name for name in members if name in result.missing_names]:
+        raise ChangeRefusedError(
+            f"the certificate in Secret '{secret}' is not valid for {join_truncated(missing_members)}",
             where=CONFIG_PATH,
             remedy=f"Add {', '.join(map(repr, _wildcard_names(members)))} to its subject alternative names.",
         )
-    if missing_services := [name for name in services if name in result.lacking]:
+    if missing_services := [name for name in services if name in result.missing_names]:
         engine.warn(
-            f"{CONFIG_PATH}: the certificate is not valid for {few(missing_services)}; clients that verify host names "
+            f"{CONFIG_PATH}: the certificate is not valid for {join_truncated(missing_services)}; "
+            "clients that verify host names "
             "will reject it"
         )
-    if result.refused_by_some:
+    if result.strict_problem:
         engine.warn(
-            f"{CONFIG_PATH}: clients on Python 3.13 or later will reject the certificate: {result.refused_by_some}"
+            f"{CONFIG_PATH}: clients on Python 3.13 or later will reject the certificate: {result.strict_problem}"
         )
-    if result.until:
-        engine.warn(f"{CONFIG_PATH}: the certificate in Secret '{secret}' expires on {result.until}")
+    if result.expires_at:
+        engine.warn(f"{CONFIG_PATH}: the certificate in Secret '{secret}' expires on {result.expires_at}")
 
 
 def _wildcard_names(names: Sequence[str]) -> list[str]:
@@ -101,25 +104,28 @@ class PodGroup(StrEnum):
     SHARED_SENTINELS = "the Sentinels"
 
 
-def refuse_incompatible_tls(place: Place, secret: str, running: Iterable[Object], group: PodGroup) -> None:
+def refuse_incompatible_tls(place: InstanceRef, secret: str, running: Iterable[Object], group: PodGroup) -> None:
     """Refuse to enable or disable TLS, or to switch to an untrusted CA, while Pods are running.
 
     `secret` is the desired certificate Secret, or "" for no TLS. `running` are the running Pods of `group`.
-    Raises ChangeRefused or KubeError.
+    Raises ChangeRefusedError or KubeError.
     """
-    api = api_of(place)
+    api = kube_client(place)
     mounted = {mounted_certificates(pod) for pod in running}
     refuse_tls_toggle(mounted, secret, group)
     for old_secret in mounted - {secret}:
-        with suppress(SecretMissing):  # A missing Secret is reported elsewhere.
+        with suppress(SecretMissingError):  # A missing Secret is reported elsewhere.
             current, desired = (read_certificates(api, place.namespace, name) for name in (old_secret, secret))
             refuse_untrusted_ca(current, desired, old_secret, group)
 
 
 def refuse_tls_toggle(current: Collection[str], secret: str, group: PodGroup) -> None:
-    """Raise ChangeRefused if TLS is enabled or disabled. `current` are the mounted Secrets, with "" for none. Pure."""
+    """Raise ChangeRefusedError if TLS is enabled or disabled.
+
+    `current` are the mounted Secrets, with "" for none. Pure.
+    """
     if any(bool(old_secret) != bool(secret) for old_secret in current):
-        raise ChangeRefused(
+        raise ChangeRefusedError(
             f"cannot {'enable' if secret else 'disable'} TLS while {group} are running",
             cause="Pods with and without TLS cannot connect to each other during a rolling update",
             where="tls",
@@ -130,23 +136,23 @@ def refuse_tls_toggle(current: Collection[str], secret: str, group: PodGroup) ->
 def refuse_untrusted_ca(
     current: Certificates, desired: Certificates, name: str, group: PodGroup = PodGroup.SERVERS
 ) -> None:
-    """Raise ChangeRefused unless the current and the desired certificates are trusted by each other's CA. Pure.
+    """Raise ChangeRefusedError unless the current and the desired certificates are trusted by each other's CA. Pure.
 
     `name` is the Secret that holds the `current` certificates.
     """
-    if judge(desired).problem:
+    if verify_certificates(desired).problem:
         return  # `check_certificates` reports this.
-    if problem := judge(current).problem:
-        raise ChangeRefused(
+    if problem := verify_certificates(current).problem:
+        raise ChangeRefusedError(
             f"{group} use the certificate in Secret '{name}', which is no longer usable",
             where=CONFIG_PATH,
             cause=problem,
             remedy="Renew the certificate in that Secret first, and wait two minutes for the Pods to load it.",
         )
     for verifier, peer in ((current, desired), (desired, current)):
-        problem = judge(Certificates(verifier.authority, peer.certificate, peer.key)).problem
+        problem = verify_certificates(Certificates(verifier.ca_bundle, peer.certificate, peer.key)).problem
         if problem:
-            raise ChangeRefused(
+            raise ChangeRefusedError(
                 f"the new certificate and the one that {group} use, in Secret '{name}', do not trust each other",
                 where=CONFIG_PATH,
                 cause=problem,

@@ -10,7 +10,7 @@ from typing import Any, Protocol
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Blocked, Done, PlanLine
-from valkeyctl.dataplane.progress import Weight
+from valkeyctl.dataplane.progress import SlotSizes
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.client import Api
@@ -18,7 +18,7 @@ from valkeyctl.kube.lock import Lease
 from valkeyctl.kube.status import InstanceStatus
 from valkeyctl.operations.pod_wait import PodWatch
 from valkeyctl.operations.progress import Engine, Health, ProgressReporter
-from valkeyctl.operations.props import Declaration
+from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.rollout import PodReplacer, RolloutContext
 from valkeyctl.operations.session import AnySession
 
@@ -58,7 +58,7 @@ class MigrationEstimate:
         after_rollout: Whether the migration waits until all Pods are replaced.
     """
 
-    size: Weight | None = None
+    size: SlotSizes | None = None
     migrated: SlotSet = EMPTY
     capacity_problem: str = ""
     after_rollout: bool = False
@@ -177,16 +177,16 @@ class UpdateContext:
         """Return the detector of stuck Pods and the replacer of outdated Pods, both connected to the reporter."""
 
         def on_replaced(members: Sequence[Member]) -> None:
-            watch.patience.forget(members)
+            watch.start_deadline.reset_replaced(members)
             self.reporter.phases.add_replaced(members)
 
-        watch = PodWatch(session.directory, lambda line: self.engine.progress(f"{pods.progress}{line}"))
+        watch = PodWatch(session.directory, lambda line: self.engine.progress(f"{pods.progress_prefix}{line}"))
         context = RolloutContext(
-            may_go_on=check_continue,
-            did=lambda step: self.reporter.record_steps((step,)),
+            check_interrupted=check_continue,
+            record_step=lambda step: self.reporter.record_steps((step,)),
             warn=self.engine.warn,
-            tell=self.engine.progress,
-            replaced=on_replaced,
+            show_progress=self.engine.progress,
+            on_replaced=on_replaced,
             deadline=self.reporter.deadline,
         )
         pods = PodReplacer(
@@ -207,7 +207,8 @@ class UpdateResult:
 class Reconciler(Protocol):
     """The topology-specific steps of one update, in the order in which `operations.update` calls them.
 
-    Methods raise Blocked, DeadlineExceeded, KubeError, or the errors of `check_continue`, unless stated otherwise.
+    Methods raise BlockedError, DeadlineExceededError, KubeError, or the errors of `check_continue`, unless stated
+    otherwise.
     """
 
     @property
@@ -252,7 +253,7 @@ class Topology(Protocol):
     """The desired state of one instance, with the behavior that depends on its topology."""
 
     @property
-    def desired(self) -> Declaration:
+    def desired(self) -> AssignmentInputs:
         """Return the desired state."""
         ...
 
@@ -264,7 +265,7 @@ class Topology(Protocol):
         ...
 
     def start_update(self, context: UpdateContext) -> Reconciler:
-        """Open a session, and return the reconciler of one update. Raises SecretMissing or another KubeError."""
+        """Open a session, and return the reconciler of one update. Raises SecretMissingError or another KubeError."""
         ...
 
     def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:

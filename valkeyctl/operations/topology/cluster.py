@@ -8,35 +8,42 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from valkeyctl.dataplane.cluster.capacity import CapacityCheck, crowded, refusal, warning
+from valkeyctl.dataplane.cluster.capacity import CapacityCheck, capacity_blocked, capacity_warning, overfull_shards
 from valkeyctl.dataplane.cluster.conditions import Report, report
-from valkeyctl.dataplane.cluster.migrate import giving, weigh
+from valkeyctl.dataplane.cluster.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.observe import observe
-from valkeyctl.dataplane.cluster.plan import Plan, plan
-from valkeyctl.dataplane.cluster.reconcile import converge
-from valkeyctl.dataplane.cluster.rollout import upgraded_first
+from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.info import numbers_of
-from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, so_many
-from valkeyctl.dataplane.plan import Done, PlanLine, Round
+from valkeyctl.dataplane.info import minor_version_tuple
+from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, pluralize
+from valkeyctl.dataplane.plan import Done, PlanLine, Steps
 from valkeyctl.dataplane.pool import ConnectionPool
-from valkeyctl.dataplane.progress import Progress, Weight
+from valkeyctl.dataplane.progress import Progress, SlotSizes
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, describe_layout, union
-from valkeyctl.dataplane.steps import MigrateSlots, MoveKeys, Switchover
+from valkeyctl.dataplane.steps import ClusterSwitchover, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.discovery import with_blank
+from valkeyctl.kube.discovery import mark_members_without_data
 from valkeyctl.kube.pod_diagnosis import pod_conditions
-from valkeyctl.kube.pods import PodFacts, pod_facts
+from valkeyctl.kube.pods import PodState, read_pod_states
 from valkeyctl.kube.status import InstanceStatus
-from valkeyctl.operations.pod_wait import idle_shards, scale_down_drained_shards
-from valkeyctl.operations.primary_placement import with_roles
+from valkeyctl.operations.pod_wait import drained_statefulsets, scale_down_drained_shards
+from valkeyctl.operations.primary_placement import with_placed_primaries
 from valkeyctl.operations.progress import Engine, Health
-from valkeyctl.operations.props import Declaration, Place, place_outputs
-from valkeyctl.operations.rollout import ClusterRollout, Decide
-from valkeyctl.operations.rollout_plan import ObservedCluster, Terms, at_risk, forecast, slots_come_last, states
-from valkeyctl.operations.session import ClusterSession, api_of, open_session
+from valkeyctl.operations.props import AssignmentInputs, InstanceRef, endpoint_outputs
+from valkeyctl.operations.rollout import ClusterPlanner, ClusterRollout
+from valkeyctl.operations.rollout_plan import (
+    ObservedCluster,
+    RolloutOptions,
+    migration_waits_for_rollout,
+    preview_rollout,
+    restart_warning,
+    rollout_pods,
+)
+from valkeyctl.operations.session import ClusterSession, kube_client, open_session
 from valkeyctl.operations.topology.base import (
     REPLY_TIMEOUT_S,
     DriftQuery,
@@ -51,14 +58,14 @@ from valkeyctl.operations.topology.base import (
 KEY_COUNT_MAX_AGE_S = 60.0
 """Seconds for which an update may reuse the key counts from `diff`. Capacity is rechecked before slots move."""
 #: When a `diff` in this process last found that a layout fits, and the key count of each slot to migrate.
-_fitting_key_counts: dict[tuple[Place, tuple[SlotSet, ...]], tuple[float, Mapping[int, int]]] = {}
+_fitting_key_counts: dict[tuple[InstanceRef, tuple[SlotSet, ...]], tuple[float, Mapping[int, int]]] = {}
 
 
 @dataclass(frozen=True)
 class ClusterTopology:
     """The `Topology` of a Valkey cluster."""
 
-    desired: Declaration
+    desired: AssignmentInputs
 
     def connect(self, api: Api, *, formed: bool) -> ClusterSession:
         """Open a session whose spec includes the shards that are being removed. Raises a KubeError."""
@@ -71,45 +78,46 @@ class ClusterTopology:
                 desired.published(formed=formed).spec,
                 accept_data_loss=desired.allow_data_loss,
                 primaries=desired.primaries,
-                leaving=directory.beyond(desired.shards),
+                leaving=directory.members_from_shard(desired.shards),
                 migration=desired.migration,
             ),
         )
 
-    def outputs(self, health: Report, pods: list[PodFacts]) -> dict[str, Any]:
+    def outputs(self, health: Report, pods: list[PodState]) -> dict[str, Any]:
         """Return the resource's outputs for a health report."""
         return {
             **health_outputs(health.phase, (*health.conditions, *pod_conditions(pods)), health.server_version),
-            **place_outputs(self.desired),
+            **endpoint_outputs(self.desired),
             "primaries": dict(health.primaries),
             **({"layout": describe_layout(health.layout)} if any(health.layout) else {}),
         }
 
     def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:  # noqa: ARG002
         """Compare the cluster with the desired state, and estimate the slot migration."""
-        session = self.connect(api_of(self.desired.place), formed=query.formed)
+        session = self.connect(kube_client(self.desired.ref), formed=query.formed)
         endpoints = session.directory()
         view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
-        facts = pod_facts(session.directory, session.spec.members)
-        spec = with_roles(session, view, facts)
-        pods = states(facts, revision=query.revision)
+        facts = read_pod_states(session.directory, session.spec.members)
+        spec = with_placed_primaries(session, view, facts)
+        pods = rollout_pods(facts, revision=query.revision)
         outdated = any(pod.outdated for pod in pods.values())
-        planned = plan(upgraded_first(spec, view, outdated=outdated), view)
+        planned = plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
         drained: list[str] = []
         if isinstance(planned, Done) and spec.leaving:
             with suppress(ValkeyctlError):  # A failure here would also fail the refresh and `pulumi destroy`.
-                drained = idle_shards(session.directory, ClusterState(spec, view), sure_after_s=0.0)
+                drained = drained_statefulsets(session.directory, ClusterState(spec, view), unreachable_after_s=0.0)
         scale_downs = (PlanLine(f"scale StatefulSet {name} to 0: its shard has been removed") for name in drained)
         migration, lacks_memory_now = _estimate_migration(session, view, endpoints, query.moving)
         # As in the update itself: memory that the running servers lack arrives with their new Pods.
-        awaits_memory = outdated and self.desired.more_memory and lacks_memory_now
+        awaits_memory = outdated and self.desired.maxmemory_raised and lacks_memory_now
         return Observation(
             up_to_date=isinstance(planned, Done) and not outdated and not drained,
             todo=(*_plan_lines(planned, migration), *scale_downs),
-            rollout=forecast(ObservedCluster(spec, view), pods),
+            rollout=preview_rollout(ObservedCluster(spec, view), pods),
             data_loss=data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view)),
             migration=replace(
-                migration, after_rollout=awaits_memory or slots_come_last(spec, view, pods, self.desired.version)
+                migration,
+                after_rollout=awaits_memory or migration_waits_for_rollout(spec, view, pods, self.desired.version),
             ),
             # A misplaced primary is pending work, but does not make the cluster unhealthy.
             outputs=self.outputs(report(replace(spec, primaries={}), view), facts),
@@ -128,12 +136,16 @@ class ClusterTopology:
         return {"layout": dict(status.layout), "primaries": dict(status.primaries)}
 
 
-def _plan_lines(planned: Plan, migration: MigrationEstimate) -> tuple[PlanLine, ...]:
+def _plan_lines(planned: ClusterPlan, migration: MigrationEstimate) -> tuple[PlanLine, ...]:
     """Describe a plan, except the steps that the previews of the rollout and of the migration cover."""
-    covered = (Switchover, MigrateSlots, MoveKeys) if migration.size and migration.size.sizes else (Switchover,)
+    covered = (
+        (ClusterSwitchover, MigrateSlots, MigrateKeys)
+        if migration.size and migration.size.sizes
+        else (ClusterSwitchover,)
+    )
     if isinstance(planned, Done):
         return ()
-    if isinstance(planned, Round):
+    if isinstance(planned, Steps):
         return tuple(PlanLine(step.describe()) for step in planned.steps if not isinstance(step, covered))
     return (PlanLine(f"{planned.reason}. {planned.remedy}", blocked=planned),)
 
@@ -145,24 +157,24 @@ def _estimate_migration(
     state = ClusterState(session.spec, view)
     size, migrated = (None, EMPTY) if moving is None else _measure_slots(session, state, endpoints, moving)
     keys = size.keys if size else {}
-    over_capacity_now = crowded(state, keys, {})
+    over_capacity_now = overfull_shards(state, keys, {})
     # The desired settings are applied before slots migrate, so check the capacity with them too.
-    over_capacity = crowded(state, keys, session.live_settings) if size else ()
+    over_capacity = overfull_shards(state, keys, session.live_settings) if size else ()
     if size and not size.unknown and not over_capacity_now and not over_capacity:
         _fitting_key_counts[session.place, session.spec.layout] = time.monotonic(), keys
-    problem = warning(over_capacity)
-    if (blocked := refusal(over_capacity)) is not None:
+    problem = capacity_warning(over_capacity)
+    if (blocked := capacity_blocked(over_capacity)) is not None:
         problem = f"`pulumi up` will not migrate any slots: {blocked.reason}. {blocked.remedy}"
     return MigrationEstimate(size, migrated, problem), bool(over_capacity_now)
 
 
 def _measure_slots(
     session: ClusterSession, state: ClusterState, endpoints: Mapping[Member, Endpoint], moving: SlotSet
-) -> tuple[Weight, SlotSet]:
+) -> tuple[SlotSizes, SlotSet]:
     """Return the size of the slots that remain to migrate, and the part of `moving` that has already migrated."""
-    outgoing, owned = giving(state), union(state.owned.values())
+    outgoing, owned = outgoing_slots(state), union(state.owned.values())
     with ConnectionPool(session.dialer, timeout_s=REPLY_TIMEOUT_S, max_parallel=MAX_SHARDS) as pool:
-        size = weigh(pool, outgoing, endpoints)
+        size = measure_slots(pool, outgoing, endpoints)
     remaining = union(outgoing.values())
     # After drift, the slots that migrate differ from the planned ones, so only their count measures progress.
     migrated = ((moving & owned) - remaining).lowest(max(0, len(moving & owned) - len(remaining)))
@@ -173,12 +185,12 @@ class ClusterReconciler:
     """The `Reconciler` of one update of a cluster."""
 
     def __init__(self, topology: ClusterTopology, context: UpdateContext) -> None:
-        """Open a session. Raises SecretMissing or another KubeError."""
+        """Open a session. Raises SecretMissingError or another KubeError."""
         self.session = session = topology.connect(context.api, formed=context.formed)
         self.watch, self._pods = context.track_pods(session, self.check_continue)
         self._topology, self._desired = topology, topology.desired
         self._context, self._reporter = context, context.reporter
-        terms = Terms(self._desired.parallel_shards, numbers_of(self._desired.version))
+        terms = RolloutOptions(self._desired.parallel_shards, minor_version_tuple(self._desired.version))
         self._rollout = ClusterRollout(session, terms, self._pods, self._run_loop)
         self._capacity = CapacityCheck(session.dialer, session.live_settings, context.engine.warn)
         self._migrate_after_rollout = False
@@ -187,20 +199,20 @@ class ClusterReconciler:
         self._final_view: View | None = None
 
     def prepare(self) -> None:
-        """Raise Blocked if the slots to migrate do not fit, so that the agents never receive an impossible spec."""
-        if not self._desired.new_layout:
+        """Raise BlockedError if the slots to migrate do not fit. The agents must not receive an impossible spec."""
+        if not self._desired.layout_changed:
             return
         spec = self.session.spec
         checked_at, keys = _fitting_key_counts.get((self.session.place, spec.layout), (float("-inf"), {}))
         if time.monotonic() - checked_at < KEY_COUNT_MAX_AGE_S:
             self._capacity.keys = keys
         else:
-            lacks_memory = self._capacity.survey(spec, self._observe())
-            self._migrate_after_rollout = lacks_memory and self._desired.more_memory
+            lacks_memory = self._capacity.needs_more_memory(spec, self._observe())
+            self._migrate_after_rollout = lacks_memory and self._desired.maxmemory_raised
 
     def reconcile(self) -> None:
         """Reconcile the cluster and roll out its Pods."""
-        self._final_view = self._rollout.run(slots_wait=self._migrate_after_rollout)
+        self._final_view = self._rollout.run(postpone_migration=self._migrate_after_rollout)
 
     def check_continue(self) -> None:
         """Raise if the update must stop. If a Pod cannot be scheduled, scale drained shards to zero."""
@@ -209,66 +221,70 @@ class ClusterReconciler:
             spec = self.session.spec
             missing = (entry.for_s for entry in view.missing.values())
             state = ClusterState(spec, view)
-            if self.watch.look(missing, spec.everybody, lambda: state.awaited, spec.leaving):
+            if self.watch.check(missing, spec.all_members, lambda: state.awaited, spec.leaving):
                 self._pods_lack_capacity = True
                 self._reporter.record_steps(scale_down_drained_shards(self.session.directory, state))
 
     def finish(self) -> UpdateResult:
         """Scale down leftover shards, and return the final state."""
         spec, view = self.session.spec, self._final_view or self._observe()
-        if spec.leaving and not self._desired.new_layout:
+        if spec.leaving and not self._desired.layout_changed:
             # Pulumi never deletes StatefulSets that are missing from its state, as after a scale-out that was killed
             # and then reverted. If scaling them down fails now, the next `pulumi up` detects it as drift.
             with suppress(ValkeyctlError):
                 state = ClusterState(spec, view)
-                self._reporter.record_steps(scale_down_drained_shards(self.session.directory, state, sure_after_s=0.0))
-        health, pods = report(spec, view), self.watch.facts(spec.members)
+                self._reporter.record_steps(
+                    scale_down_drained_shards(self.session.directory, state, unreachable_after_s=0.0)
+                )
+        health, pods = report(spec, view), self.watch.read_pods(spec.members)
         covered = len(union(health.layout))
-        summary = f"{so_many(spec.shards, 'shard')}, {so_many(len(spec.members), 'node')}, {covered:,} slots covered"
+        summary = (
+            f"{pluralize(spec.shards, 'shard')}, {pluralize(len(spec.members), 'node')}, {covered:,} slots covered"
+        )
         return UpdateResult(_health(health, pods), summary, self._topology.outputs(health, pods))
 
     def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:
         """Return the health in the error's last observation, or in a new one if it has none."""
-        spec, pods = self.session.spec, self.watch.facts(self.session.spec.members)
+        spec, pods = self.session.spec, self.watch.read_pods(self.session.spec.members)
         view = getattr(error, "view", None)
         if not isinstance(view, View):
             view = self._observe()
-        return _health(report(spec, view), pods), at_risk(ObservedCluster(spec, view), states(pods))
+        return _health(report(spec, view), pods), restart_warning(ObservedCluster(spec, view), rollout_pods(pods))
 
     def _observe(self) -> View:
         return observe(self.session.spec, self.session.directory(), self.session.dialer)
 
-    def _run_loop(self, spec: Spec, decide: Decide, timeout_s: float) -> View:
+    def _run_loop(self, spec: Spec, decide: ClusterPlanner, timeout_s: float) -> View:
         """Run the reconcile loop for at most `timeout_s` seconds, within the update's deadline.
 
         Progress in a slot migration extends the deadline.
         """
-        return converge(
+        return reconcile_cluster(
             spec,
             self.session.directory,
             self.session.dialer,
             deadline_s=timeout_s,
             deadline=self._reporter.deadline,
             progress=self._on_progress,
-            may_go_on=self.check_continue,
-            decide=lambda spec, view: self._plan(decide, spec, view),
+            check_interrupted=self.check_continue,
+            planner=lambda spec, view: self._plan(decide, spec, view),
         )
 
-    def _plan(self, decide: Decide, spec: Spec, view: View) -> Plan:
+    def _plan(self, decide: ClusterPlanner, spec: Spec, view: View) -> ClusterPlan:
         """Return the plan of `decide`, and keep the view so that `check_continue` can find unreachable members."""
         self._last_view = view
         self._reporter.phases.observe(view)
-        spec = replace(spec, no_room=self._pods_lack_capacity)
-        self.watch.patience.answered(view.nodes)
-        planned = decide(spec, with_blank(spec, view, self.session.directory))
+        spec = replace(spec, no_spare_capacity=self._pods_lack_capacity)
+        self.watch.start_deadline.reset_responding(view.nodes)
+        planned = decide(spec, mark_members_without_data(spec, view, self.session.directory))
         # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
-        return self._capacity.judge(spec, view, planned) if self._desired.new_layout else planned
+        return self._capacity.filter_plan(spec, view, planned) if self._desired.layout_changed else planned
 
     def _on_progress(self, progress: Progress) -> None:
-        self._reporter.progress(progress, self._pods.progress, more_to_do=self._rollout.has_more_to_do)
+        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=self._rollout.has_pending_work)
 
 
-def _health(health: Report, pods: list[PodFacts]) -> Health:
+def _health(health: Report, pods: list[PodState]) -> Health:
     return Health(
         health.phase,
         (*health.conditions, *(pod_conditions(pods) if pods else ())),

@@ -7,50 +7,58 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from valkeyctl.dataplane.errors import Blocked, ValkeyctlError
-from valkeyctl.dataplane.info import numbers_of, trouble_of_heir
-from valkeyctl.dataplane.model import Member, pod_name, so_many
-from valkeyctl.dataplane.plan import Plan, PlanLine, Round, lines_of
+from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
+from valkeyctl.dataplane.info import candidate_disk_problem, minor_version_tuple
+from valkeyctl.dataplane.model import Member, pluralize, pod_name
+from valkeyctl.dataplane.plan import Plan, PlanLine, Steps, lines_of
 from valkeyctl.dataplane.pool import TIMEOUT_S
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.replication.apply import converge
-from valkeyctl.dataplane.replication.conditions import DatasetReport
+from valkeyctl.dataplane.replication.apply import reconcile_replication
+from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Action, Promote, plan
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.discovery import Directory
-from valkeyctl.kube.endpointslices import Wanted, ensure_endpoints, write_endpoints
-from valkeyctl.kube.errors import ApiConflict, ApiNotFound, KubeError, SecretMissing
+from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.endpointslices import DesiredEndpoints, ensure_endpoints, write_endpoints
+from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError, KubeError, SecretMissingError
 from valkeyctl.kube.pod_diagnosis import pod_conditions
-from valkeyctl.kube.pods import PodFacts, pod_facts
-from valkeyctl.kube.primary_lease import drop_wish, ensure_primacy, remove_primacy
+from valkeyctl.kube.pods import PodState, read_pod_states
+from valkeyctl.kube.primary_lease import cancel_switchover, delete_primary_lease, ensure_primary_lease
 from valkeyctl.kube.replication import (
     EndpointUpdater,
     ReplicationObservation,
-    SentinelSide,
-    look_at,
-    side_of,
-    wanted_endpoints,
+    SentinelAccess,
+    desired_endpoints_of,
+    observe_replication_group,
+    sentinel_access_of,
 )
 from valkeyctl.kube.status import InstanceStatus, recorded_primary, write_status
 from valkeyctl.operations.progress import Engine, Health
-from valkeyctl.operations.props import Declaration, SwitchoverSpec, place_outputs
+from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
 from valkeyctl.operations.rollout import GroupRollout
-from valkeyctl.operations.rollout_plan import ObservedGroup, Terms, at_risk, forecast, heir_of, serving_primary, states
-from valkeyctl.operations.session import ReplicationSession, api_of, open_session
+from valkeyctl.operations.rollout_plan import (
+    ObservedGroup,
+    RolloutOptions,
+    group_switchover_candidate,
+    preview_rollout,
+    restart_warning,
+    rollout_pods,
+    serving_primary,
+)
+from valkeyctl.operations.session import ReplicationSession, kube_client, open_session
 from valkeyctl.operations.switchover import (
     SWITCHOVER_TIMEOUT_S,
-    Decide,
+    GroupPlanner,
     SentinelMode,
     SwitchoverContext,
-    agree,
-    authority_of,
-    free_former_lease,
-    free_lease,
-    informed_of,
+    open_failover_mode,
+    reconcile_sentinels,
+    spec_with_fresh_primary,
+    vacate_stale_lease,
+    vacate_unused_lease,
 )
 from valkeyctl.operations.teardown import (
     last_primary,
@@ -78,16 +86,16 @@ _RETRY_INTERVAL_S = 1.0
 class ReplicationTopology:
     """The `Topology` of a `replica` or `failover` instance."""
 
-    desired: Declaration
+    desired: AssignmentInputs
 
     def connect(self, api: Api, status: InstanceStatus | None, *, formed: bool) -> ReplicationSession:
         """Open a session whose spec includes the members that are being removed. Raises a KubeError.
 
-        The spec does not yet include the failover mode's choice of primary; `FailoverMode.informed` adds it.
+        The spec does not yet include the failover mode's choice of primary; `FailoverMode.with_primary` adds it.
         """
         desired = self.desired
         spec = ReplicationSpec(
-            instance=desired.place.instance,
+            instance=desired.ref.instance,
             replicas=desired.replicas,
             # The agents do not get this field: they never accept data loss.
             accept_data_loss=desired.allow_data_loss,
@@ -96,42 +104,49 @@ class ReplicationTopology:
             empty=bool(status and status.empty),
         )
 
-        def with_leaving(directory: Directory) -> ReplicationSpec:
-            leaving = (member for member in directory.there() if member.shard == 0 and member not in spec.members)
+        def with_leaving(directory: MemberDiscovery) -> ReplicationSpec:
+            leaving = (
+                member for member in directory.existing_members() if member.shard == 0 and member not in spec.members
+            )
             return replace(spec, leaving=tuple(sorted(leaving)))
 
         return open_session(desired, api, with_leaving)
 
-    def connect_sentinels(self, session: ReplicationSession) -> SentinelSide | None:
-        """Return the clients for the desired Sentinels, if there are any. Raises SecretMissing or another KubeError."""
-        desired = self.desired
-        if desired.watch is None:
-            return None
-        return side_of(desired.watch, desired.group, session.api, desired.place.transport, session.dialer.credentials)
+    def connect_sentinels(self, session: ReplicationSession) -> SentinelAccess | None:
+        """Return the clients for the desired Sentinels, if there are any.
 
-    def outputs(self, health: DatasetReport, pods: list[PodFacts]) -> dict[str, Any]:
+        Raises SecretMissingError or another KubeError.
+        """
+        desired = self.desired
+        if desired.sentinel_config is None:
+            return None
+        return sentinel_access_of(
+            desired.sentinel_config, desired.group, session.api, desired.ref.transport, session.dialer.credentials
+        )
+
+    def outputs(self, health: GroupReport, pods: list[PodState]) -> dict[str, Any]:
         """Return the resource's outputs for a health report."""
         conditions = (*health.conditions, *(pod_conditions(pods) if pods else ()))
         return {
             **health_outputs(health.phase, conditions, health.server_version),
-            **place_outputs(self.desired),
+            **endpoint_outputs(self.desired),
             **({"primary": health.primary} if health.primary else {}),
         }
 
     def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:
         """Compare the servers, the Sentinels and the EndpointSlices with the desired state."""
-        session = self.connect(api_of(self.desired.place), status, formed=query.formed)
+        session = self.connect(kube_client(self.desired.ref), status, formed=query.formed)
         sentinels = None
-        with suppress(SecretMissing):  # The update that is being previewed may create the Sentinels.
+        with suppress(SecretMissingError):  # The update that is being previewed may create the Sentinels.
             sentinels = self.connect_sentinels(session)
         observed = _observe(session, sentinels, status, query.timeout_s)
-        facts = pod_facts(session.directory, session.spec.members)
-        pods = states(facts, revision=query.revision)
+        facts = read_pod_states(session.directory, session.spec.members)
+        pods = rollout_pods(facts, revision=query.revision)
         final_spec = replace(observed.spec, primary=self._final_primary(observed, status))
-        rollout = forecast(ObservedGroup(final_spec, observed.view), pods)
-        todo = (*lines_of(observed.plan), *lines_of(observed.plan_of_sentinels))
+        rollout = preview_rollout(ObservedGroup(final_spec, observed.view), pods)
+        todo = (*lines_of(observed.plan), *lines_of(observed.sentinel_plan))
         if any(
-            item.type == "EndpointsRight" and item.reason == "EndpointsOutdated" for item in observed.report.conditions
+            item.type == "EndpointsSynced" and item.reason == "EndpointsOutdated" for item in observed.report.conditions
         ):
             todo = (*todo, PlanLine("update the EndpointSlices to match the current roles"))
         return Observation(
@@ -147,7 +162,7 @@ class ReplicationTopology:
     def pending_switchover(self, status: InstanceStatus | None) -> SwitchoverSpec | None:
         """Return the requested switchover, unless the status shows that it is already done."""
         request = self.desired.handover
-        return None if request is None or (status is not None and status.handed_over == request.token) else request
+        return None if request is None or (status is not None and status.switchover_id == request.token) else request
 
     def _final_primary(self, observed: ReplicationObservation, status: InstanceStatus | None) -> int | None:
         """Return the ordinal that the next update will make primary, or None if it leaves the primary where it is."""
@@ -170,7 +185,7 @@ class ReplicationTopology:
         over a server of another monitored instance. The primary is recorded first because the EndpointSlice may be the
         only record of it, and resuming needs it. Resuming also registers the group with the Sentinels again.
         """
-        place = self.desired.place
+        place = self.desired.ref
         try:
             leave_shared_sentinels(recorded_sentinels(status, place), self.desired, api)
         except ValkeyctlError as error:
@@ -178,8 +193,8 @@ class ReplicationTopology:
         if primary := last_primary(api, place.namespace, place.instance):
             status = replace(status, primaries={"s0": primary})
             write_status(api, place.namespace, place.instance, place.owner, status)
-        with suppress(ApiNotFound):  # An instance that was created paused has no EndpointSlices yet.
-            write_endpoints(api, place.namespace, place.instance, Wanted(rw=(), ro=()))
+        with suppress(ApiNotFoundError):  # An instance that was created paused has no EndpointSlices yet.
+            write_endpoints(api, place.namespace, place.instance, DesiredEndpoints(rw=(), ro=()))
         return status
 
     def paused_outputs(self, status: InstanceStatus) -> dict[str, Any]:
@@ -189,15 +204,15 @@ class ReplicationTopology:
 
 
 def _observe(
-    session: ReplicationSession, sentinels: SentinelSide | None, status: InstanceStatus | None, timeout_s: float
+    session: ReplicationSession, sentinels: SentinelAccess | None, status: InstanceStatus | None, timeout_s: float
 ) -> ReplicationObservation:
-    return look_at(
+    return observe_replication_group(
         session.spec,
         session.directory,
         session.dialer,
         timeout_s=timeout_s,
-        side=sentinels,
-        by_lease=session.declaration.automatic_failover_s is not None,
+        sentinel_access=sentinels,
+        uses_lease=session.desired.automatic_failover_s is not None,
         recorded=recorded_primary(status),
     )
 
@@ -205,26 +220,30 @@ def _observe(
 def _best_replica(spec: ReplicationSpec, view: ReplicationView) -> Member | None:
     state = ReplicationState(spec, view)
     primary = decide_primary(state).primary
-    return None if primary is None else heir_of(state, primary)
+    return None if primary is None else group_switchover_candidate(state, primary)
 
 
 def target_disk_problem(view: ReplicationView, primary: Member, target: Member) -> str:
     """Return the disk problem that would make `target` reject writes that `primary` accepts, or "". Pure."""
     candidate, current = view.nodes.get(target), view.nodes.get(primary)
-    return "" if candidate is None else trouble_of_heir(candidate.disk_trouble, current.disk_trouble if current else "")
+    return (
+        ""
+        if candidate is None
+        else candidate_disk_problem(candidate.disk_problem, current.disk_problem if current else "")
+    )
 
 
 class ReplicationReconciler:
     """The `Reconciler` of one update of a replication group."""
 
     def __init__(self, topology: ReplicationTopology, context: UpdateContext) -> None:
-        """Open a session and select the failover mode. Raises SecretMissing or another KubeError."""
+        """Open a session and select the failover mode. Raises SecretMissingError or another KubeError."""
         self.session = session = topology.connect(context.api, context.previous, formed=context.formed)
         self.watch, self._pods = context.track_pods(session, self.check_continue)
         self._topology, self._desired, self._place = topology, topology.desired, session.place
         self._context, self._reporter = context, context.reporter
         self._sentinels = topology.connect_sentinels(session)
-        self._mode = authority_of(
+        self._mode = open_failover_mode(
             session.directory,
             session.place,
             session.dialer,
@@ -242,9 +261,9 @@ class ReplicationReconciler:
             self._on_new_primary,
             self._reporter.deadline.at,
         )
-        terms = Terms(version=numbers_of(self._desired.version))
+        terms = RolloutOptions(version=minor_version_tuple(self._desired.version))
         self._rollout = GroupRollout(session.spec, terms, self._pods, self._mode, self._switchover)
-        self._rollout.wish = self._desired.primary
+        self._rollout.desired_primary = self._desired.primary
         self._endpoints = EndpointUpdater(
             session.api, self._place.namespace, self._place.instance, context.engine.progress
         )
@@ -258,28 +277,28 @@ class ReplicationReconciler:
         desired, previous, api = self._desired, self._context.previous, self.session.api
         namespace, instance, owner = self._place.namespace, self._place.instance, self._place.owner
         self._reporter.record_steps(leave_previous_sentinels(desired, previous, api, self.session.dialer.credentials))
-        free_former_lease(api, desired, previous)
+        vacate_stale_lease(api, desired, previous)
         ensure_endpoints(api, namespace, instance, owner, architecture=desired.architecture)
         if desired.automatic_failover_s is not None:
-            ensure_primacy(api, namespace, instance, owner, duration_s=desired.automatic_failover_s)
+            ensure_primary_lease(api, namespace, instance, owner, duration_s=desired.automatic_failover_s)
             # A switchover request left by a killed run would fire as soon as its target is in sync again.
-            drop_wish(api, namespace, instance)
+            cancel_switchover(api, namespace, instance)
 
     def reconcile(self) -> None:
         """Reconcile the servers, Pods and Sentinels, and finally switch over to the desired primary."""
         request = self._topology.pending_switchover(self._context.previous)
         if request is not None and request.to is not None and self._context.finished:
-            self._rollout.wish = request.to  # Make the rollout promote the requested target directly.
+            self._rollout.desired_primary = request.to  # Make the rollout promote the requested target directly.
         view = self._rollout.run()
         self._write_endpoints(view)
         self._reconcile_sentinels()
         self._place_primary(view, request)
         self._reconcile_sentinels()
         # Observe again: the primary may have changed while the Sentinels were reconciled.
-        self._write_endpoints(self._run_loop(self._rollout.decide))
+        self._write_endpoints(self._run_loop(self._rollout.plan_pass))
         if self._desired.automatic_failover_s is None:
             # The Lease is unused now, and its holder would be stale if Lease failover were enabled again.
-            remove_primacy(self.session.api, self._place.namespace, self._place.instance)
+            delete_primary_lease(self.session.api, self._place.namespace, self._place.instance)
 
     def check_continue(self) -> None:
         """Raise if the update must stop."""
@@ -287,7 +306,7 @@ class ReplicationReconciler:
         if (view := self._last_view) is not None:
             missing = {member: entry.for_s for member, entry in view.missing.items()}
             spec = self.session.spec
-            self.watch.look(missing.values(), spec.everybody, lambda: missing, spec.leaving)
+            self.watch.check(missing.values(), spec.all_members, lambda: missing, spec.leaving)
 
     def finish(self) -> UpdateResult:
         """Return the final state. The group was just reconciled, so a result other than Ready is retried briefly."""
@@ -297,20 +316,20 @@ class ReplicationReconciler:
                 break
             time.sleep(_RETRY_INTERVAL_S)
             observed = self._observe()
-        spec, pods = self.session.spec, self.watch.facts(self.session.spec.members)
-        summary = f"primary {observed.report.primary}, {so_many(spec.replicas, 'replica')}"
+        spec, pods = self.session.spec, self.watch.read_pods(self.session.spec.members)
+        summary = f"primary {observed.report.primary}, {pluralize(spec.replicas, 'replica')}"
         return UpdateResult(self._health(observed, pods), summary, self._topology.outputs(observed.report, pods))
 
     def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:  # noqa: ARG002
         """Return the health in a new observation."""
-        pods, observed = self.watch.facts(self.session.spec.members), self._observe()
-        health = replace(self._health(observed, pods), phase=observed.report.given_up)
-        return health, at_risk(ObservedGroup(observed.spec, observed.view), states(pods))
+        pods, observed = self.watch.read_pods(self.session.spec.members), self._observe()
+        health = replace(self._health(observed, pods), phase=observed.report.phase_after_failure)
+        return health, restart_warning(ObservedGroup(observed.spec, observed.view), rollout_pods(pods))
 
     def _observe(self) -> ReplicationObservation:
         return _observe(self.session, self._sentinels, self._reporter.status, TIMEOUT_S)
 
-    def _health(self, observed: ReplicationObservation, pods: list[PodFacts]) -> Health:
+    def _health(self, observed: ReplicationObservation, pods: list[PodState]) -> Health:
         health, status = observed.report, self._reporter.status
         has_keys = any(node.keys for node in observed.view.nodes.values())
         return Health(
@@ -326,37 +345,37 @@ class ReplicationReconciler:
     # --- The reconcile loop ------------------------------------------------------------------------------------------
 
     def _run_loop(
-        self, decide: Decide, at_most_s: float = float("inf"), *, wanted: Member | None = None
+        self, decide: GroupPlanner, at_most_s: float = float("inf"), *, wanted: Member | None = None
     ) -> ReplicationView:
         """Run the reconcile loop on the servers for at most `at_most_s` seconds, within the update's deadline."""
         spec = self.session.spec if wanted is None else replace(self.session.spec, primary=wanted.ordinal)
-        return converge(
+        return reconcile_replication(
             spec,
             self.session.directory,
             self.session.dialer,
-            deadline_s=self._switchover.left_s(at_most_s),
+            deadline_s=self._switchover.remaining_s(at_most_s),
             progress=self._on_progress,
-            may_go_on=self.check_continue,
-            decide=lambda spec, view: self._plan(decide, spec, view),
+            check_interrupted=self.check_continue,
+            planner=lambda spec, view: self._plan(decide, spec, view),
         )
 
-    def _plan(self, decide: Decide, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+    def _plan(self, decide: GroupPlanner, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
         """Plan one pass under the failover mode, and keep the view for `check_continue`."""
         self._last_view = view
-        self.watch.patience.answered(view.nodes)
-        current = informed_of(view, self._mode, spec)
+        self.watch.start_deadline.reset_responding(view.nodes)
+        current = spec_with_fresh_primary(view, self._mode, spec)
         primary = settled_primary(ReplicationState(current, view))
-        if primary is not None and primary.ordinal != self._mode.recorded:
+        if primary is not None and primary.ordinal != self._mode.last_primary:
             self._record_primary(primary)
         # Update the endpoints now, because the rest of the plan may wait a long time for a missing member.
-        self._endpoints.follow(current, view)
-        planned = self._mode.admit(decide(current, view))
-        if isinstance(planned, Round) and any(isinstance(step, Promote) for step in planned.actions):
-            free_lease(self.session.api, self._desired)
+        self._endpoints.update(current, view)
+        planned = self._mode.adapt_plan(decide(current, view))
+        if isinstance(planned, Steps) and any(isinstance(step, Promote) for step in planned.actions):
+            vacate_unused_lease(self.session.api, self._desired)
         return planned
 
     def _on_progress(self, progress: Progress) -> None:
-        self._reporter.progress(progress, self._pods.progress, more_to_do=bool(self._pods.outdated))
+        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=bool(self._pods.outdated))
 
     def _on_new_primary(self, primary: Member) -> None:
         """Record the new primary, and point the primary Service at it.
@@ -367,28 +386,30 @@ class ReplicationReconciler:
         self._record_primary(primary)
         with suppress(KubeError):
             if (endpoint := self.session.directory().get(primary)) is not None:
-                write_endpoints(self.session.api, self._place.namespace, self._place.instance, Wanted(rw=(endpoint,)))
+                write_endpoints(
+                    self.session.api, self._place.namespace, self._place.instance, DesiredEndpoints(rw=(endpoint,))
+                )
 
     def _record_primary(self, primary: Member) -> None:
         """Record the primary for this and later updates: the former one may return and still claim the role."""
-        self._mode.recorded = primary.ordinal
+        self._mode.last_primary = primary.ordinal
         self._reporter.write(replace(self._reporter.status, primaries={"s0": pod_name(self._place.instance, primary)}))
 
     def _reconcile_sentinels(self) -> None:
         if isinstance(self._mode, SentinelMode):
-            agree(self._mode, self._switchover)
+            reconcile_sentinels(self._mode, self._switchover)
 
     def _write_endpoints(self, view: ReplicationView) -> None:
         """Write the EndpointSlices. Agents write them too when the role moves, so observe again after a conflict."""
         for attempt in range(ENDPOINT_WRITE_ATTEMPTS):
             endpoints = self.session.directory()
-            wanted = wanted_endpoints(self._mode.informed(self.session.spec), view, endpoints)
+            wanted = desired_endpoints_of(self._mode.with_primary(self.session.spec), view, endpoints)
             try:
                 changes = write_endpoints(self.session.api, self._place.namespace, self._place.instance, wanted)
-            except ApiConflict:
+            except ApiConflictError:
                 if attempt == ENDPOINT_WRITE_ATTEMPTS - 1:
                     raise
-                view = self._run_loop(self._rollout.decide)
+                view = self._run_loop(self._rollout.plan_pass)
             else:
                 self._reporter.record_steps([CompletedStep(f"endpoints of {line}") for line in changes], debug=True)
                 return
@@ -397,26 +418,29 @@ class ReplicationReconciler:
 
     def _place_primary(self, view: ReplicationView, request: SwitchoverSpec | None) -> None:
         """Switch over to the pinned primary or to the target of the pending `request`."""
-        primary = serving_primary(self._mode.informed(self.session.spec), view)
+        primary = serving_primary(self._mode.with_primary(self.session.spec), view)
         # The first update performs no switchover, because it chooses the initial primary itself.
         target = self._switchover_target(view, primary, request if self._context.finished else None)
         if target is None or primary is None or target == primary:
             self._record_switchover(request)
             return
         self._await_writable_disk(view, primary, target)
-        self._mode.hand_over(target, primary, self._switchover)
+        self._mode.switch_over(target, primary, self._switchover)
         # Record it immediately, so that the next update does not repeat it if this one fails later.
         self._record_switchover(request)
-        self._run_loop(self._rollout.decide)
+        self._run_loop(self._rollout.plan_pass)
 
     def _record_switchover(self, request: SwitchoverSpec | None) -> None:
         if request is not None:
-            self._reporter.write(replace(self._reporter.status, handed_over=request.token))
+            self._reporter.write(replace(self._reporter.status, switchover_id=request.token))
 
     def _switchover_target(
         self, view: ReplicationView, primary: Member | None, request: SwitchoverSpec | None
     ) -> Member | None:
-        """Return the member that must become primary, or None. Raises Blocked if any replica would do but none can."""
+        """Return the member that must become primary, or None.
+
+        Raises BlockedError if any replica would do but none can.
+        """
         if self._desired.primary is not None:
             return Member(0, self._desired.primary)
         if request is None:
@@ -432,9 +456,9 @@ class ReplicationReconciler:
             and pod_name(self._place.instance, primary) != previous.primaries.get("s0")
         ):
             return None
-        candidate = _best_replica(self._mode.informed(self.session.spec), view)
+        candidate = _best_replica(self._mode.with_primary(self.session.spec), view)
         if candidate is None:
-            raise Blocked(
+            raise BlockedError(
                 f"cannot switch over from {primary}",
                 where=self._place.instance,
                 cause="no replica can be promoted",
@@ -444,14 +468,14 @@ class ReplicationReconciler:
 
     def _await_writable_disk(self, view: ReplicationView, primary: Member, target: Member) -> None:
         """Wait until the target can write to its volume, which may still be growing. Raises Blocked on timeout."""
-        deadline = time.monotonic() + self._switchover.left_s(SWITCHOVER_TIMEOUT_S)
+        deadline = time.monotonic() + self._switchover.remaining_s(SWITCHOVER_TIMEOUT_S)
         while problem := target_disk_problem(view, primary, target):
             if time.monotonic() >= deadline:
-                raise Blocked(
+                raise BlockedError(
                     f"cannot switch over from {primary} to {target}",
                     where=self._place.instance,
                     cause=f"{target} would reject writes ({problem})",
                     remedy="Free space on its volume or increase `persistence.size`, then run `pulumi up` again.",
                 )
             time.sleep(_RETRY_INTERVAL_S)
-            view = self._run_loop(self._rollout.decide)
+            view = self._run_loop(self._rollout.plan_pass)

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from valkeyctl.agent.client import Link
-from valkeyctl.agent.config.files import Swapped, read_together
-from valkeyctl.agent.config.live import Certificates, Refused
+from valkeyctl.agent.client import ServerConnection
+from valkeyctl.agent.config.files import MountChangedError, read_consistent
+from valkeyctl.agent.config.live import CertificateReloader, ConfigRejectedError
 
 
 class StandIn:
@@ -25,8 +25,8 @@ class StandIn:
         self._listener = socket.create_server(("127.0.0.1", 0))
         threading.Thread(target=self._serve, daemon=True).start()
 
-    def link(self) -> Link:
-        return Link("127.0.0.1", self._listener.getsockname()[1], 5)
+    def link(self) -> ServerConnection:
+        return ServerConnection("127.0.0.1", self._listener.getsockname()[1], 5)
 
     def close(self) -> None:
         self._listener.close()
@@ -70,13 +70,13 @@ def server(tmp_path: Path) -> Iterator[StandIn]:
     made.close()
 
 
-def looks(certificates: Certificates, link: Link, count: int) -> list[bool]:
+def looks(certificates: CertificateReloader, link: ServerConnection, count: int) -> list[bool]:
     """What so many looks say."""
-    return [certificates.look(link) for _ in range(count)]
+    return [certificates.reload_if_changed(link) for _ in range(count)]
 
 
 def test_files_that_stay_are_loaded_once_since_nobody_knows_what_the_server_has_read(server: StandIn) -> None:
-    certificates = Certificates()
+    certificates = CertificateReloader()
     with server.link() as link:
         assert looks(certificates, link, 4) == [False] * 4, "it is no news"
     assert server.loads == 1
@@ -87,12 +87,12 @@ def test_files_that_changed_before_the_first_look_are_loaded(server: StandIn) ->
     for path in server.files.values():
         path.write_text("second pair")
     with server.link() as link:
-        looks(Certificates(), link, 2)
+        looks(CertificateReloader(), link, 2)
     assert set(server.loaded.values()) == {"second pair"}
 
 
 def test_renewed_files_are_loaded_once_when_they_stand_still(server: StandIn) -> None:
-    certificates = Certificates()
+    certificates = CertificateReloader()
     with server.link() as link:
         looks(certificates, link, 2)
         for path in server.files.values():
@@ -102,24 +102,24 @@ def test_renewed_files_are_loaded_once_when_they_stand_still(server: StandIn) ->
 
 
 def test_a_pair_that_is_half_written_at_one_look_is_waited_for(server: StandIn) -> None:
-    certificates = Certificates()
+    certificates = CertificateReloader()
     with server.link() as link:
         looks(certificates, link, 2)
         server.files["tls-cert-file"].write_text("second pair")
-        assert certificates.look(link) is False
+        assert certificates.reload_if_changed(link) is False
         server.files["tls-key-file"].write_text("second pair")
         assert looks(certificates, link, 2) == [False, True]
     assert (server.loads, set(server.loaded.values())) == (2, {"second pair"})
 
 
 def test_a_pair_that_stays_half_written_is_refused_once_and_tried_when_it_is_whole(server: StandIn) -> None:
-    certificates = Certificates()
+    certificates = CertificateReloader()
     with server.link() as link:
         looks(certificates, link, 2)
         server.files["tls-cert-file"].write_text("second pair")
-        certificates.look(link)
-        with pytest.raises(Refused, match="Unable to update TLS configuration"):
-            certificates.look(link)
+        certificates.reload_if_changed(link)
+        with pytest.raises(ConfigRejectedError, match="Unable to update TLS configuration"):
+            certificates.reload_if_changed(link)
         assert looks(certificates, link, 2) == [False, False]
         assert set(server.loaded.values()) == {"first pair"}
         server.files["tls-key-file"].write_text("second pair")
@@ -128,7 +128,7 @@ def test_a_pair_that_stays_half_written_is_refused_once_and_tried_when_it_is_who
 
 
 def test_a_file_that_is_missing_at_one_look_is_no_change(server: StandIn) -> None:
-    certificates = Certificates()
+    certificates = CertificateReloader()
     with server.link() as link:
         looks(certificates, link, 2)
         server.files["tls-cert-file"].unlink()
@@ -139,7 +139,7 @@ def test_a_file_that_is_missing_at_one_look_is_no_change(server: StandIn) -> Non
 
 
 def test_what_comes_after_a_file_was_missing_is_loaded(server: StandIn) -> None:
-    certificates = Certificates()
+    certificates = CertificateReloader()
     with server.link() as link:
         looks(certificates, link, 2)
         server.files["tls-cert-file"].unlink()
@@ -151,15 +151,15 @@ def test_what_comes_after_a_file_was_missing_is_loaded(server: StandIn) -> None:
 
 
 def test_files_that_are_swapped_while_the_server_loads_them_are_loaded_again(server: StandIn) -> None:
-    certificates = Certificates()
+    certificates = CertificateReloader()
     with server.link() as link:
         looks(certificates, link, 2)
         for path in server.files.values():
             path.write_text("second pair")
-        certificates.look(link)
+        certificates.reload_if_changed(link)
         # The server finds the new certificate and the old key, and refuses them: that isn't worth a word.
         server.at_load = lambda: server.files["tls-cert-file"].write_text("third pair")
-        assert certificates.look(link) is False
+        assert certificates.reload_if_changed(link) is False
         server.files["tls-key-file"].write_text("third pair")
         assert looks(certificates, link, 2) == [False, True]
     assert set(server.loaded.values()) == {"third pair"}
@@ -171,7 +171,7 @@ def test_a_file_that_can_not_be_read_from_here_does_not_keep_others_from_being_r
     """An authority out of the server's own image, as an example."""
     elsewhere = tmp_path / "elsewhere.crt"
     server.files["tls-ca-cert-file"] = elsewhere
-    certificates = Certificates()
+    certificates = CertificateReloader()
     with server.link() as link:
         looks(certificates, link, 2)
         for name in ("tls-cert-file", "tls-key-file"):
@@ -214,7 +214,7 @@ def test_files_read_together_are_never_of_two_contents(tmp_path: Path) -> None:
     swapping.start()
     try:
         for _ in range(200):
-            found = read_together(files, patience_s=10.0)
+            found = read_consistent(files, timeout_s=10.0)
             assert len(set(found.values())) == 1, found
     finally:
         stopping.set()
@@ -235,13 +235,13 @@ def test_a_swap_between_two_files_is_seen(tmp_path: Path, monkeypatch: pytest.Mo
         return found
 
     monkeypatch.setattr(Path, "read_bytes", read_and_swap)
-    assert set(read_together(files).values()) == {b"pair 2"}
+    assert set(read_consistent(files).values()) == {b"pair 2"}
     swaps.append(1)
-    with pytest.raises(Swapped):
-        read_together(files, patience_s=0.0)
+    with pytest.raises(MountChangedError):
+        read_consistent(files, timeout_s=0.0)
 
 
 def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError) as raised:
-        read_together([tmp_path / "tls.key"])
+        read_consistent([tmp_path / "tls.key"])
     assert raised.value.filename == str(tmp_path / "tls.key")

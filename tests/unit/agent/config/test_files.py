@@ -32,7 +32,7 @@ def test_a_link_in_the_place_of_a_kept_file_is_not_followed(tmp_path: Path, toke
     render.write(environment)
     (tmp_path / name).unlink()
     (tmp_path / name).symlink_to(token)
-    with pytest.raises(render.NotRendered):
+    with pytest.raises(render.RenderError):
         render.write(environment)
     told = texts_in(environment.run) + texts_in(tmp_path / "run-kept")
     assert TOKEN not in told
@@ -42,8 +42,8 @@ def test_a_link_in_the_place_of_a_kept_file_is_not_followed(tmp_path: Path, toke
 def test_nor_is_one_in_the_place_of_a_request(tmp_path: Path, token: Path) -> None:
     door = IpcChannel(tmp_path / "run" / "handover")
     (tmp_path / "run" / "handover" / "request").symlink_to(token)
-    assert door.asked() == ""
-    door.answer(door.asked(), "the server is a replica")
+    assert door.pending_token() == ""
+    door.answer(door.pending_token(), "the server is a replica")
     assert TOKEN not in texts_in(tmp_path / "run")
 
 

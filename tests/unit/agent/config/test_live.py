@@ -4,8 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from valkeyctl.agent.config.live import MIN_REPLICAS, newer_than, read_directives, replicas_in_touch, wanted
-from valkeyctl.dataplane.info import differing, directive, same_value
+from valkeyctl.agent.config.live import (
+    MIN_REPLICAS,
+    count_in_sync_replicas,
+    desired_config,
+    read_directives,
+    unsupported_directives,
+)
+from valkeyctl.dataplane.info import changed_settings, directive, same_value
 
 DEFAULTS = {"hz": "10", "maxmemory": "0", "save": "3600 1 300 100 60 10000"}
 
@@ -31,22 +37,22 @@ def test_of_two_lines_the_last_one_holds() -> None:
 
 
 def test_a_removed_setting_goes_back_to_its_default_and_an_unknown_one_is_named() -> None:
-    what = wanted('timeout "5"\n', 'hz "20"\nnew-thing "1"\ntimeout "9"\n', DEFAULTS)
+    what = desired_config('timeout "5"\n', 'hz "20"\nnew-thing "1"\ntimeout "9"\n', DEFAULTS)
     assert what.settings == {"timeout": "5", "hz": "10"}
-    assert what.forgotten == ("new-thing",)
+    assert what.without_default == ("new-thing",)
     assert what.text == 'timeout "5"\n'
 
 
 @pytest.mark.parametrize(("asked", "fits"), [("1000", True), ("1048576", False), ("0", False), ("2000000", False)])
 def test_memory_that_the_pod_does_not_have(asked: str, *, fits: bool) -> None:
-    what = wanted(f'maxmemory "{asked}"\nhz "20"\n', 'maxmemory "500"\n', DEFAULTS, memory_limit=1 << 20)
+    what = desired_config(f'maxmemory "{asked}"\nhz "20"\n', 'maxmemory "500"\n', DEFAULTS, memory_limit=1 << 20)
     assert what.settings == {"maxmemory": asked if fits else "500", "hz": "20"}
     assert read_directives(what.text)["maxmemory"] == (asked if fits else "500")
     assert bool(what.postponed) is not fits
 
 
 def test_memory_that_was_never_limited_stays_so_at_the_next_start() -> None:
-    what = wanted('maxmemory "1048576"\n', 'hz "20"\n', DEFAULTS, memory_limit=1 << 20)
+    what = desired_config('maxmemory "1048576"\n', 'hz "20"\n', DEFAULTS, memory_limit=1 << 20)
     assert (what.settings, read_directives(what.text)) == ({"hz": "10"}, {})
 
 
@@ -63,12 +69,12 @@ def test_what_only_a_newer_server_can_have_waits_for_it_and_all_else_is_taken(
     before: str, stays: dict[str, str]
 ) -> None:
     text = 'timeout "5"\nshutdown-on-sigterm "failover"\nsave 60 1\n'
-    what = wanted(text, before, DEFAULTS, too_new={"shutdown-on-sigterm", "save"})
+    what = desired_config(text, before, DEFAULTS, too_new={"shutdown-on-sigterm", "save"})
     assert what.settings == {"timeout": "5", **stays, **({"hz": "10"} if "hz" in before else {})}
     assert set(what.postponed) == {"shutdown-on-sigterm", "save"}
     assert read_directives(what.text) == {"timeout": "5", **stays}, "or the server wouldn't start again in this Pod"
     assert what.text.endswith("\n")
-    again = wanted(text, what.text, DEFAULTS, too_new={"shutdown-on-sigterm", "save"})
+    again = desired_config(text, what.text, DEFAULTS, too_new={"shutdown-on-sigterm", "save"})
     assert (again.settings, again.text) == ({"timeout": "5", **stays}, what.text)
 
 
@@ -90,9 +96,9 @@ def test_a_primary_gets_a_higher_number_of_replicas_to_write_when_it_has_them(
     before: str | None, asked: str, in_touch: float, has: str | None
 ) -> None:
     kept = "" if before is None else f'{MIN_REPLICAS} "{before}"\n'
-    what = wanted(f'{MIN_REPLICAS} "{asked}"\nhz "20"\n', kept, DEFAULTS, in_touch=in_touch)
+    what = desired_config(f'{MIN_REPLICAS} "{asked}"\nhz "20"\n', kept, DEFAULTS, in_sync=in_touch)
     assert what.settings == read_directives(what.text) == {"hz": "20", **({} if has is None else {MIN_REPLICAS: has})}
-    assert what.awaited == (0 if has == asked else int(asked))
+    assert what.awaited_replicas == (0 if has == asked else int(asked))
     assert set(what.postponed) == (set[str]() if has == asked else {MIN_REPLICAS})
 
 
@@ -110,9 +116,9 @@ def test_a_primary_gets_a_higher_number_of_replicas_to_write_when_it_has_them(
 )
 def test_who_counts_as_in_touch(told: str, count: int) -> None:
     facts = {"role": "master", "slave0": f"ip=10.0.0.1,port=6379,{told}"}
-    assert replicas_in_touch(facts) == count
-    assert replicas_in_touch({**facts, "role": "slave"}) == float("inf"), "a replica takes no writes anyway"
-    assert replicas_in_touch({}) == 0
+    assert count_in_sync_replicas(facts) == count
+    assert count_in_sync_replicas({**facts, "role": "slave"}) == float("inf"), "a replica takes no writes anyway"
+    assert count_in_sync_replicas({}) == 0
 
 
 @pytest.mark.parametrize(
@@ -128,7 +134,7 @@ def test_who_counts_as_in_touch(told: str, count: int) -> None:
     ],
 )
 def test_a_server_can_not_have_what_the_next_known_line_can_not(version: str, names: set[str]) -> None:
-    assert newer_than(version, {"9.1": "log-format", "8.1": "io-threads log-format"}) == names
+    assert unsupported_directives(version, {"9.1": "log-format", "8.1": "io-threads log-format"}) == names
 
 
 def test_what_is_for_a_larger_pod_waits_for_it() -> None:
@@ -137,7 +143,7 @@ def test_what_is_for_a_larger_pod_waits_for_it() -> None:
         return f'client-output-buffer-limit {buffers}\nmaxmemory "{maxmemory}"\n'
 
     def told(text: str, limit: int, kept: str = declared(750, 125)) -> dict[str, str]:
-        what = wanted(text, kept, DEFAULTS, memory_limit=1000, declared_limit=limit)
+        what = desired_config(text, kept, DEFAULTS, memory_limit=1000, new_memory_limit=limit)
         assert read_directives(what.text) == what.settings
         return dict(what.settings)
 
@@ -151,7 +157,7 @@ def test_what_is_for_a_larger_pod_waits_for_it() -> None:
 
 
 def test_without_a_limit_any_memory_fits() -> None:
-    assert wanted('maxmemory "0"\n', "", DEFAULTS).settings == {"maxmemory": "0"}
+    assert desired_config('maxmemory "0"\n', "", DEFAULTS).settings == {"maxmemory": "0"}
 
 
 @pytest.mark.parametrize(
@@ -172,4 +178,4 @@ def test_what_counts_as_the_same_value(name: str, declared: str, found: str, *, 
 
 
 def test_a_setting_that_the_server_does_not_tell_differs() -> None:
-    assert differing({"hz": "10", "new-thing": "1"}, {"hz": "10"}) == {"new-thing": "1"}
+    assert changed_settings({"hz": "10", "new-thing": "1"}, {"hz": "10"}) == {"new-thing": "1"}

@@ -30,23 +30,23 @@ def test_before_anything_was_judged_it_takes_no_writes(here: Environment) -> Non
 
 
 def test_it_follows_who_was_judged_to_be_the_primary(here: Environment) -> None:
-    render.follow(here, Address("t-s0-1.t-headless.n.svc", 6379))
+    render.set_start_role(here, Address("t-s0-1.t-headless.n.svc", 6379))
     written = text(here)
     assert 'replicaof "t-s0-1.t-headless.n.svc" 6379' in written
     assert f'replica-announce-ip "{here.host}"' in written
     assert "replica-announce-port 6379" in written
     assert "cluster-announce" not in written
-    render.follow(here, None)
+    render.set_start_role(here, None)
     assert 'replicaof "127.0.0.1" 1' in text(here)
 
 
 def test_only_who_is_judged_to_be_it_starts_writable(here: Environment) -> None:
-    render.follow(here, None, writable=True)
+    render.set_start_role(here, None, writable=True)
     assert "replicaof" not in text(here)
 
 
 def test_a_cluster_s_file_says_nothing_of_it(here: Environment) -> None:
-    render.follow(here, None)
+    render.set_start_role(here, None)
     written = text(replace(here, architecture="cluster"))
     assert "replicaof" not in written
     assert "replica-announce" not in written

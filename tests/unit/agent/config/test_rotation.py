@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from valkeyctl.agent.config.acl import Pace, Rotation, users_file
+from valkeyctl.agent.config.acl import Rotation, RotationTimeouts, users_file
 from valkeyctl.agent.config.files import Passwords
 
 OLD, NEW, NEWER = b"old", b"new", b"newer"
@@ -24,10 +24,10 @@ class Scene:
     def __post_init__(self) -> None:
         self.rotation = Rotation(
             self.kept,
-            tell=self._tell,
-            missing=lambda _password: list(self.lacking),
-            note=self.notes.append,
-            pace=Pace(old_s=120, move_s=30, give_up_s=600),
+            apply=self._tell,
+            members_without=lambda _password: list(self.lacking),
+            log=self.notes.append,
+            timeouts=RotationTimeouts(grace_s=120, switch_s=30, deadline_s=600),
             now=lambda: self.at,
         )
 
@@ -40,14 +40,14 @@ class Scene:
         """What the server was last told, so much later."""
         for _ in range(int(seconds * 2)):
             self.at += 0.5
-            self.rotation.go_on()
-        return self.rotation.kept
+            self.rotation.advance()
+        return self.rotation.applied
 
 
 def test_the_same_password_is_no_change() -> None:
     scene = Scene()
     scene.rotation.change(OLD)
-    assert (scene.rotation.open, scene.after(1000), scene.told) == (False, scene.kept, [])
+    assert (scene.rotation.in_progress, scene.after(1000), scene.told) == (False, scene.kept, [])
 
 
 def test_both_are_taken_at_once_and_the_old_one_is_still_shown_to_others() -> None:
@@ -64,7 +64,7 @@ def test_the_new_one_is_shown_to_others_when_all_take_it_and_the_old_one_goes_la
     assert scene.after(2) == Passwords(NEW, (OLD,), NEW)
     assert scene.after(115) == Passwords(NEW, (OLD,), NEW)
     assert scene.after(5) == Passwords(NEW, (), NEW)
-    assert not scene.rotation.open
+    assert not scene.rotation.in_progress
     assert not any("never seen" in note for note in scene.notes)
 
 
@@ -73,8 +73,8 @@ def test_a_member_that_is_never_heard_of_holds_up_nothing_for_ever_and_is_named(
     scene.rotation.change(NEW)
     assert scene.after(29).primary == OLD
     assert scene.after(2).primary == NEW
-    assert scene.after(560).former == (OLD,)
-    assert scene.after(10).former == ()
+    assert scene.after(560).previous == (OLD,)
+    assert scene.after(10).previous == ()
     assert "s0-1" in scene.notes[-1]
 
 
@@ -83,7 +83,7 @@ def test_a_second_change_on_the_way_keeps_all_that_may_be_in_use() -> None:
     scene.rotation.change(NEW)
     scene.after(5)
     scene.rotation.change(NEWER)
-    assert scene.rotation.kept == Passwords(NEWER, (NEW, OLD), NEW)
+    assert scene.rotation.applied == Passwords(NEWER, (NEW, OLD), NEW)
     assert scene.after(125) == Passwords(NEWER, (), NEWER)
 
 
@@ -91,17 +91,17 @@ def test_a_change_that_is_taken_back_makes_the_old_one_the_new_one() -> None:
     scene = Scene(lacking=[])
     scene.rotation.change(NEW)
     scene.rotation.change(OLD)
-    assert scene.rotation.kept == Passwords(OLD, (NEW,), OLD)
+    assert scene.rotation.applied == Passwords(OLD, (NEW,), OLD)
     assert scene.after(125) == Passwords(OLD, (), OLD)
 
 
 def test_a_server_that_refuses_is_told_again_at_the_next_word_of_the_secret() -> None:
     scene = Scene(refuses=True)
     scene.rotation.change(NEW)
-    assert scene.rotation.kept == scene.kept
+    assert scene.rotation.applied == scene.kept
     scene.refuses = False
     scene.rotation.change(NEW)
-    assert scene.rotation.kept.current == NEW
+    assert scene.rotation.applied.current == NEW
 
 
 def test_another_agent_process_goes_on_with_what_is_open() -> None:

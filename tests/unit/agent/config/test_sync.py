@@ -9,22 +9,22 @@ import pytest
 
 from tests.unit.agent.fakes import OTHER, place
 from valkeyctl.agent.config import sync
-from valkeyctl.kube.errors import ApiForbidden, ApiUnreachable
+from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError
 
 
 @pytest.mark.parametrize(
     ("pod", "awaited"),
     [
         pytest.param({"metadata": {}}, True, id="the Pod exists"),
-        pytest.param(ApiUnreachable("timed out"), True, id="the API server is unreachable"),
+        pytest.param(ApiUnreachableError("timed out"), True, id="the API server is unreachable"),
         pytest.param(None, False, id="the Pod was deleted"),
-        pytest.param(ApiForbidden("forbidden", status=403), False, id="a scale-in removed the Pod from the Role"),
+        pytest.param(ApiForbiddenError("forbidden", status=403), False, id="a scale-in removed the Pod from the Role"),
     ],
 )
 def test_a_rotation_does_not_wait_for_removed_members(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pod: object, *, awaited: bool
 ) -> None:
-    monkeypatch.setattr(sync, "connected", Mock(side_effect=ConnectionRefusedError))
+    monkeypatch.setattr(sync, "connect_authenticated", Mock(side_effect=ConnectionRefusedError))
     runtime, api = Mock(environment=place(tmp_path)), Mock()
     runtime.peers.addresses.return_value = {OTHER: "127.9.0.2"}
     api.hasty.return_value.find.side_effect = [pod]

@@ -7,8 +7,8 @@ from dataclasses import replace
 from enum import Enum
 
 from tests.unit.agent.failover.startup_world import Copy, Pod, World
-from valkeyctl.agent.member_status import Server
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.agent.member_status import ProcessState
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
 
 WRITES = 100  # writes that the primary acknowledged
@@ -88,8 +88,8 @@ def succeed(world: World, heir: Member, *, knows: Collection[Member], writes: in
     pod.primary_id, pod.synced, pod.linked_at = "", None, None
     replication_id = "heir".ljust(40, "d")
     if pod.up:
-        pod.live = Copy(Data(Kind.LIVE, replication_id, writes * BYTES), writes)
-    elif pod.disk.data.kind is not Kind.NOTHING:
+        pod.live = Copy(DataState(DataKind.IN_MEMORY, replication_id, writes * BYTES), writes)
+    elif pod.disk.data.kind is not DataKind.NONE:
         pod.disk = Copy(replace(pod.disk.data, replication_id=replication_id, offset=writes * BYTES), writes)
     for member in {heir, *knows}:
         informed = world.pods[member]
@@ -97,7 +97,10 @@ def succeed(world: World, heir: Member, *, knows: Collection[Member], writes: in
         if informed.primary_id == former.node_id:
             informed.primary_id = pod.node_id
             if informed.up:  # it replicated from the new primary while that was running
-                informed.live, informed.synced = Copy(Data(Kind.LIVE, replication_id, writes * BYTES), writes), True
+                informed.live, informed.synced = (
+                    Copy(DataState(DataKind.IN_MEMORY, replication_id, writes * BYTES), writes),
+                    True,
+                )
 
 
 def _voters(world: World, shard: int) -> list[Pod]:
@@ -116,7 +119,7 @@ def _voters(world: World, shard: int) -> list[Pod]:
 def _apply_state(pod: Pod, state: State, *, snapshot: int, log: int, complete: int) -> None:
     """Set the server state and data of `pod` according to `state`."""
     running = state in (State.RUNNING, State.LAGGING, State.UNSYNCED)
-    pod.server = Server.UP if running else Server.DOWN
+    pod.server = ProcessState.UP if running else ProcessState.DOWN
     pod.asked_at = None if running else 1.0
     pod.present = state is not State.ABSENT
     replication_id = stream(pod.member.shard)
@@ -126,17 +129,17 @@ def _apply_state(pod: Pod, state: State, *, snapshot: int, log: int, complete: i
         case State.LAGGING:
             pod.live, pod.synced, pod.linked_at = _live_copy(replication_id, LAGGING), False, -20.0
         case State.SNAPSHOT:
-            pod.disk = Copy(Data(Kind.SNAPSHOT, replication_id, snapshot * BYTES, 500.0), snapshot)
+            pod.disk = Copy(DataState(DataKind.RDB, replication_id, snapshot * BYTES, 500.0), snapshot)
         case State.LOG:
-            pod.disk = Copy(Data(Kind.LOG, written_at=1000.0 + log * 2), log)
+            pod.disk = Copy(DataState(DataKind.AOF, written_at=1000.0 + log * 2), log)
         case State.FULL_LOG:
-            pod.disk = Copy(Data(Kind.FULL_LOG, written_at=1000.0 + complete), complete)
+            pod.disk = Copy(DataState(DataKind.COMPLETE_AOF, written_at=1000.0 + complete), complete)
         case State.UNSYNCED | State.EMPTY | State.REPLACED | State.ABSENT:
             pass
 
 
 def _live_copy(place: str, writes: int) -> Copy:
-    return Copy(Data(Kind.LIVE, place, writes * BYTES), writes)
+    return Copy(DataState(DataKind.IN_MEMORY, place, writes * BYTES), writes)
 
 
 def _replace_node(world: World, member: Member) -> None:

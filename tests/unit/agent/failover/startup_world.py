@@ -11,11 +11,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide, follows
+from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide, is_replica_of
 from valkeyctl.agent.failover.cluster_takeover import FailoverOption, Promote, decide_takeover
-from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.agent.startup_gate import GUARANTEE_S
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, equal_layout
 from valkeyctl.dataplane.view import Role
@@ -31,7 +31,7 @@ REST_S = 75.0  # longer than any replica waits for another
 class Copy:
     """A dataset: the metadata that an agent can observe, and the number of writes that it contains."""
 
-    data: Data = field(default_factory=Data)
+    data: DataState = field(default_factory=DataState)
     writes: int = 0
 
 
@@ -60,7 +60,7 @@ class Pod:
     table: dict[int, tuple[str, int]]
     disk: Copy = field(default_factory=Copy)
     live: Copy = field(default_factory=Copy)
-    server: Server = Server.DOWN
+    server: ProcessState = ProcessState.DOWN
     present: bool = True
     mute: bool = False
     synced: bool | None = None
@@ -85,7 +85,7 @@ class Pod:
     @property
     def up(self) -> bool:
         """Return whether the server is participating in the cluster."""
-        return self.present and self.server is Server.UP
+        return self.present and self.server is ProcessState.UP
 
     @property
     def current_epoch(self) -> int:
@@ -95,7 +95,7 @@ class Pod:
     @property
     def copy(self) -> Copy:
         """Return the data in memory if the server is up, and otherwise the data on disk."""
-        return self.live if self.server is Server.UP else self.disk
+        return self.live if self.server is ProcessState.UP else self.disk
 
 
 @dataclass(frozen=True)
@@ -159,7 +159,7 @@ class World:
         return all(self.owner(shard) is not None for shard in range(len(self.layout)))
 
     def _is_idle(self) -> bool:
-        waiting = any(pod.present and pod.server is not Server.UP and not pod.mute for pod in self.pods.values())
+        waiting = any(pod.present and pod.server is not ProcessState.UP and not pod.mute for pod in self.pods.values())
         return not waiting and not self.arrivals
 
     def _snapshot(self) -> object:
@@ -180,9 +180,9 @@ class World:
         while self.arrivals and self.arrivals[0][0] <= self.now:
             pod = self.pods[self.arrivals.pop(0)[1]]
             pod.present, pod.mute = True, False
-            pod.asked_at = self.now if pod.server is Server.DOWN else None
+            pod.asked_at = self.now if pod.server is ProcessState.DOWN else None
         for pod in self.pods.values():
-            if pod.present and pod.server is Server.LOADING and self.now >= pod.up_at:
+            if pod.present and pod.server is ProcessState.LOADING and self.now >= pod.up_at:
                 self._finish_loading(pod)
         self._gossip()
         self._record_forks()
@@ -202,20 +202,22 @@ class World:
 
     def _needs_decision(self, pod: Pod) -> bool:
         """Return whether the agent has a decision to make: a start was requested, or its primary is down."""
-        if pod.server is Server.DOWN:
+        if pod.server is ProcessState.DOWN:
             return pod.asked_at is not None and self.now >= pod.asked_at
         primary = self.by_id.get(pod.primary_id)
         return pod.up and pod.primary_id != "" and (primary is None or not primary.up)
 
     def _finish_loading(self, pod: Pod) -> None:
         if self.now < pod.stuck_until:
-            pod.server, pod.asked_at = Server.DOWN, self.now + RESTART_S
+            pod.server, pod.asked_at = ProcessState.DOWN, self.now + RESTART_S
             return
-        pod.server, pod.live, pod.linked_at = Server.UP, pod.disk, None
+        pod.server, pod.live, pod.linked_at = ProcessState.UP, pod.disk, None
         if not pod.primary_id and pod.table[pod.member.shard][0] == pod.node_id:
             # A restarted primary has a new replication ID. An RDB preserves the offset; an AOF does not.
             self.runs += 1
-            pod.live = Copy(Data(Kind.LIVE, f"run {self.runs}", pod.disk.data.offset or 0), pod.disk.writes)
+            pod.live = Copy(
+                DataState(DataKind.IN_MEMORY, f"run {self.runs}", pod.disk.data.offset or 0), pod.disk.writes
+            )
 
     def _gossip(self) -> None:
         """Spread the highest epoch and the newest owners to running nodes. Shard members follow their new owner."""
@@ -273,7 +275,7 @@ class World:
     def _promise(self, asker: MemberStatus, tales: Mapping[Member, MemberStatus]) -> None:
         """Record that the replica `asker` saw its primary as held, and may act on that."""
         for member, status in tales.items():
-            if status.held and asker.running and follows(asker, status.node_id):
+            if status.held and asker.running and is_replica_of(asker, status.node_id):
                 self.pods[member].promised_at = self.now
 
     def _is_superseded(self, pod: Pod) -> bool:
@@ -291,7 +293,7 @@ class World:
 
     def _may_serve(self, pod: Pod) -> bool:
         """Return whether the server is loading or up, considers itself the owner, and is not superseded."""
-        runs = pod.present and pod.server is not Server.DOWN
+        runs = pod.present and pod.server is not ProcessState.DOWN
         owns = not pod.primary_id and pod.table[pod.member.shard][0] == pod.node_id
         return runs and owns and not self._is_superseded(pod)
 
@@ -304,7 +306,7 @@ class World:
                     self.pairs.append((self.now, other, pod.member))
 
     def _agent(self, pod: Pod, me: MemberStatus, told: Mapping[Member, MemberStatus]) -> None:
-        if pod.server is Server.DOWN:
+        if pod.server is ProcessState.DOWN:
             assert pod.asked_at is not None
             verdict = decide(me, told, self.now - pod.asked_at)
             pod.starting = isinstance(verdict, Start)
@@ -314,7 +316,7 @@ class World:
                 if me.role is Role.PRIMARY and me.slots and not self._is_superseded(pod):
                     self._record_serving(pod, warned=verdict.warning)
                     pod.warned = verdict.warning
-                pod.server, pod.asked_at, pod.up_at = Server.LOADING, None, self.now + 0.5
+                pod.server, pod.asked_at, pod.up_at = ProcessState.LOADING, None, self.now + 0.5
                 pod.starting = False
             else:
                 assert isinstance(verdict, Hold)
@@ -329,13 +331,13 @@ class World:
         verdict = decide_takeover(me, told, self.now - pod.heard_down_at, forced_s=forced_s)
         if not isinstance(verdict, Promote):
             return
-        if verdict.how is FailoverOption.FORCE:
+        if verdict.option is FailoverOption.FORCE:
             pod.forced_at = self.now
             if not self._majority() or self._is_superseded(pod):  # a stale claim gets no votes
                 return
         self._record_serving(pod, warned=verdict.warning)
         pod.warned = verdict.warning
-        self._promote(pod, verdict.how)
+        self._promote(pod, verdict.option)
 
     def _record_serving(self, pod: Pod, *, warned: bool) -> None:
         peers = [peer for peer in self.pods.values() if peer.tells and peer.member.shard == pod.member.shard]
@@ -351,7 +353,7 @@ class World:
         return MemberStatus(
             member=pod.member,
             server=pod.server,
-            held=pod.server is Server.DOWN and not pod.starting,
+            held=pod.server is ProcessState.DOWN and not pod.starting,
             node_id=pod.node_id,
             role=Role.PRIMARY if primary else Role.REPLICA,
             primary_id=pod.primary_id,
@@ -361,24 +363,24 @@ class World:
             data=pod.copy.data,
             synced=None if primary else pod.synced,
             owners=tuple(
-                Owner(node_id, self._member(node_id), epoch, self.layout[other])
+                SlotOwner(node_id, self._member(node_id), epoch, self.layout[other])
                 for other, (node_id, epoch) in pod.table.items()
                 if node_id != pod.node_id
             ),
-            followers=tuple(self._followers(pod)),
+            shard_replicas=tuple(self._followers(pod)),
         )
 
-    def _followers(self, pod: Pod) -> Iterable[Follower]:
+    def _followers(self, pod: Pod) -> Iterable[ShardReplica]:
         """Yield the other current replicas of the shard, plus those in `remembers` while the server is not up.
 
         Real node tables list the replicas as last seen; `remembers` is the only staleness modeled here.
         """
         shard_id = pod.primary_id or pod.node_id
         for peer in self.pods.values():
-            remembered = pod.server is not Server.UP and peer.member in pod.remembers
+            remembered = pod.server is not ProcessState.UP and peer.member in pod.remembers
             follows_too = peer.member.shard == pod.member.shard and (peer.primary_id == shard_id or remembered)
             if peer is not pod and follows_too:
-                yield Follower(peer.node_id, peer.member, shard_id)
+                yield ShardReplica(peer.node_id, peer.member, shard_id)
 
     def _member(self, node_id: str) -> Member | None:
         pod = self.by_id.get(node_id)
@@ -386,4 +388,4 @@ class World:
 
 
 def _in_memory(copy: Copy) -> Copy:
-    return replace(copy, data=replace(copy.data, kind=Kind.LIVE))
+    return replace(copy, data=replace(copy.data, kind=DataKind.IN_MEMORY))

@@ -23,18 +23,18 @@ from tests.unit.agent.member_statuses import (
     snapshot,
     told,
 )
-from valkeyctl.agent.failover.cluster_startup import RULES, Hold, Rules, Start, decide
-from valkeyctl.agent.member_status import Follower, MemberStatus, Owner, Server
-from valkeyctl.dataplane.candidates import Data
+from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Hold, Start, Timeouts, decide
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.dataplane.candidates import DataState
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 
-NOTHING = Data()
-OTHERS = (primary(live(), P1, server=Server.UP), primary(live(), P2, server=Server.UP))
+NOTHING = DataState()
+OTHERS = (primary(live(), P1, server=ProcessState.UP), primary(live(), P2, server=ProcessState.UP))
 
 
 @pytest.mark.parametrize(
     "me",
-    [MemberStatus(P0), replica(NOTHING, server=Server.DOWN), replace(primary(NOTHING), slots=EMPTY)],
+    [MemberStatus(P0), replica(NOTHING, server=ProcessState.DOWN), replace(primary(NOTHING), slots=EMPTY)],
     ids=["new node", "replica", "no slots"],
 )
 def test_who_serves_no_slots_starts_at_once(me: MemberStatus) -> None:
@@ -45,7 +45,7 @@ def test_who_serves_no_slots_starts_at_once(me: MemberStatus) -> None:
 
 @pytest.mark.parametrize("data", [NOTHING, snapshot(400), log()], ids=str)
 def test_one_that_was_being_sent_its_first_keys_waits_like_an_owner_until_its_replica_has_taken_over(
-    data: Data,
+    data: DataState,
 ) -> None:
     me = replace(primary(data), slots=EMPTY, importing=SlotSet.span(7, 7))
     copy = replica(live())
@@ -53,11 +53,11 @@ def test_one_that_was_being_sent_its_first_keys_waits_like_an_owner_until_its_re
     heir = replace(promoted(copy), slots=EMPTY, importing=me.importing)
     verdict = decide(me, told(heir), 0.0)
     assert isinstance(verdict, Start)
-    assert (verdict.cedes, verdict.heir_id) == (True, heir.node_id)
+    assert (verdict.release_slots, verdict.new_primary_id) == (True, heir.node_id)
 
 
 @pytest.mark.parametrize("data", [NOTHING, snapshot(400), log()], ids=str)
-def test_a_primary_waits_for_its_living_copy_in_sync(data: Data) -> None:
+def test_a_primary_waits_for_its_living_copy_in_sync(data: DataState) -> None:
     verdict = decide(primary(data), told(replica(live())), 0.0)
     assert isinstance(verdict, Hold)
     assert "s0-1 (server up) has data (in memory at offset 970)" in str(verdict)
@@ -97,15 +97,15 @@ def test_a_primary_with_its_full_log_starts_at_once() -> None:
     ],
     ids=str,
 )
-def test_what_is_on_two_disks_is_compared(mine: Data, its: Data, *, waits: bool) -> None:
-    verdict = decide(primary(mine), told(replica(its, server=Server.DOWN)), 0.0)
+def test_what_is_on_two_disks_is_compared(mine: DataState, its: DataState, *, waits: bool) -> None:
+    verdict = decide(primary(mine), told(replica(its, server=ProcessState.DOWN)), 0.0)
     assert isinstance(verdict, Hold) == waits
 
 
 def test_a_log_counts_as_newer_only_if_its_server_was_in_sync_to_the_end() -> None:
     later = log(2000.0)
     for synced in (None, False):
-        copy = replica(later, server=Server.DOWN, synced=synced)
+        copy = replica(later, server=ProcessState.DOWN, synced=synced)
         assert isinstance(decide(primary(log(1000.0)), told(copy), 0.0), Start)
 
 
@@ -122,16 +122,16 @@ def test_a_copy_on_the_last_run_s_stream_is_newer_than_a_snapshot_of_an_earlier_
 
 
 @pytest.mark.parametrize("kept", [NOTHING, snapshot(), log(), log(full=True)], ids=str)
-def test_it_starts_once_another_owns_its_slots_whoever_tells(kept: Data) -> None:
+def test_it_starts_once_another_owns_its_slots_whoever_tells(kept: DataState) -> None:
     heir = promoted(replica(live()))
     assert "s0-1 now owns its slots" in str(decide(primary(kept), told(heir), 0.0))
-    hearsay = replace(OTHERS[0], owners=(Owner(heir.node_id, R0, 9, LAYOUT[0]),))
+    hearsay = replace(OTHERS[0], owners=(SlotOwner(heir.node_id, R0, 9, LAYOUT[0]),))
     assert "s0-1 now owns its slots" in str(decide(primary(kept), told(hearsay), 0.0))
 
 
 @pytest.mark.parametrize("epoch", [0, 1])
 def test_an_owner_of_its_slots_without_a_newer_epoch_is_no_heir(epoch: int) -> None:
-    stale = replace(OTHERS[0], owners=(Owner(node_id(R0), R0, epoch, LAYOUT[0]),))
+    stale = replace(OTHERS[0], owners=(SlotOwner(node_id(R0), R0, epoch, LAYOUT[0]),))
     assert isinstance(decide(primary(NOTHING), told(stale), 0.0), Hold)
 
 
@@ -143,18 +143,18 @@ def test_an_heir_of_some_slots_leaves_the_others_to_it() -> None:
 
 
 def test_its_own_newer_epoch_elsewhere_is_no_heir() -> None:
-    hearsay = replace(OTHERS[0], owners=(Owner(node_id(P0), P0, 9, LAYOUT[0]),))
+    hearsay = replace(OTHERS[0], owners=(SlotOwner(node_id(P0), P0, 9, LAYOUT[0]),))
     assert isinstance(decide(primary(NOTHING), told(hearsay, replica(live())), 0.0), Hold)
 
 
 def test_who_does_not_tell_is_waited_for_and_named() -> None:
     me = primary(snapshot(), replicas=(R0, R0B))
-    verdict = decide(me, told(replica(NOTHING)), RULES.absent_s - 0.1)
-    assert verdict == Hold("no status yet from s0-2", RULES.absent_s)
-    late = decide(me, told(replica(NOTHING)), RULES.absent_s)
+    verdict = decide(me, told(replica(NOTHING)), DEFAULT_TIMEOUTS.absent_s - 0.1)
+    assert verdict == Hold("no status yet from s0-2", DEFAULT_TIMEOUTS.absent_s)
+    late = decide(me, told(replica(NOTHING)), DEFAULT_TIMEOUTS.absent_s)
     assert isinstance(late, Start)
     assert late.warning
-    assert "s0-2" in late.why
+    assert "s0-2" in late.reason
 
 
 def test_without_a_replica_in_its_table_nobody_is_waited_for() -> None:
@@ -162,8 +162,10 @@ def test_without_a_replica_in_its_table_nobody_is_waited_for() -> None:
 
 
 def test_a_replica_whose_name_nobody_knows_is_waited_for() -> None:
-    me = replace(primary(NOTHING), followers=(Follower(node_id(R0), None, node_id(P0)),))
-    assert decide(me, {}, 0.0) == Hold("no status yet from a replica with an unknown hostname", RULES.absent_s)
+    me = replace(primary(NOTHING), shard_replicas=(ShardReplica(node_id(R0), None, node_id(P0)),))
+    assert decide(me, {}, 0.0) == Hold(
+        "no status yet from a replica with an unknown hostname", DEFAULT_TIMEOUTS.absent_s
+    )
 
 
 def test_a_replica_of_another_is_no_copy() -> None:
@@ -173,31 +175,43 @@ def test_a_replica_of_another_is_no_copy() -> None:
 
 def test_a_log_need_not_wait_for_the_silent_where_most_primaries_know_of_no_heir() -> None:
     me = primary(log())
-    assert isinstance(decide(me, told(*OTHERS), RULES.log_s - 0.1), Hold)
-    assert isinstance(decide(me, told(*OTHERS), RULES.log_s), Start)
-    down = [replace(other, server=Server.DOWN) for other in OTHERS]
-    assert decide(me, told(*down), RULES.log_s) == Hold("no status yet from s0-1", RULES.absent_s)
-    assert isinstance(decide(me, told(OTHERS[0]), RULES.log_s), Hold)
-    assert isinstance(decide(primary(snapshot()), told(*OTHERS), RULES.log_s), Hold)
+    assert isinstance(decide(me, told(*OTHERS), DEFAULT_TIMEOUTS.with_aof_s - 0.1), Hold)
+    assert isinstance(decide(me, told(*OTHERS), DEFAULT_TIMEOUTS.with_aof_s), Start)
+    down = [replace(other, server=ProcessState.DOWN) for other in OTHERS]
+    assert decide(me, told(*down), DEFAULT_TIMEOUTS.with_aof_s) == Hold(
+        "no status yet from s0-1", DEFAULT_TIMEOUTS.absent_s
+    )
+    assert isinstance(decide(me, told(OTHERS[0]), DEFAULT_TIMEOUTS.with_aof_s), Hold)
+    assert isinstance(decide(primary(snapshot()), told(*OTHERS), DEFAULT_TIMEOUTS.with_aof_s), Hold)
 
 
 def test_a_log_waits_longer_where_there_was_a_vote_of_which_nobody_knows_the_outcome() -> None:
     """Its replica may have been elected, and have taken writes, before it became silent."""
     voted = replace(OTHERS[0], current_epoch=7)
-    assert decide(primary(log()), told(voted, OTHERS[1]), RULES.log_s) == Hold(
-        "no status yet from s0-1", RULES.absent_s
+    assert decide(primary(log()), told(voted, OTHERS[1]), DEFAULT_TIMEOUTS.with_aof_s) == Hold(
+        "no status yet from s0-1", DEFAULT_TIMEOUTS.absent_s
     )
     winner = replace(OTHERS[1], current_epoch=7, config_epoch=7)
-    assert isinstance(decide(primary(log()), told(voted, winner), RULES.log_s), Start), "it was for another shard"
+    assert isinstance(decide(primary(log()), told(voted, winner), DEFAULT_TIMEOUTS.with_aof_s), Start), (
+        "it was for another shard"
+    )
     seen = replace(primary(log()), current_epoch=7)
-    assert isinstance(decide(seen, told(voted, OTHERS[1]), RULES.log_s), Start), "it was while this one ran"
+    assert isinstance(decide(seen, told(voted, OTHERS[1]), DEFAULT_TIMEOUTS.with_aof_s), Start), (
+        "it was while this one ran"
+    )
 
 
 @pytest.mark.parametrize(
     ("server", "patience_s"),
-    [(Server.DOWN, RULES.stuck_s), (Server.LOADING, RULES.loading_s), (Server.UP, RULES.alive_s)],
+    [
+        (ProcessState.DOWN, DEFAULT_TIMEOUTS.stuck_s),
+        (ProcessState.LOADING, DEFAULT_TIMEOUTS.loading_s),
+        (ProcessState.UP, DEFAULT_TIMEOUTS.alive_s),
+    ],
 )
-def test_newer_data_that_is_not_promoted_is_given_up_in_the_end_and_loudly(server: Server, patience_s: float) -> None:
+def test_newer_data_that_is_not_promoted_is_given_up_in_the_end_and_loudly(
+    server: ProcessState, patience_s: float
+) -> None:
     others = told(replica(snapshot(900), server=server))
     assert decide(primary(snapshot(400)), others, patience_s - 0.1) == Hold(
         f"s0-1 (server {server}) has data (RDB at offset 900) that is newer than the local data (RDB at offset 400)",
@@ -206,18 +220,18 @@ def test_newer_data_that_is_not_promoted_is_given_up_in_the_end_and_loudly(serve
     late = decide(primary(snapshot(400)), others, patience_s)
     assert isinstance(late, Start)
     assert late.warning
-    assert "was not promoted" in late.why
+    assert "was not promoted" in late.reason
 
 
 def test_the_longest_wait_is_told_where_several_are_ahead() -> None:
     me = primary(NOTHING, replicas=(R0, R0B))
-    others = told(replica(snapshot(), server=Server.DOWN), replica(snapshot(), R0B, server=Server.LOADING))
-    verdict = decide(me, others, RULES.stuck_s)
+    others = told(replica(snapshot(), server=ProcessState.DOWN), replica(snapshot(), R0B, server=ProcessState.LOADING))
+    verdict = decide(me, others, DEFAULT_TIMEOUTS.stuck_s)
     assert isinstance(verdict, Hold)
-    assert verdict.until_s == RULES.loading_s
-    assert "s0-1" not in verdict.why
+    assert verdict.until_s == DEFAULT_TIMEOUTS.loading_s
+    assert "s0-1" not in verdict.reason
 
 
 @pytest.mark.parametrize(("timeout_s", "absent_s"), [(0.5, 15.0), (2.0, 15.0), (5.0, 15.0), (15.0, 35.0)])
 def test_the_silent_are_waited_for_longer_than_an_election_takes(timeout_s: float, absent_s: float) -> None:
-    assert Rules.for_node_timeout(timeout_s).absent_s == absent_s
+    assert Timeouts.for_node_timeout(timeout_s).absent_s == absent_s

@@ -26,14 +26,14 @@ from tests.unit.agent.member_statuses import (
     snapshot,
     told,
 )
-from valkeyctl.agent.failover.cluster_startup import RULES, Hold, Start, decide
-from valkeyctl.agent.member_status import MemberStatus, Owner, Server
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Hold, Start, decide
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
 
 MINE = snapshot(400)
 HEIR = promoted(replica(snapshot(900)))
-UNKNOWN = Data(Kind.UNKNOWN)
+UNKNOWN = DataState(DataKind.UNKNOWN)
 
 
 class Known(Enum):
@@ -62,29 +62,29 @@ HOLDS_S: Mapping[Known, Mapping[Heir, float]] = {
     Known.A_SERVER: dict.fromkeys(Heir, AT_ONCE),
     Known.A_DISK: {
         Heir.UP: AT_ONCE,
-        Heir.LOADING: RULES.loading_s,
-        Heir.DOWN: RULES.stuck_s,
+        Heir.LOADING: DEFAULT_TIMEOUTS.loading_s,
+        Heir.DOWN: DEFAULT_TIMEOUTS.stuck_s,
         # It would be enough that the one who knows comes up.
-        Heir.SILENT: RULES.stuck_s,
+        Heir.SILENT: DEFAULT_TIMEOUTS.stuck_s,
     },
     Known.THE_HEIR: {
         Heir.UP: AT_ONCE,
-        Heir.LOADING: RULES.loading_s,
-        Heir.DOWN: RULES.stuck_s,
-        Heir.SILENT: RULES.absent_s,
+        Heir.LOADING: DEFAULT_TIMEOUTS.loading_s,
+        Heir.DOWN: DEFAULT_TIMEOUTS.stuck_s,
+        Heir.SILENT: DEFAULT_TIMEOUTS.absent_s,
     },
 }
 
 
-def others(known: Known, heir: Heir, *, voters: Server) -> dict[Member, MemberStatus]:
+def others(known: Known, heir: Heir, *, voters: ProcessState) -> dict[Member, MemberStatus]:
     """What the former primary hears. The other shards' primaries know of the heir only where `known` says so."""
     tales = [primary(live(), member, server=voters) for member in (P1, P2)]
     if known in (Known.A_SERVER, Known.A_DISK):
-        server = Server.UP if known is Known.A_SERVER else Server.DOWN
-        knows = Owner(HEIR.node_id, R0, HEIR.config_epoch, LAYOUT[0])
+        server = ProcessState.UP if known is Known.A_SERVER else ProcessState.DOWN
+        knows = SlotOwner(HEIR.node_id, R0, HEIR.config_epoch, LAYOUT[0])
         tales[0] = replace(tales[0], server=server, owners=(knows, *tales[0].owners[1:]))
     if heir is not Heir.SILENT:
-        tales.append(replace(HEIR, server=Server[heir.name], held=heir is Heir.DOWN))
+        tales.append(replace(HEIR, server=ProcessState[heir.name], held=heir is Heir.DOWN))
     return told(*tales)
 
 
@@ -99,13 +99,13 @@ def after(me: MemberStatus, heard: Mapping[Member, MemberStatus], holds_s: float
     return verdict
 
 
-@pytest.mark.parametrize("voters", [Server.UP, Server.DOWN], ids=["with votes", "without"])
+@pytest.mark.parametrize("voters", [ProcessState.UP, ProcessState.DOWN], ids=["with votes", "without"])
 @pytest.mark.parametrize("heir", Heir, ids=lambda heir: heir.name)
 @pytest.mark.parametrize("known", Known, ids=lambda known: known.name)
-def test_it_was_replaced(known: Known, heir: Heir, voters: Server) -> None:
+def test_it_was_replaced(known: Known, heir: Heir, voters: ProcessState) -> None:
     me = primary(MINE)
     if known is Known.OWN_DISK:
-        me = replace(replica(MINE, P0, server=Server.DOWN), primary_id=HEIR.node_id)
+        me = replace(replica(MINE, P0, server=ProcessState.DOWN), primary_id=HEIR.node_id)
     verdict = after(me, others(known, heir, voters=voters), HOLDS_S[known][heir])
     assert verdict.warning == (HOLDS_S[known][heir] > AT_ONCE)
 
@@ -123,67 +123,69 @@ def test_it_was_replaced(known: Known, heir: Heir, voters: Server) -> None:
 )
 def test_what_it_waits_for_is_told(heir: Heir, reason: str) -> None:
     known = Known.THE_HEIR if heir is Heir.LOADING else Known.A_DISK
-    heard = others(known, heir, voters=Server.DOWN)
+    heard = others(known, heir, voters=ProcessState.DOWN)
     verdict = decide(primary(MINE), heard, 0.0)
     assert isinstance(verdict, Hold)
-    assert verdict.why == reason
-    late = decide(primary(MINE), heard, RULES.loading_s)
+    assert verdict.reason == reason
+    late = decide(primary(MINE), heard, DEFAULT_TIMEOUTS.loading_s)
     assert "will be lost" in str(late)
 
 
-@pytest.mark.parametrize("data", [Data(), log(), log(full=True)], ids=str)
-def test_no_data_of_its_own_make_up_for_a_newer_owner(data: Data) -> None:
+@pytest.mark.parametrize("data", [DataState(), log(), log(full=True)], ids=str)
+def test_no_data_of_its_own_make_up_for_a_newer_owner(data: DataState) -> None:
     """What the heir took since is in none of it, not even in a log that is complete."""
-    assert isinstance(decide(primary(data), others(Known.THE_HEIR, Heir.DOWN, voters=Server.UP), 0.0), Hold)
+    assert isinstance(decide(primary(data), others(Known.THE_HEIR, Heir.DOWN, voters=ProcessState.UP), 0.0), Hold)
 
 
 def test_an_heir_of_some_slots_that_is_away_is_waited_for_as_well() -> None:
     taker = replace(primary(snapshot(), P1), slots=LAYOUT[1] | LAYOUT[0].lowest(10), config_epoch=9)
-    verdict = decide(primary(MINE), told(taker, replica(Data())), 0.0)
+    verdict = decide(primary(MINE), told(taker, replica(DataState())), 0.0)
     assert isinstance(verdict, Hold)
-    assert "s1-0 owns some of its slots with a newer epoch" in verdict.why
-    assert isinstance(decide(primary(MINE), told(replace(taker, server=Server.UP), replica(Data())), 0.0), Start)
+    assert "s1-0 owns some of its slots with a newer epoch" in verdict.reason
+    assert isinstance(
+        decide(primary(MINE), told(replace(taker, server=ProcessState.UP), replica(DataState())), 0.0), Start
+    )
 
 
 def test_one_who_has_both_a_newer_owner_and_a_copy_ahead_waits_for_either() -> None:
-    heir = replace(HEIR, server=Server.DOWN)
-    ahead = replica(snapshot(500), R0B, server=Server.LOADING)
+    heir = replace(HEIR, server=ProcessState.DOWN)
+    ahead = replica(snapshot(500), R0B, server=ProcessState.LOADING)
     verdict = decide(primary(MINE), told(heir, ahead), 0.0)
     assert isinstance(verdict, Hold)
-    assert verdict.until_s == RULES.loading_s
-    assert "s0-1 owns some of its slots" in verdict.why
-    assert "s0-2 (server loading) has data" in verdict.why
+    assert verdict.until_s == DEFAULT_TIMEOUTS.loading_s
+    assert "s0-1 owns some of its slots" in verdict.reason
+    assert "s0-2 (server loading) has data" in verdict.reason
 
 
 #: The same for a copy that has more and wasn't promoted so far, by what its agent tells of its data.
-AHEAD_S: Mapping[tuple[Server, Kind], float] = {
-    (Server.UP, Kind.LIVE): RULES.alive_s,
-    (Server.LOADING, Kind.SNAPSHOT): RULES.loading_s,
-    (Server.DOWN, Kind.SNAPSHOT): RULES.stuck_s,
+AHEAD_S: Mapping[tuple[ProcessState, DataKind], float] = {
+    (ProcessState.UP, DataKind.IN_MEMORY): DEFAULT_TIMEOUTS.alive_s,
+    (ProcessState.LOADING, DataKind.RDB): DEFAULT_TIMEOUTS.loading_s,
+    (ProcessState.DOWN, DataKind.RDB): DEFAULT_TIMEOUTS.stuck_s,
     # A server that runs and doesn't answer: what it told last, or nothing yet. Frozen, it counts as down.
-    (Server.LOADING, Kind.LIVE): RULES.loading_s,
-    (Server.LOADING, Kind.UNKNOWN): RULES.loading_s,
-    (Server.DOWN, Kind.LIVE): RULES.stuck_s,
-    (Server.DOWN, Kind.UNKNOWN): RULES.stuck_s,
+    (ProcessState.LOADING, DataKind.IN_MEMORY): DEFAULT_TIMEOUTS.loading_s,
+    (ProcessState.LOADING, DataKind.UNKNOWN): DEFAULT_TIMEOUTS.loading_s,
+    (ProcessState.DOWN, DataKind.IN_MEMORY): DEFAULT_TIMEOUTS.stuck_s,
+    (ProcessState.DOWN, DataKind.UNKNOWN): DEFAULT_TIMEOUTS.stuck_s,
 }
 
 
 @pytest.mark.parametrize("case", AHEAD_S, ids=lambda case: f"{case[0]}-{case[1]}")
-@pytest.mark.parametrize("mine", [Data(), MINE, log()], ids=lambda data: data.kind)
-def test_a_copy_is_or_may_be_ahead(case: tuple[Server, Kind], mine: Data) -> None:
+@pytest.mark.parametrize("mine", [DataState(), MINE, log()], ids=lambda data: data.kind)
+def test_a_copy_is_or_may_be_ahead(case: tuple[ProcessState, DataKind], mine: DataState) -> None:
     server, kind = case
-    data = {Kind.LIVE: live(), Kind.SNAPSHOT: snapshot(900), Kind.UNKNOWN: UNKNOWN}[kind]
+    data = {DataKind.IN_MEMORY: live(), DataKind.RDB: snapshot(900), DataKind.UNKNOWN: UNKNOWN}[kind]
     heard = told(replica(data, server=server))
-    if mine.kind is Kind.LOG and kind is Kind.SNAPSHOT:
+    if mine.kind is DataKind.AOF and kind is DataKind.RDB:
         assert after(primary(mine), heard, AT_ONCE).warning is False, "a log has more than any snapshot"
         return
     assert after(primary(mine), heard, AHEAD_S[case]).warning
 
 
 def test_nobody_can_be_ahead_of_a_full_log() -> None:
-    assert after(primary(log(full=True)), told(replica(UNKNOWN, server=Server.LOADING)), AT_ONCE).warning is False
+    assert after(primary(log(full=True)), told(replica(UNKNOWN, server=ProcessState.LOADING)), AT_ONCE).warning is False
 
 
 def test_a_copy_that_does_not_tell_is_named() -> None:
-    verdict = decide(primary(Data()), told(replica(UNKNOWN, server=Server.LOADING)), 0.0)
+    verdict = decide(primary(DataState()), told(replica(UNKNOWN, server=ProcessState.LOADING)), 0.0)
     assert "s0-1 (server loading) has unknown data, which may be newer than the local data (no data)" in str(verdict)

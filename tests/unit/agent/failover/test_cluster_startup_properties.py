@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 from tests.unit.agent.failover.startup_cases import State, node_id, stream, succeed, world_of
 from tests.unit.agent.failover.startup_world import World
 from tests.unit.agent.member_statuses import LAYOUT, P0, P1, P2, R0, R0B, primary, replica
-from valkeyctl.agent.failover.cluster_startup import RULES, Hold, Start, decide, follows, newer_owners
+from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Hold, Start, decide, is_replica_of, newer_owners
 from valkeyctl.agent.failover.cluster_takeover import Promote, decide_takeover
-from valkeyctl.agent.member_status import MemberStatus, Owner, Server
-from valkeyctl.dataplane.candidates import CandidateRanking, Data, Kind
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.dataplane.candidates import CandidateRanking, DataKind, DataState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
 from valkeyctl.dataplane.view import Role
@@ -60,10 +60,10 @@ def worlds(draw: st.DrawFn) -> tuple[World, dict[Member, Fault], int]:
         _replace_primary(draw, world, Member(shard, primary_ordinal))
     for member, fault in faults.items():
         pod = world.pods[member]
-        pod.stuck_until = fault.stuck_s if pod.server is Server.DOWN else 0.0
+        pod.stuck_until = fault.stuck_s if pod.server is ProcessState.DOWN else 0.0
         if fault.back_s:
-            pod.mute, pod.present = fault.mute, fault.mute or pod.server is Server.UP
-            pod.mute = pod.mute or pod.server is Server.UP
+            pod.mute, pod.present = fault.mute, fault.mute or pod.server is ProcessState.UP
+            pod.mute = pod.mute or pod.server is ProcessState.UP
             world.arrivals.append((fault.back_s, member))
     world.arrivals.sort()
     return world, faults, primary_ordinal
@@ -74,7 +74,7 @@ def _replace_primary(draw: st.DrawFn, world: World, former: Member) -> None:
     heirs = [
         member
         for member, pod in world.pods.items()
-        if pod.primary_id == world.pods[former].node_id and pod.copy.data.kind is not Kind.NOTHING
+        if pod.primary_id == world.pods[former].node_id and pod.copy.data.kind is not DataKind.NONE
     ]
     if world.pods[former].up or not heirs or not draw(st.sampled_from([False, False, True])):
         return
@@ -93,7 +93,7 @@ def test_all_ends_well(case: tuple[World, dict[Member, Fault], int]) -> None:
     world, faults, primary_ordinal = case
     shards = range(len(world.layout))
     has_copy = {
-        shard: any(p.copy.data.kind is not Kind.NOTHING for p in world.pods.values() if p.member.shard == shard)
+        shard: any(p.copy.data.kind is not DataKind.NONE for p in world.pods.values() if p.member.shard == shard)
         for shard in shards
     }
     best = {shard: max(pod.copy.writes for pod in world.pods.values() if pod.member.shard == shard) for shard in shards}
@@ -115,26 +115,26 @@ def test_all_ends_well(case: tuple[World, dict[Member, Fault], int]) -> None:
         assert (owner is None) == (replaced and not has_copy[shard]), (shard, world.promoted, world.served)
         if owner is not None and shard not in world.warned | elected:
             assert owner.live.writes >= best[shard], (shard, world.promoted, world.served)
-    assert all(pod.server is Server.UP for pod in world.pods.values())
+    assert all(pod.server is ProcessState.UP for pod in world.pods.values())
 
 
 SOME = (EMPTY, LAYOUT[0], LAYOUT[0].lowest(9), LAYOUT[1], LAYOUT[1] | LAYOUT[0].lowest(9))
 DATA = st.builds(
-    Data,
-    st.sampled_from(Kind),
+    DataState,
+    st.sampled_from(DataKind),
     st.sampled_from(["", stream(0), "x" * 40]),
     st.none() | st.integers(0, 999),
     st.none() | st.integers(0, 2000).map(float),
 )
 OWNERS = st.builds(
-    Owner,
+    SlotOwner,
     st.sampled_from([P0, R0, R0B, P1, P2]).map(node_id),
     st.sampled_from([R0, R0B, P1, None]),
     st.integers(0, 9),
     st.sampled_from(SOME),
 )
 CHANGES = st.one_of(
-    st.sampled_from(Server).map(lambda server: {"server": server, "held": server is Server.DOWN}),
+    st.sampled_from(ProcessState).map(lambda server: {"server": server, "held": server is ProcessState.DOWN}),
     st.just({"held": False}),
     st.sampled_from([True, False, None]).map(lambda synced: {"synced": synced}),
     st.sampled_from(SOME).map(lambda slots: {"slots": slots, "role": Role.PRIMARY, "primary_id": ""}),
@@ -157,14 +157,14 @@ def tales(base: MemberStatus) -> st.SearchStrategy[MemberStatus]:
 
 
 BOTH = (R0, R0B)
-MINE = tales(primary(Data(), replicas=BOTH))
-ITS = tales(replica(Data(), R0, replicas=BOTH))
+MINE = tales(primary(DataState(), replicas=BOTH))
+ITS = tales(replica(DataState(), R0, replicas=BOTH))
 OTHERS = st.fixed_dictionaries(
     {},
     optional={
-        R0B: tales(replica(Data(), R0B, replicas=BOTH)),
-        P1: tales(primary(Data(), P1, server=Server.UP)),
-        P2: tales(primary(Data(), P2, server=Server.UP)),
+        R0B: tales(replica(DataState(), R0B, replicas=BOTH)),
+        P1: tales(primary(DataState(), P1, server=ProcessState.UP)),
+        P2: tales(primary(DataState(), P2, server=ProcessState.UP)),
     },
 )
 WAITED = st.sampled_from([0.0, 2.0, 5.0, 20.0, 70.0, 700.0, 3100.0])
@@ -178,13 +178,13 @@ def test_every_wait_ends_when_it_was_said_to(
     heard = others if its is None else {R0: its, **others}
     verdict = decide(me, heard, waited_s)
     if isinstance(verdict, Hold):
-        assert waited_s < verdict.until_s <= RULES.loading_s
+        assert waited_s < verdict.until_s <= DEFAULT_TIMEOUTS.loading_s
         assert isinstance(decide(me, heard, verdict.until_s), Start)
 
 
 def taken_from(me: MemberStatus, heard: dict[Member, MemberStatus]) -> SlotSet:
     """Its slots of which a server that runs tells its own one, once that runs, that another owns them by now."""
-    running = {member: tale for member, tale in heard.items() if tale.server is Server.UP}
+    running = {member: tale for member, tale in heard.items() if tale.server is ProcessState.UP}
     return union(one.slots for one in newer_owners(me.node_id, me.slots, me.config_epoch, running))
 
 
@@ -192,7 +192,7 @@ def serves_unwarned(me: MemberStatus, heard: dict[Member, MemberStatus], waited_
     """Whether it is let start, without a warning, and serves then: it is a primary, and cedes its slots to nobody."""
     verdict = decide(me, heard, waited_s)
     serves = me.role is Role.PRIMARY and bool(me.slots)
-    return isinstance(verdict, Start) and not verdict.warning and not verdict.cedes and serves
+    return isinstance(verdict, Start) and not verdict.warning and not verdict.release_slots and serves
 
 
 @settings(max_examples=200)
@@ -204,7 +204,7 @@ def test_who_starts_to_serve_without_a_warning_knows_of_nobody_with_more(
     if not serves_unwarned(me, heard, waited_s):
         return
     taken = taken_from(me, heard)
-    copies = [tale for tale in heard.values() if follows(tale, me.node_id)]
+    copies = [tale for tale in heard.values() if is_replica_of(tale, me.node_id)]
     assert {R0, R0B} <= heard.keys() or me.node_id != node_id(P0)
     assert not any(CandidateRanking(copies).is_ahead(tale, me) for tale in copies)
     assert not any(newer_owners(me.node_id, me.slots - taken, me.config_epoch, heard))
@@ -218,7 +218,7 @@ def test_nobody_takes_over_without_a_promise_nor_with_data_that_may_be_nothing(
     verdict = decide_takeover(me, {P0: its, **others}, down_s, forced_s=forced_s)
     if isinstance(verdict, Promote):
         assert its.held or its.node_id != me.primary_id
-        assert me.data.kind not in (Kind.NOTHING, Kind.UNKNOWN)
+        assert me.data.kind not in (DataKind.NONE, DataKind.UNKNOWN)
 
 
 @settings(max_examples=200)
@@ -226,7 +226,7 @@ def test_nobody_takes_over_without_a_promise_nor_with_data_that_may_be_nothing(
 def test_of_a_primary_and_its_replica_that_go_by_the_same_tales_at_most_one_goes_on_without_a_warning(
     me: MemberStatus, its: MemberStatus, others: dict[Member, MemberStatus], waited_s: float, down_s: float
 ) -> None:
-    held = replace(me, server=Server.DOWN, held=True)
+    held = replace(me, server=ProcessState.DOWN, held=True)
     takes = decide_takeover(its, {P0: held, **others}, down_s)
     if isinstance(takes, Promote) and its.primary_id == held.node_id:
         assert not serves_unwarned(held, {R0: its, **others}, waited_s), takes

@@ -9,13 +9,13 @@ import pytest
 
 from tests.unit.agent.failover.startup_cases import THE_TABLE, State, copies, succeed, world_of
 from tests.unit.agent.failover.startup_world import World
-from valkeyctl.agent.failover.cluster_startup import RULES
-from valkeyctl.agent.member_status import Server
+from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
+from valkeyctl.agent.member_status import ProcessState
 from valkeyctl.dataplane.model import Member
 
 Pair = tuple[State, State]  # a shard's primary and its replica
 PAIRS: tuple[Pair, ...] = tuple(product(THE_TABLE, repeat=2))
-IN_TIME_S = RULES.absent_s + 8.0
+IN_TIME_S = DEFAULT_TIMEOUTS.absent_s + 8.0
 """Restarts, the wait for a member that is gone for good, once, and one of the world's longer steps."""
 
 
@@ -154,7 +154,7 @@ def test_a_primary_that_was_replaced_while_it_was_away(heir: State, former: Stat
         succeed(world, member, knows=everybody if seen or member in running else ())
         pod = world.pods[member]
         if loads and pod.present and not pod.up:
-            pod.server, pod.asked_at, pod.up_at = Server.LOADING, None, LOADS_S
+            pod.server, pod.asked_at, pod.up_at = ProcessState.LOADING, None, LOADS_S
         world.play()
         told = describe(world, tuple((former, heir) for _ in range(shards)))
         assert not world.forks, told

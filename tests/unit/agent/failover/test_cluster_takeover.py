@@ -21,12 +21,12 @@ from tests.unit.agent.fakes import (
     replica_tale,
 )
 from tests.unit.agent.servers import Scripted
-from valkeyctl.agent.client import Link
+from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.failover.cluster_startup import Rules
-from valkeyctl.agent.failover.cluster_takeover import Promotion
-from valkeyctl.agent.member_status import MemberStatus, Owner, Server
-from valkeyctl.agent.monitor import Phase
+from valkeyctl.agent.failover.cluster_startup import Timeouts
+from valkeyctl.agent.failover.cluster_takeover import TakeoverLoop
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.monitor import ServerPhase
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import SlotSet
 
@@ -45,20 +45,20 @@ class Replica:
         self.server = Scripted(lambda _: self.answer)
         self.answer = b"+OK\r\n"
         self.log = io.StringIO()
-        self.promotion = Promotion(
+        self.promotion = TakeoverLoop(
             self.watch,  # type: ignore[arg-type]
             self.telling,  # type: ignore[arg-type]
             self.peers,  # type: ignore[arg-type]
             Log(to=self.log),
-            connect=lambda: Link("127.0.0.1", self.server.port, 5.0),
-            rules=lambda: Rules(force_s=0.3),
+            connect=lambda: ServerConnection("127.0.0.1", self.server.port, 5.0),
+            timeouts=lambda: Timeouts(force_s=0.3),
         )
 
     def running(self) -> Running:
         return Running(lambda stopping: self.promotion.run(stopping, lambda: None))
 
     def link(self, info: bytes) -> None:
-        self.promotion.note(self.watch.turn(Phase.SERVING, info=info))
+        self.promotion.on_poll(self.watch.turn(ServerPhase.SERVING, info=info))
 
     @property
     def told(self) -> bytes:
@@ -72,11 +72,11 @@ def replica() -> Replica:
 
 def test_an_election_first_then_without_votes(replica: Replica) -> None:
     others = (
-        Owner("3" * 40, Member(1, 0), 2, SlotSet.span(8, 9)),
-        Owner("4" * 40, Member(2, 0), 3, SlotSet.span(6, 7)),
+        SlotOwner("3" * 40, Member(1, 0), 2, SlotSet.span(8, 9)),
+        SlotOwner("4" * 40, Member(2, 0), 3, SlotSet.span(6, 7)),
     )
     mine = SlotSet.span(0, 5)
-    replica.telling.tale = replica_tale(owners=(Owner(ONE_ID, ONE, 1, mine), *others))
+    replica.telling.tale = replica_tale(owners=(SlotOwner(ONE_ID, ONE, 1, mine), *others))
     replica.link(LINKED)
     replica.tales = {ONE: primary_tale(slots=mine)}
     # Nothing is told of the other primaries: they may vote, and don't.
@@ -100,7 +100,7 @@ def test_no_election_where_nobody_can_vote(replica: Replica) -> None:
 
 def test_a_running_primary_is_left_to_the_servers(replica: Replica) -> None:
     replica.link(LINKED)
-    replica.tales = {ONE: primary_tale(server=Server.UP, held=False)}
+    replica.tales = {ONE: primary_tale(server=ProcessState.UP, held=False)}
     with replica.running():
         replica.link(BROKEN)
         eventually(lambda: replica.telling.missed)
@@ -128,7 +128,7 @@ def test_a_primary_that_tells_nothing_is_left_to_the_servers(replica: Replica) -
 def test_a_link_that_stands_asks_nobody(replica: Replica) -> None:
     replica.link(LINKED)
     with replica.running():
-        replica.promotion.hint(primary_tale())
+        replica.promotion.on_peer_status(primary_tale())
         eventually(lambda: not replica.promotion._hint.is_set())
     assert replica.peers.asked == []
 
@@ -138,10 +138,10 @@ def test_a_hint_has_it_asked_at_once_and_is_not_believed_by_itself(
 ) -> None:
     """The letter may be an old one, sent again by somebody."""
     monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.IDLE_INTERVAL_S", 3.0)
-    replica.watch.turn(Phase.SERVING, info=BROKEN)
-    replica.tales = {ONE: primary_tale(server=Server.UP, held=False)}
+    replica.watch.turn(ServerPhase.SERVING, info=BROKEN)
+    replica.tales = {ONE: primary_tale(server=ProcessState.UP, held=False)}
     with replica.running():
-        replica.promotion.hint(primary_tale())
+        replica.promotion.on_peer_status(primary_tale())
         eventually(lambda: replica.peers.asked, within_s=2.5)
     assert replica.told == b""
 
@@ -181,17 +181,17 @@ def test_a_server_that_is_slow_to_be_told_is_not_told_what_may_be_over(
     replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The primary's promise lasts for a moment only; meanwhile it may have been let start."""
-    monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.ACT_S", 0.2)
+    monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.MAX_STATUS_AGE_S", 0.2)
     slow = [True]
 
-    def must_not(_link: Link) -> bool:
+    def must_not(_link: ServerConnection) -> bool:
         if slow:
             slow.pop()
-            replica.tales = {ONE: primary_tale(server=Server.LOADING, held=False)}
+            replica.tales = {ONE: primary_tale(server=ProcessState.LOADING, held=False)}
             time.sleep(0.3)
         return False
 
-    monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.must_not_take_over", must_not)
+    monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.failover_disabled", must_not)
     replica.link(LINKED)
     replica.tales = {ONE: primary_tale()}
     with replica.running():

@@ -23,15 +23,15 @@ from tests.unit.agent.member_statuses import (
     snapshot,
     told,
 )
-from valkeyctl.agent.failover.cluster_startup import RULES
+from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
 from valkeyctl.agent.failover.cluster_takeover import FailoverOption, Promote, Stay, decide_takeover
-from valkeyctl.agent.member_status import MemberStatus, Owner, Server
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Role
 
-NOTHING = Data()
-VOTERS = (primary(live(), P1, server=Server.UP), primary(live(), P2, server=Server.UP))
+NOTHING = DataState()
+VOTERS = (primary(live(), P1, server=ProcessState.UP), primary(live(), P2, server=ProcessState.UP))
 ME = replica(live())
 DOWN = primary(NOTHING)
 
@@ -43,7 +43,7 @@ def verdict(
 
 
 def how(found: Promote | Stay) -> FailoverOption | None:
-    return found.how if isinstance(found, Promote) else None
+    return found.option if isinstance(found, Promote) else None
 
 
 def why(found: Promote | Stay) -> str:
@@ -52,7 +52,7 @@ def why(found: Promote | Stay) -> str:
 
 
 @pytest.mark.parametrize("left", [NOTHING, snapshot(400), log()], ids=str)
-def test_it_stands_in_at_once_by_an_election(left: Data) -> None:
+def test_it_stands_in_at_once_by_an_election(left: DataState) -> None:
     assert how(verdict(ME, primary(left), *VOTERS)) is FailoverOption.FORCE
 
 
@@ -64,8 +64,8 @@ def test_one_that_fell_behind_while_its_link_stood_leaves_it_to_its_primary_s_lo
 @pytest.mark.parametrize(
     ("primary_tale", "reason"),
     [
-        (primary(live(), server=Server.UP), "server is up"),
-        (primary(snapshot(), server=Server.LOADING), "server is loading"),
+        (primary(live(), server=ProcessState.UP), "server is up"),
+        (primary(snapshot(), server=ProcessState.LOADING), "server is loading"),
         (replace(DOWN, held=False), "may start at any moment"),
         (primary(log(full=True)), "restart from its disk (fsynced AOF)"),
         (primary(snapshot(970)), "restart from its disk (RDB)"),
@@ -84,7 +84,7 @@ def test_a_silent_primary_is_never_taken_over() -> None:
     ("me", "reason"),
     [
         (replica(NOTHING), "never completed a full sync"),
-        (replace(ME, server=Server.LOADING), "not a running replica"),
+        (replace(ME, server=ProcessState.LOADING), "not a running replica"),
         (promoted(ME), "not a running replica"),
         (replace(ME, primary_id=""), "owns no slots"),
         (replace(ME, owners=ME.owners[1:]), "owns no slots"),
@@ -105,8 +105,8 @@ def test_it_stands_in_where_only_its_shard_has_the_keys_of_its_first_slots() -> 
 
 def test_it_waits_for_the_votes_and_then_takes_over() -> None:
     assert how(verdict(ME, DOWN, *VOTERS)) is FailoverOption.FORCE
-    assert "waiting for the election" in why(verdict(ME, DOWN, *VOTERS, forced_s=RULES.force_s - 0.1))
-    assert how(verdict(ME, DOWN, *VOTERS, forced_s=RULES.force_s)) is FailoverOption.TAKEOVER
+    assert "waiting for the election" in why(verdict(ME, DOWN, *VOTERS, forced_s=DEFAULT_TIMEOUTS.force_s - 0.1))
+    assert how(verdict(ME, DOWN, *VOTERS, forced_s=DEFAULT_TIMEOUTS.force_s)) is FailoverOption.TAKEOVER
 
 
 @pytest.mark.parametrize(
@@ -115,10 +115,10 @@ def test_it_waits_for_the_votes_and_then_takes_over() -> None:
         (VOTERS, FailoverOption.FORCE),
         (VOTERS[:1], FailoverOption.FORCE),
         ((), FailoverOption.FORCE),
-        ((VOTERS[0], replace(VOTERS[1], server=Server.DOWN)), FailoverOption.TAKEOVER),
-        ((replace(VOTERS[1], server=Server.DOWN),), FailoverOption.TAKEOVER),
-        ((VOTERS[0], replace(VOTERS[1], server=Server.LOADING)), FailoverOption.FORCE),
-        ((VOTERS[0], MemberStatus(P2, server=Server.UP, node_id="x" * 40)), FailoverOption.TAKEOVER),
+        ((VOTERS[0], replace(VOTERS[1], server=ProcessState.DOWN)), FailoverOption.TAKEOVER),
+        ((replace(VOTERS[1], server=ProcessState.DOWN),), FailoverOption.TAKEOVER),
+        ((VOTERS[0], replace(VOTERS[1], server=ProcessState.LOADING)), FailoverOption.FORCE),
+        ((VOTERS[0], MemberStatus(P2, server=ProcessState.UP, node_id="x" * 40)), FailoverOption.TAKEOVER),
     ],
 )
 def test_no_election_is_tried_where_most_primaries_are_known_to_be_down(
@@ -142,14 +142,14 @@ def test_nobody_stands_in_where_another_owns_the_slots_by_now() -> None:
     ids=["more slots", "newer epoch", "slots moved"],
 )
 def test_with_an_old_picture_of_the_slots_only_votes_count(others: tuple[MemberStatus, ...]) -> None:
-    dead = tuple(replace(tale, server=Server.DOWN) for tale in others)
+    dead = tuple(replace(tale, server=ProcessState.DOWN) for tale in others)
     assert how(verdict(ME, *dead)) is FailoverOption.FORCE
-    assert "TAKEOVER is unsafe" in why(verdict(ME, *others, forced_s=RULES.force_s))
-    assert how(verdict(ME, *others, forced_s=RULES.again_s)) is FailoverOption.FORCE
+    assert "TAKEOVER is unsafe" in why(verdict(ME, *others, forced_s=DEFAULT_TIMEOUTS.force_s))
+    assert how(verdict(ME, *others, forced_s=DEFAULT_TIMEOUTS.retry_s)) is FailoverOption.FORCE
 
 
 def test_a_primary_that_came_back_as_another_node_is_stood_in_for_whatever_that_is() -> None:
-    for server in Server:
+    for server in ProcessState:
         assert how(verdict(ME, MemberStatus(P0, server=server, node_id="x" * 40), *VOTERS)) is FailoverOption.FORCE
     assert how(verdict(replica(snapshot(1), synced=None), MemberStatus(P0), *VOTERS)) is FailoverOption.FORCE
 
@@ -186,9 +186,11 @@ def test_of_several_replicas_the_best_stands_in_and_only_that(first: MemberStatu
 def test_a_better_copy_whose_server_is_down_is_waited_for() -> None:
     me = replica(snapshot(500), synced=None, replicas=BOTH)
     left = primary(NOTHING, replicas=BOTH)
-    better = replica(snapshot(501), R0B, synced=None, server=Server.DOWN, replicas=BOTH)
-    assert "s0-2 is a better candidate" in why(verdict(me, left, better, *VOTERS, down_s=RULES.stuck_s - 0.1))
-    late = verdict(me, left, better, *VOTERS, down_s=RULES.stuck_s)
+    better = replica(snapshot(501), R0B, synced=None, server=ProcessState.DOWN, replicas=BOTH)
+    assert "s0-2 is a better candidate" in why(
+        verdict(me, left, better, *VOTERS, down_s=DEFAULT_TIMEOUTS.stuck_s - 0.1)
+    )
+    late = verdict(me, left, better, *VOTERS, down_s=DEFAULT_TIMEOUTS.stuck_s)
     assert isinstance(late, Promote)
     assert late.warning
     assert "s0-2" in late.why
@@ -203,7 +205,9 @@ def test_a_better_copy_that_is_not_ahead_of_the_primary_is_no_rival() -> None:
     )
 
 
-@pytest.mark.parametrize(("synced", "silence_s"), [(True, RULES.silent_s), (False, RULES.absent_s)])
+@pytest.mark.parametrize(
+    ("synced", "silence_s"), [(True, DEFAULT_TIMEOUTS.silent_s), (False, DEFAULT_TIMEOUTS.absent_s)]
+)
 def test_a_silent_replica_is_waited_for_as_long_as_it_may_have_more(*, synced: bool, silence_s: float) -> None:
     me = replica(live(), synced=synced, replicas=BOTH)
     left = primary(NOTHING, replicas=BOTH)
@@ -219,8 +223,8 @@ def test_a_replica_that_follows_another_is_no_rival() -> None:
 
 
 def test_old_owners_told_by_old_tables_stop_nothing() -> None:
-    old = replace(VOTERS[0], owners=(Owner("x" * 40, None, 0, LAYOUT[0]),))
-    assert how(verdict(ME, DOWN, old, VOTERS[1], forced_s=RULES.force_s)) is FailoverOption.TAKEOVER
+    old = replace(VOTERS[0], owners=(SlotOwner("x" * 40, None, 0, LAYOUT[0]),))
+    assert how(verdict(ME, DOWN, old, VOTERS[1], forced_s=DEFAULT_TIMEOUTS.force_s)) is FailoverOption.TAKEOVER
 
 
 def test_lines_for_the_log() -> None:
@@ -230,12 +234,18 @@ def test_lines_for_the_log() -> None:
 
 @pytest.mark.parametrize(
     ("data", "server"),
-    [(Data(Kind.UNKNOWN), Server.LOADING), (live(5000), Server.LOADING), (live(5000), Server.DOWN)],
+    [
+        (DataState(DataKind.UNKNOWN), ProcessState.LOADING),
+        (live(5000), ProcessState.LOADING),
+        (live(5000), ProcessState.DOWN),
+    ],
     ids=["never told", "busy", "frozen"],
 )
-@pytest.mark.parametrize(("synced", "silence_s"), [(True, RULES.silent_s), (False, RULES.absent_s)])
+@pytest.mark.parametrize(
+    ("synced", "silence_s"), [(True, DEFAULT_TIMEOUTS.silent_s), (False, DEFAULT_TIMEOUTS.absent_s)]
+)
 def test_a_replica_whose_server_does_not_answer_is_waited_for_like_a_silent_one(
-    data: Data, server: Server, silence_s: float, *, synced: bool
+    data: DataState, server: ProcessState, silence_s: float, *, synced: bool
 ) -> None:
     """It may have more in its memory, and it can't be had now; nothing of that is on its disk."""
     me = replica(live(), synced=synced, replicas=BOTH)
@@ -248,4 +258,4 @@ def test_a_replica_whose_server_does_not_answer_is_waited_for_like_a_silent_one(
 
 
 def test_nobody_stands_in_with_data_of_which_nothing_is_known() -> None:
-    assert "local data is unknown" in why(verdict(replica(Data(Kind.UNKNOWN)), DOWN, *VOTERS))
+    assert "local data is unknown" in why(verdict(replica(DataState(DataKind.UNKNOWN)), DOWN, *VOTERS))

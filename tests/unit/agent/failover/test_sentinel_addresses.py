@@ -56,8 +56,8 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
 
 
 def heard(places: SentinelAddresses, port: int) -> list[str]:
-    found = sentinel_client.ask([Address(host, port) for host in HOSTS], "any", [b"secret"], places, timeout_s=5)
-    return [word.sentinel.host for word in found.words]
+    found = sentinel_client.query_all([Address(host, port) for host in HOSTS], "any", [b"secret"], places, timeout_s=5)
+    return [word.sentinel.host for word in found.replies]
 
 
 def test_they_are_heard_while_dns_is_away(dns: dict[str, str]) -> None:

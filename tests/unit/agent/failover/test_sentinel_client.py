@@ -19,25 +19,25 @@ def word(number: int, named: Address | None, epoch: int = 1, *, failing_over: bo
 
 
 def test_the_newest_configuration_counts() -> None:
-    assert SentinelQuorum((word(0, OLD, 1), word(1, OLD, 1), word(2, NEW, 2)), 3).named == NEW
+    assert SentinelQuorum((word(0, OLD, 1), word(1, OLD, 1), word(2, NEW, 2)), 3).primary == NEW
 
 
 def test_two_of_the_same_age_that_differ_name_nobody() -> None:
-    assert SentinelQuorum((word(0, OLD), word(1, NEW)), 3).named is None
+    assert SentinelQuorum((word(0, OLD), word(1, NEW)), 3).primary is None
 
 
 def test_who_leads_a_failover_names_the_former_one_until_it_is_done() -> None:
-    assert SentinelQuorum((word(0, OLD, 2, failing_over=True), word(1, NEW, 2)), 3).named == NEW
-    assert SentinelQuorum((word(0, OLD, 2, failing_over=True), word(1, OLD, 1)), 3).named == OLD
+    assert SentinelQuorum((word(0, OLD, 2, failing_over=True), word(1, NEW, 2)), 3).primary == NEW
+    assert SentinelQuorum((word(0, OLD, 2, failing_over=True), word(1, OLD, 1)), 3).primary == OLD
 
 
 def test_it_is_sure_when_so_many_know_the_name_that_no_other_majority_exists() -> None:
-    assert SentinelQuorum((word(0, OLD), word(1, OLD)), 3).is_sure
-    assert not SentinelQuorum((word(0, OLD), word(1, None)), 3).is_sure
-    assert not SentinelQuorum((word(0, OLD), word(1, OLD)), 5).is_sure
-    assert SentinelQuorum((word(0, OLD), word(1, OLD))).is_sure  # as many as they know of themselves
-    assert not SentinelQuorum((word(0, OLD),)).is_sure
-    assert not SentinelQuorum((), 3).is_sure
+    assert SentinelQuorum((word(0, OLD), word(1, OLD)), 3).has_majority
+    assert not SentinelQuorum((word(0, OLD), word(1, None)), 3).has_majority
+    assert not SentinelQuorum((word(0, OLD), word(1, OLD)), 5).has_majority
+    assert SentinelQuorum((word(0, OLD), word(1, OLD))).has_majority  # as many as they know of themselves
+    assert not SentinelQuorum((word(0, OLD),)).has_majority
+    assert not SentinelQuorum((), 3).has_majority
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def test_who_leads_a_failover_names_the_new_one_as_soon_as_it_has_the_epoch(
     server = "port 6379 runid x last-ping-reply 10 last-ok-ping-reply 10 flags"
     told = f"ip old {server} master,failover_in_progress failover-state {state} config-epoch {epoch}"
     replies = [b"a" * 40, told.encode().split(), [f"ip new {server} slave,promoted".encode().split()], []]
-    link = SimpleNamespace(ask=lambda *_commands: replies)
+    link = SimpleNamespace(execute=lambda *_commands: replies)
     monkeypatch.setattr(sentinel_client, "connect", lambda *_where: nullcontext(link))
-    found = sentinel_client.ask([Address("sentinel-0")], "any", [b"secret"], SentinelAddresses())
-    assert (found.epoch, found.named) == (epoch, named)
+    found = sentinel_client.query_all([Address("sentinel-0")], "any", [b"secret"], SentinelAddresses())
+    assert (found.epoch, found.primary) == (epoch, named)

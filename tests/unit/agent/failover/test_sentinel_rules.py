@@ -21,12 +21,12 @@ from tests.unit.agent.replication_statuses import (
     primary,
     replica,
 )
-from valkeyctl.agent.failover.base import StartAs, Told, Wait
-from valkeyctl.agent.failover.cluster_startup import RULES
+from valkeyctl.agent.failover.base import PeerStatuses, StartAs, Wait
+from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel_rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
-from valkeyctl.agent.member_status import MemberStatus, Server
-from valkeyctl.dataplane.candidates import Data, Kind
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.view import Role
 
@@ -52,7 +52,7 @@ SAY = {
     "they fail over": (council("me", failing_over=True), ME),
 }
 DATA = {"nothing": NOTHING, "snapshot": SNAPSHOT, "log": LOG, "full log": FULL_LOG}
-TELL: dict[str, Told] = {
+TELL: dict[str, PeerStatuses] = {
     "two in sync": {SECOND: replica(SECOND), THIRD: replica(THIRD)},
     "one in sync, one silent": {SECOND: replica(SECOND)},
     "two empty": {SECOND: empty(SECOND), THIRD: empty(THIRD)},
@@ -94,7 +94,7 @@ def test_every_combination(say: str, data: str, tell: str, volumes: str) -> None
     others_primary = tell in ("a primary", "two primaries")
     ahead = (tell, data) in AHEAD
     if names_me and not others_primary and not ahead:
-        assert at_last == StartAs(at_last.why, writable=True, warning=at_last.warning)
+        assert at_last == StartAs(at_last.reason, writable=True, warning=at_last.warning)
         silent = len(TELL[tell]) < 2
         assert isinstance(at_once, Wait if silent else StartAs)
         assert at_last.warning is silent
@@ -106,11 +106,11 @@ def test_every_combination(say: str, data: str, tell: str, volumes: str) -> None
         assert isinstance(at_once, Wait) is ((tell, data) in NAMED_FIRST), "it starts first, where nobody else runs"
     if names_me and (others_primary or ahead):
         assert isinstance(at_once, Wait), "its server stays down, so that the Sentinels fail over"
-        assert at_last.follow is None
+        assert at_last.replica_of is None
         assert at_last.warning
     if say in ("one names me", "one names another", "a stranger", "none knows the name", "none answers"):
         expected: Member | None = {"a primary": SECOND, "one that follows a silent one": THIRD}.get(tell)
-        assert at_last.follow == expected
+        assert at_last.replica_of == expected
 
 
 def test_nobody_is_asked_before_the_dataset_was_formed() -> None:
@@ -121,12 +121,12 @@ def test_nobody_is_asked_before_the_dataset_was_formed() -> None:
 
 
 def test_one_with_its_log_waits_less_for_those_that_are_silent() -> None:
-    assert judged("all name me", "log", "one empty, one silent", RULES.log_s) == StartAs(
+    assert judged("all name me", "log", "one empty, one silent", DEFAULT_TIMEOUTS.with_aof_s) == StartAs(
         "the Sentinels report this member as the primary, and no peer reports newer data; no status from s0-1",
         writable=True,
         warning=True,
     )
-    assert isinstance(judged("all name me", "nothing", "one empty, one silent", RULES.log_s), Wait)
+    assert isinstance(judged("all name me", "nothing", "one empty, one silent", DEFAULT_TIMEOUTS.with_aof_s), Wait)
 
 
 def test_one_that_has_all_lets_a_failover_happen_that_is_about_to_begin() -> None:
@@ -167,28 +167,28 @@ def test_one_that_is_back_long_after_the_sentinels_found_nobody_runs_at_once() -
 def test_silent_members_are_waited_for_as_long_as_the_sentinels_may_need() -> None:
     """One of them may run with all the data, beside an agent that is mute."""
     found, named = SAY["all name me"]
-    alone = StartupState(down(data=NOTHING), {}, found, named, ALL, waited_s=RULES.absent_s)
+    alone = StartupState(down(data=NOTHING), {}, found, named, ALL, waited_s=DEFAULT_TIMEOUTS.absent_s)
     assert isinstance(start_as(alone), StartAs)
     assert isinstance(start_as(replace(alone, down_after_s=30.0)), Wait)
 
 
 def test_one_whose_volume_is_lost_waits_for_those_that_may_have_everything() -> None:
     found, named = SAY["all name me"]
-    alone = StartupState(down(data=NOTHING), {}, found, named, ALL, persistent=True, waited_s=RULES.stuck_s)
+    alone = StartupState(down(data=NOTHING), {}, found, named, ALL, persistent=True, waited_s=DEFAULT_TIMEOUTS.stuck_s)
     assert isinstance(start_as(alone), Wait)
     assert start_as(replace(alone, persistent=False)).writable, "without volumes nobody has more"
     assert isinstance(start_as(replace(alone, peers={SECOND: empty(SECOND), THIRD: empty(THIRD)})), StartAs)
 
 
 def test_one_that_runs_and_loads_is_waited_for_longer_than_one_that_is_down() -> None:
-    at = RULES.stuck_s
+    at = DEFAULT_TIMEOUTS.stuck_s
     assert isinstance(judged("all name me", "nothing", "two in sync", at), Wait)
     assert isinstance(judged("all name me", "nothing", "two with old snapshots", at), StartAs)
 
 
 def test_one_that_is_about_to_stop_isn_t_waited_for() -> None:
     found, named = SAY["all name me"]
-    leaving = {SECOND: replace(replica(SECOND), wants_to_stop=True), THIRD: empty(THIRD)}
+    leaving = {SECOND: replace(replica(SECOND), stopping=True), THIRD: empty(THIRD)}
     verdict = start_as(StartupState(down(), leaving, found, named, ALL))
     assert isinstance(verdict, StartAs)
     assert verdict.writable
@@ -208,10 +208,10 @@ def test_a_replica_waits_for_a_primary_that_is_about_to_start() -> None:
     """With a log each, the primary has what its replicas hadn't heard yet."""
     held = down(SECOND, LOG)
     assert isinstance(follows(held), Wait)
-    assert isinstance(follows(held, RULES.log_s), Wait)
-    assert isinstance(follows(held, RULES.absent_s), Wait), "its container may be started again late"
-    assert follows(held, RULES.stuck_s) == STARTS
-    assert follows(replace(held, wants_to_stop=True)) == STARTS
+    assert isinstance(follows(held, DEFAULT_TIMEOUTS.with_aof_s), Wait)
+    assert isinstance(follows(held, DEFAULT_TIMEOUTS.absent_s), Wait), "its container may be started again late"
+    assert follows(held, DEFAULT_TIMEOUTS.stuck_s) == STARTS
+    assert follows(replace(held, stopping=True)) == STARTS
     assert follows(down(SECOND, NOTHING)) == STARTS
 
 
@@ -220,7 +220,7 @@ def test_a_replica_waits_until_the_sentinels_see_that_the_primary_is_back() -> N
     assert follows(primary(SECOND)) == STARTS
     assert isinstance(follows(primary(SECOND), down=True), Wait)
     assert isinstance(follows(primary(SECOND), failing_over=True), Wait)
-    assert follows(primary(SECOND), RULES.absent_s, down=True) == STARTS
+    assert follows(primary(SECOND), DEFAULT_TIMEOUTS.absent_s, down=True) == STARTS
 
 
 def test_a_replica_waits_for_a_primary_that_is_silent() -> None:
@@ -236,7 +236,7 @@ def test_a_replica_waits_for_a_primary_that_is_silent() -> None:
         pytest.param(down(SECOND, LOG), False, id="its disk has newer data"),
         pytest.param(down(SECOND, NOTHING), True, id="empty"),
         pytest.param(primary(SECOND), False, id="it runs, and the Sentinels are late"),
-        pytest.param(MemberStatus(SECOND, Server.LOADING, data=LOG, role=Role.REPLICA), False, id="it loads"),
+        pytest.param(MemberStatus(SECOND, ProcessState.LOADING, data=LOG, role=Role.REPLICA), False, id="it loads"),
     ],
 )
 def test_a_replica_asks_for_a_failover_only_from_a_primary_that_has_nothing_newer(
@@ -256,32 +256,40 @@ def test_a_replica_that_was_in_sync_to_the_end_may_ask_for_one() -> None:
     assert may_replace(StartupState(me, {SECOND: down(SECOND, LOG)}, found, named, ALL))
 
 
-def from_disk(member: Member, data: Data) -> MemberStatus:
+def from_disk(member: Member, data: DataState) -> MemberStatus:
     """A replica that has started, and reached nobody since."""
-    return MemberStatus(member, Server.UP, data=data, role=Role.REPLICA)
+    return MemberStatus(member, ProcessState.UP, data=data, role=Role.REPLICA)
 
 
-OLDER, NEWER = Data(Kind.LOG, written_at=1.0), Data(Kind.LOG, written_at=9.0)
+OLDER, NEWER = DataState(DataKind.AOF, written_at=1.0), DataState(DataKind.AOF, written_at=9.0)
 FOUR_MORE = tuple(Member(0, ordinal) for ordinal in range(5))
 
 
 @pytest.mark.parametrize(
     ("data", "told", "declared", "waits_s"),
     [
-        pytest.param(OLDER, {}, ALL, RULES.stuck_s, id="alone"),
+        pytest.param(OLDER, {}, ALL, DEFAULT_TIMEOUTS.stuck_s, id="alone"),
         pytest.param(OLDER, {THIRD: empty(THIRD)}, ALL, 0.0, id="most are there, and none has more"),
-        pytest.param(OLDER, {THIRD: empty(THIRD)}, FOUR_MORE, RULES.stuck_s, id="two of five"),
-        pytest.param(OLDER, {THIRD: down(THIRD, NEWER)}, ALL, RULES.stuck_s, id="one that is to start has more"),
-        pytest.param(OLDER, {THIRD: from_disk(THIRD, NEWER)}, ALL, RULES.alive_s, id="one that runs has more"),
+        pytest.param(OLDER, {THIRD: empty(THIRD)}, FOUR_MORE, DEFAULT_TIMEOUTS.stuck_s, id="two of five"),
+        pytest.param(
+            OLDER, {THIRD: down(THIRD, NEWER)}, ALL, DEFAULT_TIMEOUTS.stuck_s, id="one that is to start has more"
+        ),
+        pytest.param(
+            OLDER, {THIRD: from_disk(THIRD, NEWER)}, ALL, DEFAULT_TIMEOUTS.alive_s, id="one that runs has more"
+        ),
         pytest.param(NEWER, {THIRD: from_disk(THIRD, OLDER)}, ALL, 0.0, id="it has the most"),
-        pytest.param(NOTHING, {THIRD: empty(THIRD)}, ALL, RULES.alive_s, id="empty, and a volume is missing"),
+        pytest.param(
+            NOTHING, {THIRD: empty(THIRD)}, ALL, DEFAULT_TIMEOUTS.alive_s, id="empty, and a volume is missing"
+        ),
         pytest.param(NOTHING, {SECOND: down(SECOND, NOTHING), THIRD: empty(THIRD)}, ALL, 0.0, id="all are empty"),
-        pytest.param(OLDER, {SECOND: down(SECOND, OLDER)}, ALL, RULES.stuck_s, id="the primary's server can't start"),
-        pytest.param(OLDER, {SECOND: from_disk(SECOND, OLDER)}, ALL, RULES.alive_s, id="the primary loads"),
+        pytest.param(
+            OLDER, {SECOND: down(SECOND, OLDER)}, ALL, DEFAULT_TIMEOUTS.stuck_s, id="the primary's server can't start"
+        ),
+        pytest.param(OLDER, {SECOND: from_disk(SECOND, OLDER)}, ALL, DEFAULT_TIMEOUTS.alive_s, id="the primary loads"),
     ],
 )
 def test_a_replica_with_what_its_disk_had_isn_t_promoted_before_those_that_may_have_more(
-    data: Data, told: Told, declared: Collection[Member], waits_s: float
+    data: DataState, told: PeerStatuses, declared: Collection[Member], waits_s: float
 ) -> None:
     found, named = SAY["all name another"]
     at = StartupState(from_disk(ME, data), told, found, named, declared, persistent=True)
@@ -291,7 +299,7 @@ def test_a_replica_with_what_its_disk_had_isn_t_promoted_before_those_that_may_h
 
 def test_without_volumes_nobody_has_more_who_comes_back() -> None:
     found, named = SAY["all name another"]
-    at = StartupState(from_disk(ME, NOTHING), {}, found, named, ALL, waited_s=RULES.absent_s)
+    at = StartupState(from_disk(ME, NOTHING), {}, found, named, ALL, waited_s=DEFAULT_TIMEOUTS.absent_s)
     assert may_replace(at)
     for told in ({}, {THIRD: empty(THIRD)}):
         assert not may_replace(replace(at, peers=told, waited_s=0.0)), "who is silent may run, with all the data"
@@ -300,23 +308,23 @@ def test_without_volumes_nobody_has_more_who_comes_back() -> None:
 def test_a_replica_whose_copy_was_under_way_is_known_to_be_old() -> None:
     found, named = SAY["all name another"]
     me = replace(from_disk(ME, OLDER), synced=False)
-    at = StartupState(me, {THIRD: empty(THIRD)}, found, named, ALL, persistent=True, waited_s=RULES.stuck_s)
+    at = StartupState(me, {THIRD: empty(THIRD)}, found, named, ALL, persistent=True, waited_s=DEFAULT_TIMEOUTS.stuck_s)
     assert not may_replace(at)
-    assert may_replace(replace(at, waited_s=RULES.alive_s))
+    assert may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.alive_s))
 
 
 @pytest.mark.parametrize("leaves", [False, True])
-@pytest.mark.parametrize("has", [NOTHING, Data(Kind.LIVE, "b" * 40, 10)])
+@pytest.mark.parametrize("has", [NOTHING, DataState(DataKind.IN_MEMORY, "b" * 40, 10)])
 def test_a_replica_without_a_whole_copy_gives_way_for_long_to_a_primary_that_has_everything(
-    has: Data,
+    has: DataState,
     leaves: bool,  # noqa: FBT001
 ) -> None:
     """Its container ended again and again, or its Pod was replaced, and it came back as the replica of an empty one."""
     found, named = SAY["all name another"]
-    told = {SECOND: replace(down(SECOND, LOG), wants_to_stop=leaves)}
+    told = {SECOND: replace(down(SECOND, LOG), stopping=leaves)}
     at = StartupState(replace(from_disk(ME, has), synced=False), told, found, named, (ME, SECOND))
-    assert not may_replace(replace(at, waited_s=RULES.alive_s - 0.1))
-    assert may_replace(replace(at, waited_s=RULES.alive_s))
+    assert not may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.alive_s - 0.1))
+    assert may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.alive_s))
 
 
 @pytest.mark.parametrize(
@@ -329,14 +337,14 @@ def test_a_replica_without_a_whole_copy_gives_way_for_long_to_a_primary_that_has
         (False, {SECOND: down(SECOND, LOG)}, "they fail over"),
     ],
 )
-def test_a_failover_is_hopeless_while_nobody_runs_and_all_say_so(stuck: bool, told: Told, say: str) -> None:  # noqa: FBT001
+def test_a_failover_is_hopeless_while_nobody_runs_and_all_say_so(stuck: bool, told: PeerStatuses, say: str) -> None:  # noqa: FBT001
     found, named = SAY[say]
     assert is_failover_stuck(StartupState(down(data=LOG), told, found, named, ALL)) is stuck
 
 
 def test_a_running_server_that_follows_nobody_is_judged_by_what_it_loaded() -> None:
     found, named = SAY["all name me"]
-    me = replace(empty(ME), data=Data(Kind.SNAPSHOT, SNAPSHOT.replication_id, 500, 1.0))
+    me = replace(empty(ME), data=DataState(DataKind.RDB, SNAPSHOT.replication_id, 500, 1.0))
     verdict = start_as(StartupState(me, TELL["two with old snapshots"], found, named, ALL))
     assert isinstance(verdict, StartAs)
     assert verdict.writable

@@ -8,7 +8,7 @@ from typing import cast
 
 import pytest
 
-from valkeyctl.agent.client import Command, ErrorReply, Link
+from valkeyctl.agent.client import Command, ReplyError, ServerConnection
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.sentinel_client import (
@@ -39,10 +39,10 @@ class Sentinels:
     clock: float = 100.0
     told: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
 
-    def signed_in(self, at: Address) -> Link:
+    def signed_in(self, at: Address) -> ServerConnection:
         if self.away:
             raise ConnectionRefusedError("nobody is there")
-        return cast("Link", _Line(self, at.host))
+        return cast("ServerConnection", _Line(self, at.host))
 
     def time(self) -> float:
         return self.clock
@@ -53,9 +53,9 @@ class _Line:
     sentinels: Sentinels
     host: str
 
-    def ask(self, *commands: Command) -> list[ErrorReply | bytes]:
+    def execute(self, *commands: Command) -> list[ReplyError | bytes]:
         self.sentinels.told += [(self.host, " ".join(map(str, command))) for command in commands]
-        return [ErrorReply(self.sentinels.refusal) if self.sentinels.refusal else b"OK" for _ in commands]
+        return [ReplyError(self.sentinels.refusal) if self.sentinels.refusal else b"OK" for _ in commands]
 
     def __enter__(self) -> _Line:
         return self
@@ -82,10 +82,10 @@ def test_one_that_stays_hopeless_is_given_up_and_its_timeout_set_back(sentinels:
         (True, STUCK_AFTER_S / 2),
         (True, STUCK_AFTER_S / 2),
     ):
-        told.end(NAME, council(failing_over=True), DECLARED_MS, stuck=stuck)
+        told.abort_if_stuck(NAME, council(failing_over=True), DECLARED_MS, stuck=stuck)
         assert sentinels.told == []
         sentinels.clock += seconds
-    told.end(NAME, council(failing_over=True), DECLARED_MS, stuck=True)
+    told.abort_if_stuck(NAME, council(failing_over=True), DECLARED_MS, stuck=True)
     assert sentinels.told == [
         ("s2", f"SENTINEL SET {NAME} failover-timeout {sentinel_client.ABORT_TIMEOUT_MS}"),
         ("s2", f"SENTINEL SET {NAME} failover-timeout {DECLARED_MS}"),
@@ -98,24 +98,24 @@ def _nothing(_told: StuckFailovers) -> None: ...
 @pytest.mark.parametrize(
     ("between", "found"),
     [
-        pytest.param(_nothing, council(failing_over=True, agreed=True), id="they fail over"),
+        pytest.param(_nothing, council(failing_over=True, objectively_down=True), id="they fail over"),
         pytest.param(_nothing, council(), id="it isn't down any more"),
-        pytest.param(StuckFailovers.forget, council(agreed=True), id="there was a primary"),
+        pytest.param(StuckFailovers.reset, council(objectively_down=True), id="there was a primary"),
     ],
 )
 def test_one_that_is_overdue_is_asked_for_once(
     sentinels: Sentinels, between: Callable[[StuckFailovers], None], found: SentinelQuorum
 ) -> None:
     told = made(sentinels)
-    told.begin(NAME, council(agreed=True), lambda: True)
+    told.start_if_overdue(NAME, council(objectively_down=True), lambda: True)
     between(told)
     sentinels.clock += OVERDUE_S
-    told.begin(NAME, found, lambda: True)
+    told.start_if_overdue(NAME, found, lambda: True)
     assert sentinels.told == [], "the time begins anew"
-    told.begin(NAME, council(agreed=True), lambda: True)
+    told.start_if_overdue(NAME, council(objectively_down=True), lambda: True)
     sentinels.clock += OVERDUE_S
-    told.begin(NAME, council(agreed=True), lambda: True)
-    told.begin(NAME, council(agreed=True), lambda: True)
+    told.start_if_overdue(NAME, council(objectively_down=True), lambda: True)
+    told.start_if_overdue(NAME, council(objectively_down=True), lambda: True)
     assert sentinels.told == [("s2", f"SENTINEL FAILOVER {NAME}")]
 
 
@@ -127,7 +127,7 @@ def test_a_sentinel_that_refuses_or_is_away_is_told_again_later(
     for name, value in trouble.items():
         setattr(sentinels, name, value)
     for _ in range(4):
-        told.begin(NAME, council(agreed=True), lambda: True)
+        told.start_if_overdue(NAME, council(objectively_down=True), lambda: True)
         sentinels.clock += OVERDUE_S
     assert len(sentinels.told) == (0 if sentinels.away else 2)
 
@@ -135,7 +135,7 @@ def test_a_sentinel_that_refuses_or_is_away_is_told_again_later(
 def test_whoever_asks_for_one_is_asked_whether_it_may(sentinels: Sentinels) -> None:
     told = made(sentinels)
     for may in (False, True):
-        told.begin(NAME, council(agreed=True), lambda: pytest.fail("too early"))
+        told.start_if_overdue(NAME, council(objectively_down=True), lambda: pytest.fail("too early"))
         sentinels.clock += OVERDUE_S
-        told.begin(NAME, council(agreed=True), lambda may=may: may)
+        told.start_if_overdue(NAME, council(objectively_down=True), lambda may=may: may)
         assert len(sentinels.told) == int(may)

@@ -11,8 +11,8 @@ import pytest
 from tests.unit.agent.fakes import PlayedWatch, place
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import Log
-from valkeyctl.agent.failover.cluster_takeover import Upstream
-from valkeyctl.agent.monitor import Phase, ServerState
+from valkeyctl.agent.failover.cluster_takeover import UpstreamVerifier
+from valkeyctl.agent.monitor import ServerPhase, ServerState
 
 ME, PRIMARY, OTHER = "a" * 40, "b" * 40, "c" * 40
 AS_REPLICA = f"""\
@@ -31,14 +31,14 @@ class Server:
         self._node_id = node_id
         self.signs_in_with: str | bytes = b"secret"
 
-    def ask(self, command: tuple[str | bytes, ...]) -> list[bytes]:
+    def execute(self, command: tuple[str | bytes, ...]) -> list[bytes]:
         if command[:3] == ("CONFIG", "SET", "primaryauth"):
             self.signs_in_with = command[3]
             return [b"OK"]
         assert command == ("CLUSTER", "MYID")
         return [self._node_id.encode()]
 
-    def gone(self) -> bool:
+    def is_closed(self) -> bool:
         return False
 
     def close(self) -> None:
@@ -75,12 +75,12 @@ def test_it_copies_nobody_until_its_primary_is_seen(
 
     environment = place(tmp_path)
     kept = AppliedConfig(environment.run)
-    kept.begin(environment.config, environment.secret)
-    kept.keep_apart(apart=not apart)
-    upstream = Upstream(kept, PlayedWatch(), connect, lambda: connect("", 0), Log(to=io.StringIO()))  # type: ignore[arg-type]
-    upstream.judge(table)
-    assert kept.is_apart == apart
-    assert (kept.signs_in_with == b"secret") is not apart
+    kept.initialize(environment.config, environment.secret)
+    kept.set_isolated(isolated=not apart)
+    upstream = UpstreamVerifier(kept, PlayedWatch(), connect, lambda: connect("", 0), Log(to=io.StringIO()))  # type: ignore[arg-type]
+    upstream.check_before_start(table)
+    assert kept.is_isolated == apart
+    assert (kept.primary_auth == b"secret") is not apart
 
 
 @pytest.mark.parametrize(
@@ -109,11 +109,11 @@ def test_one_that_runs_copies_nobody_once_its_primary_is_lost(
 
     environment = place(tmp_path)
     kept = AppliedConfig(environment.run)
-    kept.begin(environment.config, environment.secret)
+    kept.initialize(environment.config, environment.secret)
     own = Server(ME)
     info = f"role:slave\r\nmaster_host:10.0.0.2\r\nmaster_port:6379\r\nmaster_link_status:{link}\r\n"
     nodes = AS_REPLICA.replace("two master", f"two {flags}")
-    watch = PlayedWatch(ServerState(1, Phase.SERVING, 0.0, 0.0, nodes=nodes.encode(), info=info.encode()))
+    watch = PlayedWatch(ServerState(1, ServerPhase.SERVING, 0.0, 0.0, nodes=nodes.encode(), info=info.encode()))
     room = iter([own])  # for one connection: clients whose primary is lost take the rest
 
     def own_server() -> Server:
@@ -121,12 +121,12 @@ def test_one_that_runs_copies_nobody_once_its_primary_is_lost(
             return one
         raise PermissionError("max number of clients reached")
 
-    upstream = Upstream(kept, watch, connect, own_server, Log(to=io.StringIO()))  # type: ignore[arg-type]
-    upstream.look()
-    assert kept.is_apart == apart
+    upstream = UpstreamVerifier(kept, watch, connect, own_server, Log(to=io.StringIO()))  # type: ignore[arg-type]
+    upstream.check()
+    assert kept.is_isolated == apart
     assert (own.signs_in_with == b"secret") is not apart
 
     found["there"] = PRIMARY
-    upstream.look()
-    assert not kept.is_apart
+    upstream.check()
+    assert not kept.is_isolated
     assert own.signs_in_with == b"secret"

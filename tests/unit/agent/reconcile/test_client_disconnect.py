@@ -38,7 +38,7 @@ class Here:
     def __exit__(self, *_: object) -> None:
         pass
 
-    def ask(self, *commands: Command) -> list[Reply]:
+    def execute(self, *commands: Command) -> list[Reply]:
         if self.refuses:
             raise ConnectionResetError
         self.ended += [str(command[3]) for command in commands if command[1] == "KILL"]

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S01, S10, S11, S20, SPEC, change, change_peers, formed
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.monitor import Phase, ServerState
+from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.reconcile.health import (
     DEBOUNCE_S,
     MAX_BACKOFF_S,
@@ -111,7 +111,7 @@ NODES = f"""{"a" * 40} 10.0.0.1:6379@16379,t-s0-0.headless.test.svc myself,maste
 """
 
 
-def state(nodes: str = NODES, phase: Phase = Phase.SERVING) -> ServerState:
+def state(nodes: str = NODES, phase: ServerPhase = ServerPhase.SERVING) -> ServerState:
     cluster = b"cluster_state:ok\r\ncluster_current_epoch:2\r\n"
     return ServerState(1, phase, 10.0, 5.0, nodes.encode(), cluster, INFO)
 
@@ -129,7 +129,9 @@ def test_members_that_know_nobody_have_turns_of_their_own() -> None:
     assert HealthResult(alive=frozenset({far})).rank(far) == 10
 
 
-@pytest.mark.parametrize("told", [state(phase=Phase.DOWN), state(nodes=""), state(nodes="nonsense"), state(NODES[:50])])
+@pytest.mark.parametrize(
+    "told", [state(phase=ServerPhase.DOWN), state(nodes=""), state(nodes="nonsense"), state(NODES[:50])]
+)
 def test_a_server_that_does_not_tell_is_not_judged(told: ServerState) -> None:
     assert check_cluster(ENVIRONMENT, told) == HealthResult()
 

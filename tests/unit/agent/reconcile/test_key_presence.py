@@ -9,16 +9,16 @@ from typing import Any, cast
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.monitor import DatasetState, Phase
+from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase
 from valkeyctl.agent.reconcile.routing import KEYS_REPORT_RETRY_S, KeyPresenceReporter
 from valkeyctl.kube.client import connect
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
 
 
-def live(*, keys: bool, run: str = "one") -> DatasetState:
+def live(*, keys: bool, run: str = "one") -> ReplicationServerState:
     told = f"run_id:{run}\r\nrole:master\r\n" + ("db0:keys=3,expires=0,avg_ttl=0\r\n" if keys else "")
-    return DatasetState(1, Phase.SERVING, 0.0, 0.0, info=told.encode())
+    return ReplicationServerState(1, ServerPhase.SERVING, 0.0, 0.0, info=told.encode())
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def told(fake: FakeApi) -> dict[str, str]:
 
 def holding(fake: FakeApi, *, persistent: bool = True) -> KeyPresenceReporter:
     place = SimpleNamespace(namespace="valkey", instance="sessions")
-    known = SimpleNamespace(declared=SimpleNamespace(persistent=persistent))
+    known = SimpleNamespace(current=SimpleNamespace(persistent=persistent))
     api = connect(fake.kubeconfig, None)
     return KeyPresenceReporter(cast(Any, place), cast(Any, known), lambda: api)
 

@@ -10,16 +10,18 @@ import pytest
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, gone, name, stray
 from valkeyctl.agent.reconcile.replication import ReplicationReconciler
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Plan, Round
+from valkeyctl.dataplane.plan import Plan, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.plan import Action, Demote, Promote
 from valkeyctl.dataplane.view import Role
 
 
 def decided(way: Any, view: ReplicationView, *withheld: Member) -> Plan[Action]:
-    """What is done by an agent that may not read the Pods of `withheld`."""
-    nobody: Any = SimpleNamespace(follow=lambda _spec, _view: None)
-    attending: Any = SimpleNamespace(directory=SimpleNamespace(withheld=withheld, dying=frozenset))
+    """What is done by an agent that may not read the Pods of `forbidden_members`."""
+    nobody: Any = SimpleNamespace(update=lambda _spec, _view: None)
+    attending: Any = SimpleNamespace(
+        directory=SimpleNamespace(forbidden_members=withheld, terminating_members=frozenset)
+    )
     return ReplicationReconciler(attending, nobody, SPEC, nobody, way, nobody)._plan(SPEC, view)
 
 
@@ -56,4 +58,4 @@ def test_nobody_begins_empty_while_a_member_that_was_to_go_may_have_the_data() -
 
 
 def actions_of(what: Plan[Action]) -> tuple[Action, ...]:
-    return what.actions if isinstance(what, Round) else ()
+    return what.actions if isinstance(what, Steps) else ()

@@ -6,9 +6,9 @@ import time
 
 import pytest
 
-from valkeyctl.agent.client import MalformedReply, Reply
+from valkeyctl.agent.client import MalformedReplyError, Reply
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.monitor import DATASET_LOOK, DatasetState, Phase, ServerState
+from valkeyctl.agent.monitor import REPLICATION_POLL, ReplicationServerState, ServerPhase, ServerState
 from valkeyctl.agent.reconcile.health import check_replication
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.view import Role
@@ -31,7 +31,7 @@ def state(announces: str = PLACE.host, **told: str) -> ServerState:
     info = "\r\n".join(f"{name}:{value}" for name, value in {**COMMON, **told}.items())
     now = time.monotonic()
     replies = [info.encode(), [b"replica-announce-ip", announces.encode()], [b"min-replicas-to-write", b"1"]]
-    return DATASET_LOOK.read(ServerState(1, Phase.SERVING, now, now), replies)
+    return REPLICATION_POLL.read(ServerState(1, ServerPhase.SERVING, now, now), replies)
 
 
 def primary(*replicas: tuple[int, str]) -> ServerState:
@@ -94,7 +94,7 @@ def test_one_that_announces_another_name_is_put_right() -> None:
 def test_nothing_is_known_while_the_server_doesn_t_tell() -> None:
     now = time.monotonic()
     found = check_replication(
-        PLACE, ServerState(1, Phase.DOWN, now, now), ALL, member_at=lambda _host: None, primary=None
+        PLACE, ServerState(1, ServerPhase.DOWN, now, now), ALL, member_at=lambda _host: None, primary=None
     )
     assert (found.problems, found.role) == ((), None)
 
@@ -120,13 +120,13 @@ def test_turns_are_by_ordinals_and_pass_over_who_is_gone() -> None:
     ],
 )
 def test_ready_is_a_primary_and_a_replica_in_sync(looked: ServerState, why: str) -> None:
-    assert isinstance(looked, DatasetState)
-    assert why in looked.not_ready
-    assert bool(why) is bool(looked.not_ready)
+    assert isinstance(looked, ReplicationServerState)
+    assert why in looked.not_ready_reason
+    assert bool(why) is bool(looked.not_ready_reason)
 
 
 @pytest.mark.parametrize("least", [b"?", [b"min-replicas-to-write"], [b"min-replicas-to-write", b"?"]])
 def test_an_answer_of_another_kind_is_nonsense(least: Reply) -> None:
     now, announced = time.monotonic(), [b"replica-announce-ip", b""]
-    with pytest.raises(MalformedReply):
-        DATASET_LOOK.read(ServerState(1, Phase.SERVING, now, now), [b"role:master", announced, least])
+    with pytest.raises(MalformedReplyError):
+        REPLICATION_POLL.read(ServerState(1, ServerPhase.SERVING, now, now), [b"role:master", announced, least])

@@ -17,15 +17,15 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.base import FailoverMode, ManualMode
-from valkeyctl.agent.failover.sentinel import Parts, SentinelMode
+from valkeyctl.agent.failover.sentinel import SentinelMode
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.monitor import DatasetState, Phase
+from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase
 from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S, MAX_REPLICA_LAG_S, ClientRouter
 from valkeyctl.agent.runtime import DesiredStateCache
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.endpointslices import ensure_endpoints, members_in, slice_path, wanted, write_endpoints
+from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, pods_in, slice_path, write_endpoints
 
 ME, OTHER = Member(0, 0), Member(0, 1)
 PLACE = Environment("t-s0-0", "n", "t", "10.0.0.1", "t-s0-0.t-headless.n.svc", ME, architecture="failover")
@@ -37,7 +37,7 @@ def at(member: Member) -> Endpoint:
     return Endpoint(member, pod_name("t", member), PLACE.host_of(member), f"10.0.0.{member.ordinal + 1}")
 
 
-def looked(role: str, *followers: Member, lag_s: int = 0) -> DatasetState:
+def looked(role: str, *followers: Member, lag_s: int = 0) -> ReplicationServerState:
     """What the own server says at this moment."""
     told = {
         "role": role,
@@ -54,7 +54,7 @@ def looked(role: str, *followers: Member, lag_s: int = 0) -> DatasetState:
         },
     }
     info = "".join(f"{name}:{value}\r\n" for name, value in told.items()).encode()
-    return DatasetState(1, Phase.SERVING, time.monotonic(), 0.0, info=info)
+    return ReplicationServerState(1, ServerPhase.SERVING, time.monotonic(), 0.0, info=info)
 
 
 @dataclass
@@ -65,7 +65,7 @@ class Scene:
     """
 
     fake: FakeApi
-    seen: DatasetState
+    seen: ReplicationServerState
     role: str = "master"
     named: Member = ME
     epoch: int = 1
@@ -77,20 +77,20 @@ class Scene:
         return connect(self.fake.kubeconfig, None)
 
     @property
-    def state(self) -> DatasetState:
+    def state(self) -> ReplicationServerState:
         return self.seen
 
-    def look_again(self, _timeout_s: float) -> DatasetState:
+    def refresh(self, _timeout_s: float) -> ReplicationServerState:
         self.seen = looked(self.role, *([OTHER] if self.role == "master" else []))
         return self.seen
 
-    def ask(self, members: Collection[Member], _timeout_s: float) -> Mapping[Member, MemberStatus]:
+    def query(self, members: Collection[Member], _timeout_s: float) -> Mapping[Member, MemberStatus]:
         return {member: tale for member, tale in self.told.items() if member in members}
 
     def addresses(self) -> Mapping[Member, str]:
         return {}
 
-    def learn(self, _addresses: Mapping[Member, str]) -> None:
+    def update_addresses(self, _addresses: Mapping[Member, str]) -> None:
         pass
 
     def council(self, *_: object, **_more: object) -> SentinelQuorum:
@@ -107,22 +107,24 @@ class Scene:
         return ClientRouter(cast(Any, runtime), self.known, stub, lambda: self.api, decider, connect=stub)
 
     @property
-    def known(self) -> DesiredStateCache:
+    def desired(self) -> DesiredStateCache:
         return DesiredStateCache(PLACE, self.addresses)
 
     def by_sentinels(self) -> SentinelMode:
-        parts = SimpleNamespace(environment=PLACE, watch=self, peers=self, known=self.known, log=Log(to=io.StringIO()))
-        return SentinelMode(cast("Parts", parts), lambda _deadline: "")
+        parts = SimpleNamespace(
+            environment=PLACE, watch=self, peers=self, desired=self.desired, log=Log(to=io.StringIO())
+        )
+        return SentinelMode(cast("Any", parts), lambda _deadline: "")
 
-    def lead_to(self, member: Member) -> None:
+    def points_to(self, member: Member) -> None:
         """Somebody else writes the endpoints."""
-        write_endpoints(self.api, "n", "t", wanted(at(member), []))
+        write_endpoints(self.api, "n", "t", desired_endpoints(at(member), []))
 
     def rw(self) -> tuple[str, ...]:
-        return members_in(self.fake.objects[RW])
+        return pods_in(self.fake.objects[RW])
 
     def ro(self) -> tuple[str, ...]:
-        return members_in(self.fake.objects[RO])
+        return pods_in(self.fake.objects[RO])
 
 
 @pytest.fixture
@@ -134,7 +136,7 @@ def scene(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
         metadata = {"labels": {}, "ownerReferences": owners}
         fake.put(f"{PODS}{at(member).pod}", {"metadata": metadata, "status": {"podIP": at(member).address}})
     made = Scene(fake, looked("master", OTHER))
-    monkeypatch.setattr(sentinel_client, "ask", made.council)
+    monkeypatch.setattr(sentinel_client, "query", made.council)
     ensure_endpoints(made.api, "n", "t", "acme", architecture="failover", family="IPv4")
     made.lead_to(ME)
     yield made
@@ -151,7 +153,7 @@ def replaced(scene: Scene) -> None:
 def test_who_was_replaced_while_it_was_frozen_does_not_lead_clients_back(scene: Scene) -> None:
     """Its server still says that it is the primary, and lists the other one as a replica."""
     decider = scene.by_sentinels()
-    decider.ask()
+    decider.query()
     clients = scene.clients(decider)
     clients.update(scene.seen, 0.0)
     assert scene.rw() == (at(ME).pod,)
@@ -165,11 +167,11 @@ def test_who_was_replaced_while_it_was_frozen_does_not_lead_clients_back(scene: 
 def test_nor_does_who_cannot_ask_the_sentinels(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """The network between Pods is cut, and the API server is reached."""
     decider = scene.by_sentinels()
-    decider.ask()
+    decider.query()
     clients = scene.clients(decider)
     clients.update(scene.seen, 0.0)
     replaced(scene)
-    monkeypatch.setattr(sentinel_client, "ask", lambda *_, **__: SentinelQuorum((), 3))
+    monkeypatch.setattr(sentinel_client, "query", lambda *_, **__: SentinelQuorum((), 3))
     clients.update(scene.seen, ENDPOINTS_CHECK_S)
     assert scene.rw() == (at(OTHER).pod,)
 
@@ -177,7 +179,7 @@ def test_nor_does_who_cannot_ask_the_sentinels(scene: Scene, monkeypatch: pytest
 def test_nor_who_has_given_the_role_away_since_its_server_was_looked_at(scene: Scene) -> None:
     """The Sentinels notice a planned handover a second later."""
     decider = scene.by_sentinels()
-    decider.ask()
+    decider.query()
     clients = scene.clients(decider)
     clients.update(scene.seen, 0.0)
     scene.role = "slave"
@@ -196,7 +198,7 @@ class Holder:
     def primary(self) -> Member | None:
         return ME if self.holds else None
 
-    def confirms(self, _since: float) -> bool:
+    def confirm_primary(self, _since: float) -> bool:
         return self.holds
 
 
@@ -220,13 +222,13 @@ def test_a_successor_is_led_to_without_another_question_to_the_sentinels(scene: 
     scene.lead_to(OTHER)
     scene.named = OTHER
     decider = scene.by_sentinels()
-    decider.ask()
+    decider.query()
     clients = scene.clients(decider)
     scene.seen = looked("master")
     clients.update(scene.seen, 0.0)
     assert scene.rw() == (at(OTHER).pod,)
     scene.named, scene.epoch = ME, 2
-    decider.ask()
+    decider.query()
     asked = scene.asked
     clients.update(scene.seen, 0.1)
     assert scene.rw() == (at(ME).pod,)
@@ -239,7 +241,7 @@ def test_who_was_given_the_role_is_led_to_while_the_former_one_follows_it(scene:
     replaced(scene)
     scene.told = {OTHER: replica(OTHER, upstream=ME, linked=follows)}
     decider = scene.by_sentinels()
-    decider.ask()
+    decider.query()
     scene.clients(decider).update(scene.seen, 0.0)
     assert scene.rw() == (at(ME if follows else OTHER).pod,)
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from components import ClusterArgs, FailoverArgs, ReplicaArgs
-from components.config.render import config_data, keeps_data
+from components.config.render import config_data, persists_data
 from components.config.versions import DEFAULTS, START_ONLY
 
 MOVING = "slot-migration-max-failover-repl-bytes"
@@ -93,5 +93,5 @@ def test_a_word_means_the_same_however_it_is_spelt(
     """`appendonly: No` once had all members stop for a pause without saving anything."""
     paused = args.model_validate({"persistence": {"size": "1Gi"}, "paused": True, "config": {"appendonly": no}})
     assert 'shutdown-on-sigterm "save"' in config_data(paused)["live.conf"]
-    assert not keeps_data(paused)
-    assert keeps_data(args.model_validate({"persistence": {"size": "1Gi"}, "config": {"appendonly": "Yes"}}))
+    assert not persists_data(paused)
+    assert persists_data(args.model_validate({"persistence": {"size": "1Gi"}, "config": {"appendonly": "Yes"}}))

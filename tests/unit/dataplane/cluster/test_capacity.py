@@ -9,10 +9,16 @@ import pytest
 
 from tests.unit.dataplane.cluster.test_properties import finish
 from tests.unit.dataplane.cluster.views import absent, change, formed
-from valkeyctl.dataplane.cluster.capacity import Crowded, crowded, fits_without_counting, refusal, warning
+from valkeyctl.dataplane.cluster.capacity import (
+    OverfullShard,
+    capacity_blocked,
+    capacity_warning,
+    fits_without_counting,
+    overfull_shards,
+)
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.info import Memory, memory_of
+from valkeyctl.dataplane.info import Memory, parse_memory
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Blocked, Done
 from valkeyctl.dataplane.slots import Layout, SlotSet, planned_layout
@@ -37,8 +43,8 @@ def view(part: float, policy: str = "noeviction", *, limit: int = LIMIT, expirin
 
 def found(
     spec: Spec, seen: View, keys: Mapping[int, int] = EVENLY, settings: Mapping[str, str] | None = None
-) -> tuple[Crowded, ...]:
-    return crowded(ClusterState(spec, seen), keys, settings or {})
+) -> tuple[OverfullShard, ...]:
+    return overfull_shards(ClusterState(spec, seen), keys, settings or {})
 
 
 def explicit(layout: Layout) -> Spec:
@@ -48,8 +54,8 @@ def explicit(layout: Layout) -> Spec:
 def test_three_shards_do_not_hold_what_four_did() -> None:
     full = found(THREE, view(0.8))
     assert [one.shard for one in full] == [0, 1, 2]
-    assert all(106 * MB < one.needs < 107 * MB for one in full)
-    blocked = refusal(full)
+    assert all(106 * MB < one.needed < 107 * MB for one in full)
+    blocked = capacity_blocked(full)
     assert blocked is not None
     assert "shard 0 would need about 107 of 100 MB of `maxmemory`, shard 1" in blocked.reason
     assert "`noeviction` would reject writes" in blocked.reason
@@ -86,15 +92,17 @@ def test_keys_need_no_counting_where_all_of_a_giver_would_fit(
 
 
 def test_less_memory_that_is_declared_counts() -> None:
-    assert refusal(found(THREE, view(0.6))) is None
-    assert refusal(found(THREE, view(0.6), settings={"maxmemory": str(70 * MB)})) is not None
+    assert capacity_blocked(found(THREE, view(0.6))) is None
+    assert capacity_blocked(found(THREE, view(0.6), settings={"maxmemory": str(70 * MB)})) is not None
 
 
 def test_what_is_not_sure_is_told_and_not_refused() -> None:
     full = found(THREE, view(0.765))
     assert len(full) == 3
-    assert refusal(full) is None
-    assert warning(full).startswith("shards will be full, and `noeviction` will reject writes: shard 0 would need")
+    assert capacity_blocked(full) is None
+    assert capacity_warning(full).startswith(
+        "shards will be full, and `noeviction` will reject writes: shard 0 would need"
+    )
 
 
 @pytest.mark.parametrize(
@@ -109,13 +117,13 @@ def test_what_is_not_sure_is_told_and_not_refused() -> None:
 )
 def test_the_policy_says_what_comes_of_it(policy: str, expiring: float, *, refuses: bool) -> None:
     full = found(THREE, view(0.8, policy, expiring=expiring))
-    assert (refusal(full) is not None) is refuses
+    assert (capacity_blocked(full) is not None) is refuses
     if not refuses:
-        assert warning(full).startswith(f"`{policy}` will evict about 20 MB of keys: shard 0")
+        assert capacity_warning(full).startswith(f"`{policy}` will evict about 20 MB of keys: shard 0")
 
 
 def test_a_declared_policy_counts() -> None:
-    assert refusal(found(THREE, view(0.8), settings={"maxmemory-policy": "allkeys-lfu"})) is None
+    assert capacity_blocked(found(THREE, view(0.8), settings={"maxmemory-policy": "allkeys-lfu"})) is None
 
 
 def test_where_keys_are_counts_and_not_how_many_slots_there_are() -> None:
@@ -124,7 +132,7 @@ def test_where_keys_are_counts_and_not_how_many_slots_there_are() -> None:
     assert found(explicit(layout), view(0.8), dict.fromkeys(range(1, 4096), 0)) == ()
     (one,) = found(explicit(layout), view(0.8))
     assert one.shard == 1
-    assert refusal([one]) is not None
+    assert capacity_blocked([one]) is not None
 
 
 def test_a_shard_that_gives_more_than_it_gets_is_never_in_the_way() -> None:
@@ -153,8 +161,8 @@ def test_new_shards_are_judged_by_what_is_declared() -> None:
 def test_slots_that_stay_for_now_are_nothing_that_is_wrong() -> None:
     seen = view(0.8)
     for spec in (THREE, explicit((FOUR.layout[1], FOUR.layout[0], *FOUR.layout[2:]))):
-        assert isinstance(plan(replace(spec, may_move=False), seen), Blocked)
-        assert isinstance(plan(replace(spec, slots_stay=True), seen), Done)
+        assert isinstance(plan(replace(spec, allow_migration=False), seen), Blocked)
+        assert isinstance(plan(replace(spec, keep_slots=True), seen), Done)
 
 
 def test_a_new_shard_without_slots_is_right_until_they_move() -> None:
@@ -162,7 +170,7 @@ def test_a_new_shard_without_slots_is_right_until_they_move() -> None:
     world = formed(replace(FOUR, replicas=1))
     for member in five.members[8:]:
         world.fresh(member)
-    world.spec = replace(five, slots_stay=True)
+    world.spec = replace(five, keep_slots=True)
     assert finish(world) == Done()
     assert not any(world.at(member).slots for member in five.shard_members(4))
     world.spec = five
@@ -179,5 +187,5 @@ def test_reads_what_lasts_of_a_server_s_memory() -> None:
         "maxmemory": "100000000",
         "maxmemory_policy": "volatile-lru",
     }
-    assert memory_of({**told, "db0": "keys=9,expires=3"}) == Memory(LIMIT, "volatile-lru", 47 * MB, 34_750_000, 9, 3)
-    assert memory_of({"db0": "keys=9,expires=3"}) is None
+    assert parse_memory({**told, "db0": "keys=9,expires=3"}) == Memory(LIMIT, "volatile-lru", 47 * MB, 34_750_000, 9, 3)
+    assert parse_memory({"db0": "keys=9,expires=3"}) is None

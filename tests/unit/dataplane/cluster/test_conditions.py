@@ -29,10 +29,10 @@ def test_at_the_goal_there_is_nothing_to_do() -> None:
 
 
 def test_a_full_disk_is_not_ready_with_the_reason() -> None:
-    full = change(formed().view(), S01, disk_trouble="the last AOF write failed")
+    full = change(formed().view(), S01, disk_problem="the last AOF write failed")
     found = report_of(replace(SPEC, persistent=True, formed=True), full)
     assert found.phase is Phase.DEGRADED
-    assert found.condition("DisksWritten").reason == found.condition("Ready").reason == "WriteFailed"
+    assert found.condition("PersistenceHealthy").reason == found.condition("Ready").reason == "WriteFailed"
     assert "s0-1: the last AOF write failed" in found.condition("Ready").message
     assert report_of(SPEC, full).phase is Phase.READY, "there is no volume"
 

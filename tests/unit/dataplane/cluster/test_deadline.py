@@ -14,10 +14,10 @@ from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane import errors, pool, progress, reconcile
 from valkeyctl.dataplane.cluster import rebalance, shards
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, planned_layout
-from valkeyctl.dataplane.steps import Action, MigrateSlots, Switchover
+from valkeyctl.dataplane.steps import Action, ClusterSwitchover, MigrateSlots
 from valkeyctl.dataplane.view import View
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
@@ -57,7 +57,7 @@ def put_off(deadline: Deadline, clock: Clock, view: View) -> bool:
     """Whether a look, a hundred seconds after the last one, puts the deadline off."""
     clock.now += 100
     before = deadline.at
-    deadline.see(view)
+    deadline.extend_on_progress(view)
     assert deadline.at in (before, clock.now + STILL_S)
     return deadline.at != before
 
@@ -104,7 +104,7 @@ class Slow:
         self.world, self.clock, self.stuck = world, clock, False
         monkeypatch.setattr(CONVERGE, "observe_over", lambda *_: world.view())
         monkeypatch.setattr(CONVERGE, "apply_all", self.take)
-        monkeypatch.setattr(CONVERGE, "weigh", lambda *_: None)
+        monkeypatch.setattr(CONVERGE, "measure_slots", lambda *_: None)
 
     def directory(self) -> dict[Member, Endpoint]:
         return dict(self.world.view().endpoints)
@@ -128,7 +128,7 @@ class Slow:
             deadline_s=float("inf"),
             deadline=Deadline(began + STILL_S, STILL_S),
             progress=lambda _: None,
-            may_go_on=lambda: None,
+            check_interrupted=lambda: None,
         )
         return self.clock.now - began
 
@@ -144,7 +144,7 @@ def test_a_long_move_ends_well_and_one_that_stands_still_does_not(
     world.become(target(3, 1, world.spec.layout))
     slow.stuck = True
     began = clock.now
-    with pytest.raises(errors.DeadlineExceeded):
+    with pytest.raises(errors.DeadlineExceededError):
         slow.converge()
     assert STILL_S <= clock.now - began <= STILL_S + 200
 
@@ -153,7 +153,7 @@ def test_a_slow_step_is_not_repeated_before_it_has_had_time_to_take_effect(
     clock: Clock, view: View, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The election retries in `apply_all` restart the server's timeout, so the delay must count from their end."""
-    step, apply_s = Switchover(S11, S10), 2.0
+    step, apply_s = ClusterSwitchover(S11, S10), 2.0
     started_at: list[float] = []
 
     def apply_slowly(_pool: object, todo: Sequence[Action], _endpoints: object) -> Mapping[Any, errors.ValkeyctlError]:
@@ -164,14 +164,14 @@ def test_a_slow_step_is_not_repeated_before_it_has_had_time_to_take_effect(
 
     monkeypatch.setattr(CONVERGE, "observe_over", lambda *_: view)
     monkeypatch.setattr(CONVERGE, "apply_all", apply_slowly)
-    with pytest.raises(errors.DeadlineExceeded):
+    with pytest.raises(errors.DeadlineExceededError):
         CONVERGE.converge(
             THREE,
             lambda: view.endpoints,
             lambda _: pytest.fail("no connection is expected"),
             deadline_s=12.0,
             progress=lambda _: None,
-            may_go_on=lambda: None,
-            decide=lambda *_: Round((step,)),
+            check_interrupted=lambda: None,
+            decide=lambda *_: Steps((step,)),
         )
     assert started_at[1] - started_at[0] >= apply_s + step.settles_in_s

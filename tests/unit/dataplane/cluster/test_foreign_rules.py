@@ -11,9 +11,9 @@ from tests.unit.dataplane.cluster.views import S00, S01, S11, S20, S21, SPEC, ch
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
-from valkeyctl.dataplane.steps import AssignSlots, Forget, LeaveForeignCluster, Replicate, Switchover
+from valkeyctl.dataplane.steps import AssignSlots, ClusterReplicate, ClusterSwitchover, Forget, LeaveForeignCluster
 from valkeyctl.dataplane.view import Job, JobState, Role, View
 
 EMPTY = views.stranger(2, slots=SlotSet())
@@ -42,8 +42,8 @@ def test_beside_a_stranger_that_owns_nothing_the_instance_is_healed() -> None:
     assert "CLUSTER RESET HARD on that node" in views.blocked(SPEC, view).remedy
     view = change(view, S01, role=Role.PRIMARY, primary_id="", link=None, keys=0)
     what = plan(SPEC, view)
-    assert isinstance(what, Round)
-    assert [type(step) for step in what.actions] == [Replicate]
+    assert isinstance(what, Steps)
+    assert [type(step) for step in what.actions] == [ClusterReplicate]
     assert what.blocked is not None
     assert "u-s0-0" in what.blocked.reason
 
@@ -167,7 +167,7 @@ def test_slots_of_a_shard_that_comes_back_undeclared_take_consent() -> None:
 
 def test_the_copy_of_a_primary_that_comes_back_undeclared_takes_over() -> None:
     world = formed()
-    world.take(Switchover(S21, S20))
+    world.take(ClusterSwitchover(S21, S20))
     world.settle()
     fewer = Spec("t", 3, 0, planned_layout(3), formed=True)
     silent, missed = come_back(world, fewer, S21)

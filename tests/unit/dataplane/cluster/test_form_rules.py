@@ -8,7 +8,7 @@ from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S10, S20, S21, SPEC, change_peers, formed
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
-from valkeyctl.dataplane.steps import AssignSlots, Introduce, Remind, SetEpoch
+from valkeyctl.dataplane.steps import Announce, AssignSlots, Meet, SetEpoch
 
 
 def test_epochs_and_slots_come_before_anybody_is_introduced() -> None:
@@ -27,7 +27,7 @@ def test_members_without_slots_call_on_primaries_and_each_pair_meets_once() -> N
     world = views.World(SPEC)
     for step in views.actions(SPEC, world.view()):
         world.take(step)
-    steps = [step for step in views.actions(SPEC, world.view()) if isinstance(step, Introduce)]
+    steps = [step for step in views.actions(SPEC, world.view()) if isinstance(step, Meet)]
     assert len({frozenset((step.member, step.to)) for step in steps}) == len(steps) == 15
     mixed = [step for step in steps if step.member.ordinal != step.to.ordinal]
     assert all(step.to.ordinal == 0 for step in mixed)
@@ -37,7 +37,7 @@ def test_a_primary_tells_its_slots_to_who_knows_it_without_them() -> None:
     world = formed()
     owner = world.at(S10)
     view = change_peers(world.view(), owner.node_id, [S21], lambda p: replace(p, slots=SlotSet(), config_epoch=0))
-    assert views.actions(SPEC, view) == (Remind(S10, S21),)
+    assert views.actions(SPEC, view) == (Announce(S10, S21),)
 
 
 def test_a_member_with_a_new_address_is_introduced_again_at_that_address() -> None:
@@ -47,7 +47,7 @@ def test_a_member_with_a_new_address_is_introduced_again_at_that_address() -> No
     assert {frozenset((step.member, step.to)) for step in steps} == {
         frozenset((S10, member)) for member in SPEC.members if member != S10
     }
-    assert all(isinstance(step, Introduce) for step in steps)
+    assert all(isinstance(step, Meet) for step in steps)
 
 
 def test_many_members_are_all_introduced_again_when_each_has_a_new_address() -> None:
@@ -57,7 +57,7 @@ def test_many_members_are_all_introduced_again_when_each_has_a_new_address() -> 
     for member in spec.members:
         world.at(member).address = f"10.9.0.{spec.members.index(member)}"
     steps = views.actions(spec, world.view())
-    assert len({frozenset((step.member, step.to)) for step in steps if isinstance(step, Introduce)}) == 34 * 33 // 2
+    assert len({frozenset((step.member, step.to)) for step in steps if isinstance(step, Meet)}) == 34 * 33 // 2
 
 
 def test_a_broken_link_to_the_right_address_is_left_to_the_server() -> None:

@@ -10,14 +10,14 @@ from tests.unit.dataplane.cluster.test_rebalance import formed, target
 from tests.unit.dataplane.cluster.views import change, change_peers
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
-from valkeyctl.dataplane.steps import Action, MigrateSlots, MoveKeys, Remind
+from valkeyctl.dataplane.steps import Action, Announce, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import Peer, View
 
 THREE = Spec("t", 3, 0, planned_layout(3), formed=True)
 GIVER, OTHER, TAKER = Member(0, 0), Member(1, 0), Member(3, 0)
-Move = MigrateSlots | MoveKeys
+Move = MigrateSlots | MigrateKeys
 
 
 def ready(*, since_9: bool) -> tuple[Spec, View]:
@@ -33,7 +33,7 @@ def ready(*, since_9: bool) -> tuple[Spec, View]:
 
 def actions(spec: Spec, view: View) -> tuple[Action, ...]:
     what = plan(spec, view)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     return what.actions
 
 
@@ -56,7 +56,7 @@ def test_nobody_takes_slots_of_a_giver_that_it_has_not_heard(lacks: str, since_9
     late = change_peers(view, view.nodes[GIVER].node_id, [TAKER], unheard)
     done = actions(spec, late)
     assert sources(done) == {OTHER, Member(2, 0)}, "others give what it knows to be theirs"
-    assert Remind(GIVER, TAKER) in done
+    assert Announce(GIVER, TAKER) in done
 
 
 def test_nobody_gives_slots_away_whose_epoch_another_one_has() -> None:
@@ -67,4 +67,4 @@ def test_nobody_gives_slots_away_whose_epoch_another_one_has() -> None:
     gives_way = min(one, other, key=lambda node: node.node_id)
     done = actions(spec, change(view, OTHER, config_epoch=one.config_epoch))
     assert sources(done) == {Member(2, 0)}
-    assert [step for step in done if isinstance(step, Remind)] == [Remind(newest.member, gives_way.member)]
+    assert [step for step in done if isinstance(step, Announce)] == [Announce(newest.member, gives_way.member)]

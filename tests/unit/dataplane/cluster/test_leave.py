@@ -12,12 +12,12 @@ from tests.unit.dataplane.cluster.test_rebalance import formed, target
 from tests.unit.dataplane.cluster.views import actions, add_peer, change, change_all, change_peers, endpoint
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.state import PATIENCE_S
+from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.slots import EMPTY, planned_layout
 from valkeyctl.dataplane.steps import Detach, Forget, MigrateSlots
-from valkeyctl.dataplane.view import Role, Unreachable, View, Why
+from valkeyctl.dataplane.view import Role, Unreachable, UnreachableReason, View
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
 AWAY = Member(2, 1)
@@ -35,7 +35,7 @@ def without_one() -> World:
 def test_is_forgotten_by_all_after_its_shard_has_given_all_it_had() -> None:
     world = without_one()
     what = plan(world.spec, world.view())
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert any(isinstance(step, MigrateSlots) for step in what.actions)
     assert not any(isinstance(step, Forget) for step in what.actions)
     gone = next(node.node_id for node in world.nodes.values() if node.member == AWAY)
@@ -53,23 +53,25 @@ def test_is_not_forgotten_while_slots_are_open_to_it() -> None:
     taker = Member(3, 0)
     while not world.at(taker).importing:
         what = plan(world.spec, world.view())
-        assert isinstance(what, Round)
+        assert isinstance(what, Steps)
         for step in what.actions:
             world.take(step)
         world.settle()
     world.become(three)
     seen = world.view()
-    silent = Unreachable(seen.nodes[taker].endpoint, Why.NO_ANSWER, "silent", for_s=PATIENCE_S)
+    silent = Unreachable(
+        seen.nodes[taker].endpoint, UnreachableReason.TIMEOUT, "silent", for_s=MISSING_MEMBER_TIMEOUT_S
+    )
     view = View({**seen.outcomes, taker: silent})
     lost = world.at(taker).node_id
     missed = change_peers(view, lost, three.members, lambda peer: replace(peer, linked=False, failed=True))
     what = plan(world.spec, missed)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert not [step for step in what.actions if isinstance(step, Forget)]
     assert "slots are open between the two" in "; ".join(what.describe())
     closed = change_all(missed, migrating={}, importing={})
     what = plan(world.spec, closed)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert {step.member for step in what.actions if isinstance(step, Forget)} == set(three.members)
 
 
@@ -80,7 +82,7 @@ def test_one_that_owns_nothing_and_still_holds_keys_is_left_to_a_person() -> Non
     leaver = world.at(Member(2, 0))
     while leaver.slots:
         what = plan(world.spec, world.view())
-        assert isinstance(what, Round)
+        assert isinstance(what, Steps)
         advance(world, what)
         world.settle()
     leaver.data |= {(0, "a stray")}
@@ -91,19 +93,19 @@ def test_one_that_owns_nothing_and_still_holds_keys_is_left_to_a_person() -> Non
     assert world.at(leaver.member) is leaver, "it wasn't reset"
 
 
-@pytest.mark.parametrize("why", [Why.NO_ANSWER, Why.LOADING])
-def test_one_that_the_others_reach_is_awaited_for_a_while_and_then_left(why: Why) -> None:
+@pytest.mark.parametrize("why", [UnreachableReason.TIMEOUT, UnreachableReason.LOADING])
+def test_one_that_the_others_reach_is_awaited_for_a_while_and_then_left(why: UnreachableReason) -> None:
     world = without_one()
     assert finish(world) == Done()
     view = world.view()
     one = view.nodes[Member(0, 0)]
     former = next(node for node in world.nodes.values() if node.member == AWAY)
     alive = replace(one, peers={**one.peers, former.node_id: world._peer(former)})
-    for for_s, waits in ((0.0, True), (PATIENCE_S, False)):
+    for for_s, waits in ((0.0, True), (MISSING_MEMBER_TIMEOUT_S, False)):
         away = Unreachable(endpoint(AWAY, former.address), why, "silent", for_s=for_s)
         what = plan(world.spec, View({**view.outcomes, Member(0, 0): alive, AWAY: away}))
-        assert isinstance(what, Round) is waits
-        assert not (isinstance(what, Round) and what.actions)
+        assert isinstance(what, Steps) is waits
+        assert not (isinstance(what, Steps) and what.actions)
 
 
 @pytest.mark.parametrize("facts", [{}, {"address": "", "failed": True}], ids=["at first", "once it was missed"])
@@ -114,7 +116,7 @@ def test_the_former_self_of_who_has_left_is_forgotten_also_without_its_name(fact
     left = world.at(Member(2, 0))
     peer = replace(world._peer(left), node_id="f" * 40, host="", linked=False, **facts)
     what = plan(world.spec, add_peer(world.view(), peer, THREE.members[:4]))
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert [step.node_id for step in what.actions if isinstance(step, Forget)] == [peer.node_id] * 4
 
 
@@ -131,7 +133,7 @@ def test_nobody_leaves_while_it_is_being_introduced(who: str) -> None:
     met = replace(world._peer(world.at(other)), node_id="f" * 40, handshake=True, linked=False, slots=EMPTY)
     node = view.nodes[one]
     what = plan(world.spec, View({**view.outcomes, one: replace(node, peers={**node.peers, met.node_id: met})}))
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert what.actions == ()
     assert "s3-0: wait until its CLUSTER MEET handshakes finish" in what.describe()
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import DOWN, S00, S01, S10, S11, S20, S21, SPEC, absent, change, formed
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.plan import Round
-from valkeyctl.dataplane.steps import AssignSlots, Forget, Promote, Replicate
+from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.steps import AssignSlots, ClusterReplicate, ForceFailover, Forget
 
 
 def test_nobody_is_forgotten_while_a_replica_may_take_over() -> None:
@@ -19,7 +19,7 @@ def test_nobody_is_forgotten_while_a_replica_may_take_over() -> None:
     view = world.view()
     assert not [step for step in views.actions(SPEC, view) if isinstance(step, Forget | AssignSlots)]
     what = plan(SPEC, view)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert any("s0-1 takes over from t-s0-0" in line for line in what.describe())
     world.settle()
     forgets = [step for step in views.actions(SPEC, world.view()) if isinstance(step, Forget)]
@@ -34,7 +34,7 @@ def test_a_lost_owner_is_kept_while_an_absent_replica_may_have_its_data() -> Non
     view = absent(world.view(), S01)
     assert not [step for step in views.actions(SPEC, view) if isinstance(step, Forget | AssignSlots)]
     what = plan(SPEC, view)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert any("may have the only copy of the data of t-s0-0" in line for line in what.describe())
 
 
@@ -48,7 +48,7 @@ def test_a_replica_of_another_shards_lost_owner_is_not_taken_from_it() -> None:
     world.fresh(S01)
     world._notice_the_dead()
     steps = views.actions(SPEC, world.view())
-    assert not [step for step in steps if isinstance(step, Replicate | AssignSlots)]
+    assert not [step for step in steps if isinstance(step, ClusterReplicate | AssignSlots)]
     assert not [step for step in steps if isinstance(step, Forget) and step.node_id == owner]
 
 
@@ -67,12 +67,12 @@ def test_asks_for_the_election_that_a_restarted_replica_does_not_ask_for() -> No
     for step in views.actions(SPEC, world.view()):
         world.take(step)
     restarted = change(world.view(), S01, link=replace(DOWN, was_up=False))
-    assert Promote(S01) in views.actions(SPEC, restarted)
+    assert ForceFailover(S01) in views.actions(SPEC, restarted)
     linked_before = change(world.view(), S01, link=DOWN)
-    assert Promote(S01) not in views.actions(SPEC, linked_before), "the server does it by itself"
+    assert ForceFailover(S01) not in views.actions(SPEC, linked_before), "the server does it by itself"
     long_ago = change(world.view(), S01, link=replace(DOWN, down_s=300))
-    assert Promote(S01) in views.actions(SPEC, long_ago), "its data is too old to the server"
-    assert Promote(S01) not in views.actions(SPEC, absent(restarted, S00)), "a better copy may be away"
+    assert ForceFailover(S01) in views.actions(SPEC, long_ago), "its data is too old to the server"
+    assert ForceFailover(S01) not in views.actions(SPEC, absent(restarted, S00)), "a better copy may be away"
 
 
 def test_nobody_is_forgotten_while_an_election_is_due_in_another_shard() -> None:
@@ -83,7 +83,7 @@ def test_nobody_is_forgotten_while_an_election_is_due_in_another_shard() -> None
     for step in views.actions(SPEC, world.view()):
         world.take(step)
     what = plan(SPEC, world.view())
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert any("s0-1 takes over from t-s0-0" in line for line in what.describe())
     assert not [step for step in what.actions if isinstance(step, Forget)]
     world.settle()

@@ -28,7 +28,7 @@ class Far:
     asked: list[Sequence[Command]] = field(default_factory=list[Sequence[Command]])
     endpoint: Endpoint = GIVER
 
-    def ask(self, commands: Sequence[Command]) -> list[Reply]:
+    def execute(self, commands: Sequence[Command]) -> list[Reply]:
         self.asked.append(commands)
         time.sleep(self.way_s)
         return [self.answer(command) for command in commands]
@@ -67,7 +67,7 @@ def test_a_key_is_large_by_more_than_a_few_of_its_elements(surely: int) -> None:
 
     far: Any = Far(answer)
     if surely > 100 * MB:
-        with pytest.raises(errors.ErrorReply, match="slot 3 has a key of about 200 MB"):
+        with pytest.raises(errors.ReplyError, match="slot 3 has a key of about 200 MB"):
             check_key_sizes(far, range(1000))
     else:
         check_key_sizes(far, range(1000))

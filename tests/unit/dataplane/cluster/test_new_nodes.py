@@ -9,7 +9,7 @@ from valkeyctl.dataplane.cluster import shards as module
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.view import View
 
 TAKE_S = ping_cycle_s(SPEC)
@@ -35,7 +35,7 @@ def test_who_was_lacked_has_to_stay_known(clock: list[float], member: Member) ->
     clock[0] += TAKE_S - 0.1
     known_again = View(run.mark(right.outcomes))
     assert recently_unknown(known_again) == {member}
-    assert isinstance(plan(SPEC, known_again), Round)
+    assert isinstance(plan(SPEC, known_again), Steps)
     assert recently_unknown(View(run.mark(wrong.outcomes))) == {member}
     clock[0] += TAKE_S - 0.1
     assert recently_unknown(View(run.mark(right.outcomes))) == {member}

@@ -12,16 +12,16 @@ from tests.unit.dataplane.cluster.views import change
 from tests.unit.dataplane.cluster.world import PHASES, World
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.steps import (
     Action,
     AssignSlots,
     DropSlots,
-    Introduce,
     Leave,
+    Meet,
+    MigrateKeys,
     MigrateSlots,
-    MoveKeys,
     ResetNode,
 )
 from valkeyctl.dataplane.view import Job, JobState, View
@@ -36,7 +36,7 @@ def drained(spec: Spec = FOUR) -> World:
     world.become(target(spec.shards - 1, spec.replicas, spec.layout))
     while any(world.at(member).slots for member in world.spec.leaving):
         what = plan(world.spec, world.view())
-        assert isinstance(what, Round)
+        assert isinstance(what, Steps)
         for step in what.actions:
             world.take(step)
         world.settle()
@@ -52,7 +52,7 @@ def banned_by_one(world: World, member: Member) -> None:
 
 def actions(world: World) -> tuple[Action, ...]:
     what = plan(world.spec, world.view())
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     return what.actions
 
 
@@ -84,7 +84,7 @@ def test_an_empty_member_that_one_bans_takes_slots_under_a_new_id(settled: int) 
     world.become(FOUR)
     todo = actions(world)
     assert ResetNode(LEAVING) in todo
-    assert not [step for step in todo if isinstance(step, Introduce) and LEAVING in (step.member, step.to)]
+    assert not [step for step in todo if isinstance(step, Meet) and LEAVING in (step.member, step.to)]
     assert finish(world) == Done()
     assert world.at(LEAVING).node_id != before
     world.check_served()
@@ -137,7 +137,7 @@ def test_who_is_given_nothing_keeps_its_id() -> None:
     """What an agent may not move it makes nobody ready for."""
     three = Spec("t", 3, 0, planned_layout(3), formed=True)
     world = formed(three)
-    world.become(replace(target(4, 0, three.layout), may_move=False))
+    world.become(replace(target(4, 0, three.layout), allow_migration=False))
     finish(world)
     before = world.at(LEAVING).node_id
     assert isinstance(finish(world), Blocked)
@@ -149,7 +149,7 @@ def test_slots_that_were_begun_go_on_to_where_their_keys_are() -> None:
     world = formed(three, since_9=False)
     world.become(target(4, 0, three.layout))
     world.phases = lambda: 3
-    while not any(isinstance(step, MoveKeys) for step in actions(world)):
+    while not any(isinstance(step, MigrateKeys) for step in actions(world)):
         for step in actions(world):
             world.take(step)
         world.settle()
@@ -166,7 +166,7 @@ def test_slots_that_change_hands_while_all_are_asked_are_nobody_elses() -> None:
     world = formed(FOUR)
     world.become(target(3, 0, FOUR.layout))
     what = plan(world.spec, world.view())
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     moves = [step for step in what.actions if isinstance(step, MigrateSlots)]
     for step in moves:
         world.take(step)
@@ -176,7 +176,7 @@ def test_slots_that_change_hands_while_all_are_asked_are_nobody_elses() -> None:
     taker = moves[0].to
     torn = View({**late.outcomes, taker: replace(early.nodes[taker])})
     what = plan(world.spec, torn)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert not [step for step in what.actions if isinstance(step, AssignSlots | DropSlots)]
 
 
@@ -192,7 +192,7 @@ def test_slots_that_came_back_long_ago_arent_on_their_way() -> None:
     there_there = replace(there, is_source=False, other_id=world.at(owner).node_id)
     view = change(view, other, jobs=(replace(back, is_source=True, other_id=world.at(owner).node_id), there_there))
     what = plan(world.spec, view)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert [step.slots for step in what.actions if isinstance(step, AssignSlots)] == [gone]
 
 
@@ -207,7 +207,7 @@ def test_who_is_being_introduced_isnt_let_go_before_that_has_ended() -> None:
     met = replace(met, address=there.address, port=there.port, slots=SlotSet())
     still = change(view, one, peers={**view.nodes[one].peers, met.node_id: met})
     what = plan(world.spec, still)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert not what.actions
     assert "its CLUSTER MEET handshakes finish" in "; ".join(what.describe())
 

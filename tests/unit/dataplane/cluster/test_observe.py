@@ -28,7 +28,7 @@ class Giver:
         self.supports_atomic_migration = False
         self._left = ends_after
 
-    def ask(self, commands: Sequence[Command]) -> list[Reply]:
+    def execute(self, commands: Sequence[Command]) -> list[Reply]:
         return [self._answer(command) for command in commands]
 
     def _answer(self, command: Command) -> Reply:
@@ -51,7 +51,7 @@ def test_another_member_that_has_the_address_now_is_not_taken_for_this_one(host:
     own = f"10.0.0.1:6379@16379{f',{host}' if host else ''}"
     nodes = f"{B} 10.0.0.2:6379@16379,t-s0-1.x master - 0 0 1 connected\n{A} {own} myself,master - 0 0 3 connected\n"
     assert parse.own_host(nodes.encode()) == host
-    with pytest.raises(errors.ConnectFailed, match="now belongs to s1-0") if is_other else nullcontext():
+    with pytest.raises(errors.ConnectFailedError, match="now belongs to s1-0") if is_other else nullcontext():
         _check_identity(endpoint(S00, "10.0.0.1"), host)
 
 

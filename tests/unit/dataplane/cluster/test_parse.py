@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.dataplane.cluster.views import S00, endpoint
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.parse import StillLoading, is_empty_primary, is_replica, node_table, node_view
+from valkeyctl.dataplane.cluster.parse import StillLoadingError, is_empty_primary, is_replica, node_table, node_view
 from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import NodeView, Role
 
@@ -81,7 +81,7 @@ def test_reads_a_replica_and_its_link() -> None:
 @pytest.mark.parametrize("flag", [b"loading:1", b"loading:0\r\nasync_loading:1"])
 def test_a_loading_server_tells_its_id(flag: bytes) -> None:
     info = PRIMARY.replace(b"async_loading:0\r\n", b"").replace(b"loading:0", flag)
-    with pytest.raises(StillLoading) as caught:
+    with pytest.raises(StillLoadingError) as caught:
         seen(f"{A} 10.0.0.1:6379@16379 myself,master - 0 0 3 connected\n", info)
     assert caught.value.node_id == A
 
@@ -124,8 +124,8 @@ def test_incomplete_facts_are_refused(info: bytes) -> None:
 def test_only_a_primary_without_slots_and_keys_is_empty(who: str, databases: str, empty: bool) -> None:  # noqa: FBT001
     told = f"{'a' * 40} 10.0.0.1:6379@16379,h myself,{who}\n".encode()
     assert is_empty_primary(told, databases.encode()) is empty
-    assert not is_empty_primary(told, errors.NoAnswer("late"))
-    assert not is_empty_primary(errors.NoAnswer("late"), databases.encode())
+    assert not is_empty_primary(told, errors.ReplyTimeoutError("late"))
+    assert not is_empty_primary(errors.ReplyTimeoutError("late"), databases.encode())
 
 
 def test_what_is_kept_of_nodes_lines_fits_into_an_agent() -> None:

@@ -21,23 +21,23 @@ from tests.unit.dataplane.cluster.views import (
     formed,
 )
 from valkeyctl.dataplane.cluster.pause import in_sync_with_primary, plan_pause, serving_primaries
-from valkeyctl.dataplane.cluster.plan import Plan
-from valkeyctl.dataplane.info import aof_problem, disk_trouble, persistence_problem
+from valkeyctl.dataplane.cluster.plan import ClusterPlan
+from valkeyctl.dataplane.info import aof_problem, disk_problem, persistence_problem
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.view import Peer, View
 
 ALL = frozenset(SPEC.members)
 
 
-def decided(view: View, members: frozenset[Member] = ALL, *, exactly: bool = False) -> Plan:
+def decided(view: View, members: frozenset[Member] = ALL, *, exactly: bool = False) -> ClusterPlan:
     return plan_pause(SPEC, view, members=members, exactly=exactly)
 
 
 def waits(view: View, members: frozenset[Member] = ALL, *, exactly: bool = False) -> tuple[str, ...]:
     what = decided(view, members, exactly=exactly)
-    assert isinstance(what, Round), what
+    assert isinstance(what, Steps), what
     assert what.actions == (), "nothing is done"
     return what.describe()
 
@@ -88,7 +88,7 @@ def test_of_a_shard_without_slots_nothing_is_waited_for(exactly: bool) -> None: 
     spec = replace(SPEC, layout=(*planned_layout(2), SlotSet()), explicit=True)
     view = formed(spec).view()
     assert plan_pause(spec, view, members=ALL, exactly=exactly) == Done()
-    assert isinstance(plan_pause(spec, absent(view, S10), members=ALL, exactly=exactly), Round)
+    assert isinstance(plan_pause(spec, absent(view, S10), members=ALL, exactly=exactly), Steps)
 
 
 @pytest.mark.parametrize(
@@ -107,8 +107,8 @@ def test_of_a_shard_without_slots_nothing_is_waited_for(exactly: bool) -> None: 
 )
 def test_a_disk_that_takes_nothing_is_told_of(info: str, told: str) -> None:
     facts = dict(word.split(":") for word in info.split())
-    assert disk_trouble(facts) == told
-    assert disk_trouble(facts, snapshots=False) == ("" if "RDB" in told else told)
+    assert disk_problem(facts) == told
+    assert disk_problem(facts, include_rdb=False) == ("" if "RDB" in told else told)
     assert persistence_problem(facts) == ("" if "RDB" in told and "aof_enabled:1" in info else told)
 
 

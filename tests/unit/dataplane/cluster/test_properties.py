@@ -17,7 +17,7 @@ from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.slots import Layout, SlotSet, planned_layout
 from valkeyctl.dataplane.steps import Action
 from valkeyctl.dataplane.view import Phase, Role
@@ -47,13 +47,13 @@ def specs(draw: st.DrawFn) -> Spec:
     return Spec("t", shards, replicas, planned_layout(shards))
 
 
-def some_of(data: st.DataObject, what: Round[Action]) -> Round[Action]:
+def some_of(data: st.DataObject, what: Steps[Action]) -> Steps[Action]:
     """Any part of a plan, in its order: what a run that died left done."""
     picked = data.draw(st.lists(st.booleans(), min_size=len(what.actions), max_size=len(what.actions)))
-    return Round(tuple(step for step, take in zip(what.actions, picked, strict=True) if take))
+    return Steps(tuple(step for step, take in zip(what.actions, picked, strict=True) if take))
 
 
-def advance(world: World, what: Round[Action]) -> None:
+def advance(world: World, what: Steps[Action]) -> None:
     for step in what.actions:
         world.take(step)
         world.check()
@@ -64,7 +64,7 @@ def finish(world: World) -> Done | Blocked:
     world.new_run()
     for _ in range(MOST_ROUNDS):
         what = plan(world.spec, world.view())
-        if not isinstance(what, Round):
+        if not isinstance(what, Steps):
             return what
         advance(world, what)
         world.settle()
@@ -92,7 +92,7 @@ def interfere(world: World, data: st.DataObject) -> None:
     match data.draw(st.sampled_from(["part of a plan", "settle", "write", "replace", "remove", "wrong primary"])):
         case "part of a plan":
             what = plan(world.spec, world.view(for_s=data.draw(st.sampled_from([0.0, 60.0]))))
-            if isinstance(what, Round):
+            if isinstance(what, Steps):
                 advance(world, some_of(data, what))
         case "remove":
             world.remove(member)
@@ -144,7 +144,7 @@ def test_reaches_the_goal_through_any_parts_of_plans(data: st.DataObject) -> Non
     world = World(data.draw(specs()))
     for _ in range(MOST_ROUNDS):
         what = plan(world.spec, world.view())
-        if not isinstance(what, Round):
+        if not isinstance(what, Steps):
             break
         assert plan(world.spec, world.view()) == what, "the same view gives the same plan"
         part = some_of(data, what)
@@ -229,7 +229,7 @@ def test_the_best_copies_take_over_where_that_was_declared(data: st.DataObject) 
     world.settle()
     for _ in range(data.draw(st.integers(0, 8))):
         what = plan(world.spec, world.view(for_s=60.0))
-        if isinstance(what, Round):
+        if isinstance(what, Steps):
             advance(world, some_of(data, what))
         world.settle()
     for member in lost:
@@ -243,7 +243,7 @@ def test_the_best_copies_take_over_where_that_was_declared(data: st.DataObject) 
 def test_forms_in_few_rounds(shards: int, replicas: int) -> None:
     world = World(Spec("t", shards, replicas, planned_layout(shards)))
     rounds = 0
-    while isinstance(what := plan(world.spec, world.view()), Round):
+    while isinstance(what := plan(world.spec, world.view()), Steps):
         advance(world, what)
         world.settle()
         rounds += 1

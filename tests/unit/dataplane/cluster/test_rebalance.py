@@ -20,9 +20,9 @@ from valkeyctl.dataplane.cluster import rebalance
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Migration, Spec
-from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.slots import Layout, describe_layout, planned_layout, slots_moved, union
-from valkeyctl.dataplane.steps import Action, MigrateSlots, MoveKeys
+from valkeyctl.dataplane.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import Job, JobState, Phase, Role, View
 
 
@@ -38,11 +38,11 @@ def few_pieces() -> Iterator[None]:
 OFTEN = settings(max_examples=15)
 
 
-def part_of(data: st.DataObject, what: Round[Action]) -> Round[Action]:
+def part_of(data: st.DataObject, what: Steps[Action]) -> Steps[Action]:
     """As `some_of`; of very many steps the first ones."""
     if len(what.actions) < 50:
         return some_of(data, what)
-    return Round(what.actions[: data.draw(st.integers(0, len(what.actions)))])
+    return Steps(what.actions[: data.draw(st.integers(0, len(what.actions)))])
 
 
 def formed(spec: Spec, *, writes: int = 2, since_9: bool = True) -> World:
@@ -127,7 +127,7 @@ def test_ends_where_it_should_however_it_was_interrupted(data: st.DataObject, sc
         match data.draw(st.sampled_from(["plan", "plan", "settle", "write", "revert", "another run", "ban"])):
             case "plan":
                 what = plan(world.spec, world.view())
-                if isinstance(what, Round):
+                if isinstance(what, Steps):
                     advance(world, part_of(data, what))
             case "another run":
                 world.new_run()
@@ -138,7 +138,7 @@ def test_ends_where_it_should_however_it_was_interrupted(data: st.DataObject, sc
             case "settle":
                 world.settle()
             case "write":
-                world.write(data.draw(st.sampled_from(world.spec.everybody)))
+                world.write(data.draw(st.sampled_from(world.spec.all_members)))
             case "revert":
                 other = former if world.spec.layout == spec.layout else spec
                 world.become(replace(other, migration=spec.migration))
@@ -158,7 +158,7 @@ def test_an_agent_ends_what_was_begun_and_begins_nothing(data: st.DataObject, sc
     world.become(spec)
     for _ in range(data.draw(st.integers(0, 6))):
         what = plan(world.spec, world.view())
-        if isinstance(what, Round):
+        if isinstance(what, Steps):
             advance(world, part_of(data, what))
         if data.draw(st.booleans()):
             world.settle()
@@ -166,7 +166,7 @@ def test_an_agent_ends_what_was_begun_and_begins_nothing(data: st.DataObject, sc
     world.phases = lambda: PHASES
     opened = {slot for node in world._alive() for slot in (*node.migrating, *node.importing)}
     before = world.layout()
-    declared, world.spec = world.spec, replace(world.spec, may_move=False)
+    declared, world.spec = world.spec, replace(world.spec, allow_migration=False)
     finish(world)
     after = world.layout()
     changed = {slot for shard, slots in before.items() for slot in slots - after[shard]}
@@ -185,8 +185,8 @@ def test_a_scale_out_that_was_stopped_and_reverted_goes_back_to_where_it_was() -
     world.become(target(4, 1, before))
     while not world.moved:
         what = plan(world.spec, world.view())
-        assert isinstance(what, Round)
-        advance(world, Round(what.actions[:1]))
+        assert isinstance(what, Steps)
+        advance(world, Steps(what.actions[:1]))
         world.settle()
     half = world.moved
     world.become(target(3, 1, before))
@@ -203,7 +203,7 @@ def test_slots_that_are_still_on_their_way_to_a_lost_server_are_not_begun_again(
     world.become(target(4, 0, before))
     while not (moves := begun(world.spec, world.view())):
         what = plan(world.spec, world.view())
-        assert isinstance(what, Round)
+        assert isinstance(what, Steps)
         advance(world, what)
         world.settle()
     giver, slots = moves[0].member, moves[0].slots
@@ -227,15 +227,15 @@ def test_agents_leave_slots_open_whose_keys_are_at_a_shard_that_isnt_declared_an
     world.phases = lambda: 4  # all but that the slot changes hands
     while not world.at(Member(3, 0)).importing:
         what = plan(world.spec, world.view())
-        assert isinstance(what, Round)
+        assert isinstance(what, Steps)
         advance(world, what)
         world.settle()
-    world.spec = replace(target(3, 0, before), may_move=False)
+    world.spec = replace(target(3, 0, before), allow_migration=False)
     if lost:
         world.remove(Member(3, 0))
         world.settle()
     what = plan(world.spec, world.view())
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert not what.actions
     assert "t-s3-0" in what.describe()[0]
 
@@ -247,7 +247,7 @@ def test_shards_that_swap_their_slots_never_hold_what_two_have(*, since_9: bool)
     world = formed(Spec("t", 3, 0, before, explicit=True, formed=True), since_9=since_9)
     world.become(Spec("t", 3, 0, (before[1], before[0], before[2]), explicit=True, formed=True))
     most = 0
-    while isinstance(what := plan(world.spec, world.view()), Round):
+    while isinstance(what := plan(world.spec, world.view()), Steps):
         advance(world, what)
         world.settle()
         most = max(most, *map(len, world.layout().values()))
@@ -261,8 +261,8 @@ def test_no_more_shards_give_at_a_time_than_declared(*, since_9: bool) -> None:
     world = formed(target(3, 0, before), since_9=since_9)
     world.become(target(4, 0, before, migration=Migration(max_parallel=1)))
     sources: list[set[Member]] = []
-    while isinstance(what := plan(world.spec, world.view()), Round):
-        sources.append({step.member for step in what.actions if isinstance(step, MoveKeys | MigrateSlots)})
+    while isinstance(what := plan(world.spec, world.view()), Steps):
+        sources.append({step.member for step in what.actions if isinstance(step, MigrateKeys | MigrateSlots)})
         advance(world, what)
         world.settle()
     assert_there(world)
@@ -286,8 +286,8 @@ def test_a_shard_that_owns_nothing_gets_the_keys_of_one_slot_first() -> None:
     world = formed(target(3, 1, before), since_9=False)
     world.become(target(4, 1, before))
     sent: list[int] = []
-    while isinstance(what := plan(world.spec, world.view()), Round):
-        sent += [len(step.slots) for step in what.actions if isinstance(step, MoveKeys)]
+    while isinstance(what := plan(world.spec, world.view()), Steps):
+        sent += [len(step.slots) for step in what.actions if isinstance(step, MigrateKeys)]
         advance(world, what)
         world.settle()
     assert sent[:3] == [1, 1, 1], "of each that gives"
@@ -303,8 +303,8 @@ def test_a_primary_that_is_lost_with_the_keys_of_its_first_slot_is_succeeded(*, 
     world.phases = lambda: 4  # all but that the slot changes hands
     for _ in range(20):
         what = plan(world.spec, world.view())
-        assert isinstance(what, Round)
-        moves = [step for step in what.actions if isinstance(step, MoveKeys)]
+        assert isinstance(what, Steps)
+        moves = [step for step in what.actions if isinstance(step, MigrateKeys)]
         for move in moves:
             key = (min(move.slots), "of its first slot")
             world.at(move.member).data |= {key}
@@ -320,7 +320,7 @@ def test_a_primary_that_is_lost_with_the_keys_of_its_first_slot_is_succeeded(*, 
         world.become(target(3, 1, before))
     world.fresh(new)
     what = plan(world.spec, world.view())
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert any("s3-1 takes over from" in line for line in what.describe())
     advance(world, what)
     assert finish(world) == Done()

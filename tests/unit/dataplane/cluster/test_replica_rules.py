@@ -12,7 +12,7 @@ from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.slots import SlotSet, parse_layout
-from valkeyctl.dataplane.steps import Detach, Replicate
+from valkeyctl.dataplane.steps import ClusterReplicate, Detach
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
 
@@ -22,7 +22,7 @@ def test_a_primary_without_slots_that_holds_keys_is_left_to_a_person() -> None:
     view = change(view, S01, role=Role.PRIMARY, primary_id="", link=None, keys=9)
     assert node.role is Role.REPLICA
     assert "s0-1 is a primary without slots and holds 9 keys; s0-0 owns" in views.blocked(SPEC, view).reason
-    assert views.actions(SPEC, change(view, S01, keys=0)) == (Replicate(S01, S00, view.nodes[S00].node_id),)
+    assert views.actions(SPEC, change(view, S01, keys=0)) == (ClusterReplicate(S01, S00, view.nodes[S00].node_id),)
 
 
 def test_a_replica_with_keys_never_follows_an_empty_primary() -> None:

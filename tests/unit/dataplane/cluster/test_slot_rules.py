@@ -14,7 +14,7 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Migration
 from valkeyctl.dataplane.plan import Done
 from valkeyctl.dataplane.slots import SlotSet, parse_layout
-from valkeyctl.dataplane.steps import AssignSlots, CloseSlot, DropSlots, Introduce, MigrateSlots, MoveKeys
+from valkeyctl.dataplane.steps import AssignSlots, CloseSlot, DropSlots, Meet, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import Role
 
 FORMED = replace(SPEC, formed=True)
@@ -45,9 +45,9 @@ def test_slots_of_living_shards_are_moved_as_declared() -> None:
     world = formed()
     to_id = world.at(S10).node_id
     assert views.actions(declared, world.view()) == (MigrateSlots(S00, S10, to_id, SlotSet.span(100, 5460)),)
-    unseen = replace(declared, may_move=False)
+    unseen = replace(declared, allow_migration=False)
     assert "5361 slots are not on their desired shard" in views.blocked(unseen, world.view()).reason
-    assert report_of(declared, formed().view()).condition("SlotsCovered").reason == "SlotsElsewhere"
+    assert report_of(declared, formed().view()).condition("SlotsCovered").reason == "SlotsMisplaced"
 
 
 def test_of_two_owners_in_a_shard_the_empty_one_gives_way() -> None:
@@ -67,7 +67,7 @@ def test_strangers_that_claim_the_same_slots_are_kept_apart() -> None:
     what = plan(SPEC, world.view())
     assert "are not connected, both claim slots 0-5460, and both hold keys" in repr(what)
     world.at(S20).slots, world.at(S20).epoch = SPEC.layout[2], 3
-    assert not [step for step in views.actions(SPEC, world.view()) if isinstance(step, Introduce)]
+    assert not [step for step in views.actions(SPEC, world.view()) if isinstance(step, Meet)]
     world.at(S10).data = frozenset()
     assert DropSlots(S10, SlotSet.span(0, 5460)) in views.actions(SPEC, world.view())
 
@@ -90,7 +90,7 @@ def test_open_slots_are_closed_on_every_node_a_replicas_through_its_primary() ->
     assert views.actions(SPEC, change(view, S00, migrating={})) == (CloseSlot(S10, 77),)
     assert report_of(SPEC, view).condition("NoOpenSlots").reason == "OpenSlots"
     half_moved = change(view, S10, open_slot_keys={77: 2})
-    assert [(type(step), step.member) for step in views.actions(SPEC, half_moved)] == [(MoveKeys, S00)]
+    assert [(type(step), step.member) for step in views.actions(SPEC, half_moved)] == [(MigrateKeys, S00)]
     elsewhere = change(view, S20, open_slot_keys={77: 2})
     assert (
         "slot 77 is partially migrated: s0-0 owns it, but s2-0 holds some of its keys"
@@ -111,7 +111,7 @@ def test_keys_in_other_databases_are_never_taken_for_moved() -> None:
     begun = change(world.view(), S00, migrating={77: other})
     by_name = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     by_keys = replace(by_name, migration=Migration(method="keys"))
-    assert [type(step) for step in views.actions(by_keys, world.view())] == [MoveKeys]
+    assert [type(step) for step in views.actions(by_keys, world.view())] == [MigrateKeys]
     several = change(world.view(), S00, other_databases=True)
     assert "s0-0 holds keys outside database 0" in views.blocked(by_keys, several).reason
     assert [type(step) for step in views.actions(by_name, several)] == [MigrateSlots], "servers move them all"
@@ -130,7 +130,7 @@ def test_slots_never_go_to_a_server_that_cant_read_them() -> None:
     assert "s0-0 runs Valkey 9.1.2 and s1-0 runs 8.1.8, which cannot read the keys of a newer server" in blocked.reason
     assert '`version: "9.1"` and `shards: 3`' in blocked.remedy
     older_gives = change(formed().view(), S00, version="8.1.8")
-    assert [type(step) for step in views.actions(declared, older_gives)] == [MoveKeys]
+    assert [type(step) for step in views.actions(declared, older_gives)] == [MigrateKeys]
 
 
 def test_a_slot_that_was_left_open_doesnt_make_all_others_go_key_by_key() -> None:
@@ -138,11 +138,11 @@ def test_a_slot_that_was_left_open_doesnt_make_all_others_go_key_by_key() -> Non
     world = formed()
     begun = change(world.view(), S00, migrating={177: world.at(S10).node_id})
     [step] = views.actions(declared, begun)
-    assert isinstance(step, MoveKeys)
+    assert isinstance(step, MigrateKeys)
     assert step.slots == step.begun == SlotSet.span(177, 177)
     by_keys = replace(declared, migration=Migration(method="keys"))
     [step] = views.actions(by_keys, begun)
-    assert isinstance(step, MoveKeys)
+    assert isinstance(step, MigrateKeys)
     assert len(step.slots) > 1
 
 

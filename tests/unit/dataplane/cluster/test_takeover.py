@@ -22,8 +22,8 @@ from tests.unit.dataplane.cluster.views import (
     formed,
 )
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.steps import AssignSlots, Promote, TakeOver
-from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, View, Why
+from valkeyctl.dataplane.steps import AssignSlots, ForceFailover, TakeOver
+from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, UnreachableReason, View
 
 # --- without a majority ---------------------------------------------------------------------------------------------
 
@@ -55,7 +55,7 @@ def test_the_best_copies_take_over_once_the_majority_has_been_silent_for_long_en
 def test_where_the_majority_answers_nobody_takes_over_without_its_vote() -> None:
     told = views.waits(TAKEOVER, cut_off(S00, for_s=29.0))
     assert "s0-1 takes over from t-s0-0" in told
-    assert views.actions(TAKEOVER, cut_off(S00)) == (Promote(S01),), "the server may call its copy too old to ask"
+    assert views.actions(TAKEOVER, cut_off(S00)) == (ForceFailover(S01),), "the server may call its copy too old to ask"
     assert views.actions(SPEC, cut_off(S00)) == ()
 
 
@@ -67,7 +67,7 @@ def test_a_copy_that_its_server_calls_too_old_waits_for_a_person_who_is_told_so(
     assert "s0-1 has been disconnected too long to start an election" in told
     assert "to let it take over, set `takeover: {afterSeconds: …}`" in told
     assert "after 30 s it takes over, as `takeover` allows" in views.waits(TAKEOVER, view)
-    assert views.actions(TAKEOVER, change(cut_off(S00), S01, link=link)) == (Promote(S01),)
+    assert views.actions(TAKEOVER, change(cut_off(S00), S01, link=link)) == (ForceFailover(S01),)
 
 
 def test_voters_that_came_back_empty_are_gone_and_not_waited_for() -> None:
@@ -94,7 +94,7 @@ def test_one_voter_that_was_silent_only_now_holds_it_up() -> None:
 def loading(view: View, member: Member) -> View:
     """The same view in which a member has read its dataset for a quarter of an hour."""
     endpoint = formed(replace(SPEC, replicas=2)).view().nodes[member].endpoint
-    return View({**view.outcomes, member: Unreachable(endpoint, Why.LOADING, "it loads", for_s=900.0)})
+    return View({**view.outcomes, member: Unreachable(endpoint, UnreachableReason.LOADING, "it loads", for_s=900.0)})
 
 
 def test_who_still_loads_its_dataset_is_not_silent() -> None:

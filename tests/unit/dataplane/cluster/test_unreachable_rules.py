@@ -11,7 +11,7 @@ from tests.unit.dataplane.cluster.views import S00, S01, S21, SPEC, absent, chan
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.steps import AssignSlots, Forget
-from valkeyctl.dataplane.view import Why
+from valkeyctl.dataplane.view import UnreachableReason
 
 
 @pytest.mark.parametrize("formed_before", [False, True])
@@ -35,8 +35,10 @@ def test_a_member_that_cant_have_anything_is_waited_for_a_while_only() -> None:
     fresh = views.World(spec).view()
     at_first, later = absent(fresh, S21, for_s=1.0), absent(fresh, S21, for_s=60.0)
     blank = frozenset({S21})
-    assert not [step for step in views.actions(spec, replace(at_first, blank=blank)) if isinstance(step, AssignSlots)]
-    assert AssignSlots(S00, SPEC.layout[0], lost=True) in views.actions(spec, replace(later, blank=blank))
+    assert not [
+        step for step in views.actions(spec, replace(at_first, without_data=blank)) if isinstance(step, AssignSlots)
+    ]
+    assert AssignSlots(S00, SPEC.layout[0], lost=True) in views.actions(spec, replace(later, without_data=blank))
 
 
 def test_nobody_is_attached_to_a_primary_before_it_owns_slots() -> None:
@@ -56,15 +58,24 @@ def test_another_ordinal_is_primary_where_the_first_never_comes() -> None:
     assert AssignSlots(S01, SPEC.layout[0]) in steps
 
 
-@pytest.mark.parametrize("why", [Why.NO_ANSWER, Why.CONNECT_FAILED, Why.LOADING, Why.INVALID_REPLY, Why.ERROR_REPLY])
-def test_an_unreachable_member_is_waited_for_and_neither_forgotten_nor_replaced(why: Why) -> None:
+@pytest.mark.parametrize(
+    "why",
+    [
+        UnreachableReason.TIMEOUT,
+        UnreachableReason.CONNECT_FAILED,
+        UnreachableReason.LOADING,
+        UnreachableReason.INVALID_REPLY,
+        UnreachableReason.ERROR_REPLY,
+    ],
+)
+def test_an_unreachable_member_is_waited_for_and_neither_forgotten_nor_replaced(why: UnreachableReason) -> None:
     for member in (S00, S01):
         told = views.waits(SPEC, views.unreachable(formed().view(), member, why))
         assert f"{member}: wait until it responds (t-{member}: {why.value})" in told
 
 
-@pytest.mark.parametrize("why", [Why.AUTH_FAILED, Why.RIGHT_MISSING])
-def test_a_refused_login_or_right_needs_a_person(why: Why) -> None:
+@pytest.mark.parametrize("why", [UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION])
+def test_a_refused_login_or_right_needs_a_person(why: UnreachableReason) -> None:
     view = views.unreachable(formed().view(), S21, why)
     assert why.value in views.blocked(SPEC, view).reason
     assert views.blocked(SPEC, view).members == (S21,)
@@ -74,7 +85,7 @@ def test_a_loading_member_keeps_its_entry_and_a_former_one_of_its_place_goes() -
     world = formed()
     now, former = world.at(S21).node_id, views.stranger(7, host=world.endpoint(world.at(S21)).host, slots=SlotSet())
     view = views.add_peer(world.view(), former, [S00])
-    view = views.unreachable(view, S21, Why.LOADING, node_id=now)
+    view = views.unreachable(view, S21, UnreachableReason.LOADING, node_id=now)
     assert views.actions(SPEC, view) == (Forget(S00, former.node_id, "s2-1"),)
 
 

@@ -8,10 +8,10 @@ from dataclasses import replace
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Round
+from valkeyctl.dataplane.plan import Blocked, Steps
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.steps import Action
-from valkeyctl.dataplane.view import Absent, NodeView, Peer, ReplicaLink, Unreachable, View, Why
+from valkeyctl.dataplane.view import Absent, NodeView, Peer, ReplicaLink, Unreachable, UnreachableReason, View
 
 SPEC = Spec("t", 3, 1, planned_layout(3))
 S00, S01, S10, S11, S20, S21 = SPEC.members
@@ -21,7 +21,7 @@ DOWN = ReplicaLink(up=False, syncing=False, was_up=True)
 def formed(spec: Spec = SPEC, *, keys: bool = True, version: str = "9.1.2") -> World:
     """Return a model that matches its spec. With `keys`, every shard holds a key."""
     world = World(spec, version)
-    while isinstance(next_plan := plan(spec, world.view()), Round):
+    while isinstance(next_plan := plan(spec, world.view()), Steps):
         for step in next_plan.actions:
             world.take(step)
         world.settle()
@@ -68,7 +68,12 @@ def absent(view: View, *members: Member, for_s: float = 60.0) -> View:
 
 
 def unreachable(
-    view: View, member: Member, why: Why = Why.NO_ANSWER, *, node_id: str = "", for_s: float = 60.0
+    view: View,
+    member: Member,
+    why: UnreachableReason = UnreachableReason.TIMEOUT,
+    *,
+    node_id: str = "",
+    for_s: float = 60.0,
 ) -> View:
     """Return `view` with `member` unreachable."""
     outcome = view.outcomes[member]
@@ -88,13 +93,13 @@ def stranger(number: int, **facts: object) -> Peer:
 def actions(spec: Spec, view: View) -> tuple[Action, ...]:
     """Return the steps of the plan, if it has any."""
     next_plan = plan(spec, view)
-    return next_plan.actions if isinstance(next_plan, Round) else ()
+    return next_plan.actions if isinstance(next_plan, Steps) else ()
 
 
 def waits(spec: Spec, view: View) -> str:
     """Assert that the plan only waits, and return its reasons as one string."""
     next_plan = plan(spec, view)
-    assert isinstance(next_plan, Round), next_plan
+    assert isinstance(next_plan, Steps), next_plan
     assert not next_plan.actions, next_plan.describe()
     return "; ".join(next_plan.describe())
 

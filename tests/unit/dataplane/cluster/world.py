@@ -156,7 +156,7 @@ class World:
     def view(self, *, for_s: float = 60.0) -> View:
         """Return the observed state. Members without a node have been absent for `for_s` seconds."""
         outcomes: dict[Member, Outcome] = {}
-        for member in self.spec.everybody:
+        for member in self.spec.all_members:
             outcomes[member] = self._observe(self.at(member)) if member in self.here else Absent(member, for_s)
         return View(self.freshness.mark(outcomes))
 
@@ -213,25 +213,25 @@ class World:
                 _ensure(not (node.data and slots.bits & node.slots.bits), "slots are dropped by an empty node only")
                 node.slots -= slots
                 node.known = {i: replace(peer, slots=peer.slots - slots) for i, peer in node.known.items()}
-            case steps.Introduce(to=to) | steps.Remind(to=to):
+            case steps.Meet(to=to) | steps.Announce(to=to):
                 self._meet(node, self.at(to))
-            case steps.Replicate(primary_id=primary_id):
+            case steps.ClusterReplicate(primary_id=primary_id):
                 self._replicate(node, primary_id)
             case steps.Detach():
                 _ensure(self.data <= self._held(without=node), "a detached node drops its data")
                 node.role, node.primary_id, node.data, node.linked = Role.PRIMARY, "", frozenset(), False
             case steps.Forget(node_id=node_id):
                 self._forget(node, node_id)
-            case steps.Promote():
+            case steps.ForceFailover():
                 _ensure(node.role is Role.REPLICA and bool(node.data), "only a replica with data is promoted")
                 self._elect(node)
             case steps.TakeOver():
                 self._take_over(node)
-            case steps.Switchover(primary=primary):
+            case steps.ClusterSwitchover(primary=primary):
                 self._switch_over(node, self.at(primary))
             case steps.MigrateSlots(to_id=to_id, slots=slots):
                 self._start_migration(node, self.nodes[to_id], slots)
-            case steps.MoveKeys():
+            case steps.MigrateKeys():
                 self._move_keys(node, step)
             case steps.CloseSlot(slot=slot):
                 strays = [n for n in self._alive() if n.role is Role.PRIMARY and slot not in n.slots]
@@ -406,7 +406,7 @@ class World:
                 target.data |= {item for item in giver.data if item[0] in job.slots}
                 self._transfer_slots(giver, target, job.slots)
 
-    def _move_keys(self, giver: Node, step: steps.MoveKeys) -> None:
+    def _move_keys(self, giver: Node, step: steps.MigrateKeys) -> None:
         """Migrate keys up to the phase that `phases` returns. A later step continues from there."""
         target, slots, phases = self.nodes[step.to_id], step.slots, self.phases()
         self._ensure_not_banned(target)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from valkeyctl.dataplane.info import ListedReplica, StillLoading
+from valkeyctl.dataplane.info import ListedReplica, StillLoadingError
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication.model import History, ServerView, SwitchoverState, server_view
 from valkeyctl.dataplane.view import ReplicaLink, Role
@@ -56,20 +56,20 @@ def test_a_primary() -> None:
     node = read(PRIMARY)
     assert (node.role, node.version, node.run_id, node.keys, node.uptime_s) == (Role.PRIMARY, "9.1.2", "r1", 7, 71)
     assert node.history == History(ID, 154)
-    assert (node.upstream, node.link, node.handover) == (None, None, SwitchoverState.NONE)
+    assert (node.upstream, node.link, node.switchover) == (None, None, SwitchoverState.NONE)
     assert node.replicas == (
         ListedReplica(Address("t-s0-1.headless.test.svc", 6379), online=True, offset=140, lag_s=0),
         ListedReplica(Address("10.0.0.3", 6380), online=False, offset=0, lag_s=None),
     )
-    assert node.announces == HERE.host
-    assert node.has_log
-    assert node.established
+    assert node.announced_host == HERE.host
+    assert node.aof_enabled
+    assert node.has_backlog
     assert not node.cluster_mode
 
 
 def test_how_many_replicas_are_in_touch_is_told_where_writes_take_some() -> None:
-    assert read(PRIMARY).in_touch is None
-    assert read({**PRIMARY, "min_slaves_good_slaves": "0"}).in_touch == 0
+    assert read(PRIMARY).good_replicas is None
+    assert read({**PRIMARY, "min_slaves_good_slaves": "0"}).good_replicas == 0
 
 
 def test_memory_is_told_where_it_was_asked_for() -> None:
@@ -85,22 +85,22 @@ def test_a_replica_and_where_its_stream_comes_from() -> None:
     assert node.link == ReplicaLink(up=True, syncing=False, was_up=True)
     # The server names the first byte that is not the other stream's any more.
     assert node.history == History(ID, 140, OTHER, 50)
-    assert node.cut_off_s is None
-    assert node.placed
+    assert node.link_down_s is None
+    assert node.has_offset
 
 
 @pytest.mark.parametrize(("seconds", "was_up", "cut_off_s"), [("-1", False, None), ("0", True, 0), ("7", True, 7)])
 def test_a_link_that_is_down(seconds: str, cut_off_s: int | None, *, was_up: bool) -> None:
     node = read({**REPLICA, "master_link_status": "down", "master_link_down_since_seconds": seconds})
     assert node.link == ReplicaLink(up=False, syncing=False, was_up=was_up)
-    assert node.cut_off_s == cut_off_s
+    assert node.link_down_s == cut_off_s
 
 
 @pytest.mark.parametrize("offset", ["0", "1"])
 def test_a_replica_without_a_place_in_the_stream_has_none(offset: str) -> None:
     """The server then says 1, whatever it once had."""
     node = read({**REPLICA, "slave_repl_offset": offset})
-    assert not node.placed
+    assert not node.has_offset
     assert node.has_data, "it holds keys"
     assert not read({**REPLICA, "slave_repl_offset": offset, "db0": "keys=0", "db7": "keys=0"}).has_data
 
@@ -110,7 +110,7 @@ def test_a_replica_without_a_place_in_the_stream_has_none(offset: str) -> None:
     [("waiting-for-sync", SwitchoverState.WAITING), ("failover-in-progress", SwitchoverState.RUNNING)],
 )
 def test_a_handover_under_way(word: str, handover: SwitchoverState) -> None:
-    assert read({**PRIMARY, "master_failover_state": word}).handover is handover
+    assert read({**PRIMARY, "master_failover_state": word}).switchover is handover
 
 
 def test_a_server_in_cluster_mode_is_told_apart() -> None:
@@ -119,7 +119,7 @@ def test_a_server_in_cluster_mode_is_told_apart() -> None:
 
 @pytest.mark.parametrize("field", ["loading", "async_loading"])
 def test_a_loading_server_is_not_judged(field: str) -> None:
-    with pytest.raises(StillLoading):
+    with pytest.raises(StillLoadingError):
         read({**PRIMARY, field: "1"})
 
 

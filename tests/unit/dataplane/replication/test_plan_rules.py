@@ -8,9 +8,9 @@ import pytest
 
 from tests.unit.dataplane.replication.world import PORT, World
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
-from valkeyctl.dataplane.replication.election import MOST_LAG_BYTES, ReplicationState, settled_primary
+from valkeyctl.dataplane.replication.election import MAX_LAG_BYTES, ReplicationState, settled_primary
 from valkeyctl.dataplane.replication.model import (
     History,
     Lineage,
@@ -29,7 +29,7 @@ from valkeyctl.dataplane.replication.plan import (
     Switchover,
     plan,
 )
-from valkeyctl.dataplane.view import Absent, Phase, ReplicaLink, Role, Unreachable, Why
+from valkeyctl.dataplane.view import Absent, Phase, ReplicaLink, Role, Unreachable, UnreachableReason
 
 SPEC = ReplicationSpec("t", 2, formed=True)
 A, B, C = SPEC.members
@@ -42,7 +42,7 @@ def formed(spec: ReplicationSpec = SPEC, writes: int = 3) -> World:
     world = World(replace(spec, formed=False, primary=None))
     for _ in range(3):
         what = plan(world.spec, world.view())
-        if isinstance(what, Round):
+        if isinstance(what, Steps):
             for step in what.actions:
                 world.take(step)
         world.settle()
@@ -71,7 +71,9 @@ def gone(view: ReplicationView, member: Member, for_s: float = 60.0) -> Replicat
     return instead(view, member, Absent(member, for_s))
 
 
-def silent(view: ReplicationView, member: Member, why: Why = Why.NO_ANSWER, for_s: float = 60.0) -> ReplicationView:
+def silent(
+    view: ReplicationView, member: Member, why: UnreachableReason = UnreachableReason.TIMEOUT, for_s: float = 60.0
+) -> ReplicationView:
     """The same view with a member that doesn't answer, and links to it as they were."""
     return instead(view, member, Unreachable(view.nodes[member].endpoint, why, f"{member}: {why}", for_s=for_s))
 
@@ -79,14 +81,14 @@ def silent(view: ReplicationView, member: Member, why: Why = Why.NO_ANSWER, for_
 def actions(view: ReplicationView, spec: ReplicationSpec = SPEC) -> tuple[Action, ...]:
     """What the planner does."""
     what = plan(spec, view)
-    assert isinstance(what, Round), what
+    assert isinstance(what, Steps), what
     return what.actions
 
 
 def waits(view: ReplicationView, spec: ReplicationSpec = SPEC) -> str:
     """What the planner waits for, where it does nothing."""
     what = plan(spec, view)
-    assert isinstance(what, Round), what
+    assert isinstance(what, Steps), what
     assert not what.actions
     return "; ".join(what.describe())
 
@@ -126,7 +128,7 @@ def test_the_replica_with_most_of_the_stream_becomes_the_primary() -> None:
 
 def test_the_former_primary_is_given_a_while_to_come_back() -> None:
     assert "it responds or times out" in waits(gone(formed().view(), A, for_s=1.0))
-    assert actions(gone(formed().view(), A, for_s=1.0), replace(SPEC, patience_s=0.0)) == (Promote(B),)
+    assert actions(gone(formed().view(), A, for_s=1.0), replace(SPEC, member_timeout_s=0.0)) == (Promote(B),)
 
 
 def test_a_replica_that_did_not_answer_is_given_a_while_too() -> None:
@@ -139,8 +141,8 @@ def test_nobody_is_promoted_while_others_reach_who_does_not_answer_us() -> None:
     assert "it is running and may be the primary" in waits(silent(formed().view(), A))
 
 
-@pytest.mark.parametrize("why", [Why.AUTH_FAILED, Why.RIGHT_MISSING])
-def test_nobody_is_promoted_beside_a_server_that_does_not_let_us_in(why: Why) -> None:
+@pytest.mark.parametrize("why", [UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION])
+def test_nobody_is_promoted_beside_a_server_that_does_not_let_us_in(why: UnreachableReason) -> None:
     view = silent(formed().view(), A, why)
     for member in (B, C):
         view = change(view, member, link=DOWN, cut_off_s=60)
@@ -175,7 +177,7 @@ def test_consent_to_go_on_without_who_is_lost_gives_up_nobody_who_still_loads() 
     """A hundred gigabytes take longer than a person waits who was told of `allowDataLoss`."""
     consent = replace(SPEC, persistent=True, accept_data_loss=True)
     view = gone(formed().view(), A, for_s=9999.0)
-    followed = silent(view, C, Why.LOADING, for_s=9999.0)
+    followed = silent(view, C, UnreachableReason.LOADING, for_s=9999.0)
     from_disk = change(followed, B, link=NEVER, cut_off_s=None)
     assert "s0-2: wait until it responds" in waits(from_disk, consent)
     assert "s0-0: wait until it responds" not in waits(from_disk, consent)
@@ -183,7 +185,7 @@ def test_consent_to_go_on_without_who_is_lost_gives_up_nobody_who_still_loads() 
 
 
 @pytest.mark.parametrize(
-    ("cut_off_s", "behind", "promoted"), [(5, 0, B), (11, 0, B), (40, 0, A), (5, MOST_LAG_BYTES, B), (5, 2 << 20, A)]
+    ("cut_off_s", "behind", "promoted"), [(5, 0, B), (11, 0, B), (40, 0, A), (5, MAX_LAG_BYTES, B), (5, 2 << 20, A)]
 )
 def test_a_log_comes_before_a_replica_that_did_not_follow_to_its_end(
     cut_off_s: int, behind: int, promoted: Member
@@ -195,7 +197,7 @@ def test_a_log_comes_before_a_replica_that_did_not_follow_to_its_end(
     back = {"role": Role.REPLICA, "upstream": name(B), "link": NEVER, "has_log": True, "uptime_s": 5, "keys": 3}
     view = change(view, A, history=History("f" * 40, 0), established=False, replicas=(), **back)
     copied = view.nodes[B].history
-    view = replace(view, due={copied.replication_id: copied.offset + behind})
+    view = replace(view, baseline_offsets={copied.replication_id: copied.offset + behind})
     assert actions(view, replace(SPEC, last_primary=0)) == (Promote(promoted),)
 
 
@@ -208,8 +210,10 @@ def test_a_log_that_lacks_nothing_comes_before_any_replica() -> None:
     view = change(view, A, history=History("f" * 40, 0), established=False, replicas=(), **back)
     spec = replace(SPEC, last_primary=0)
     assert actions(view, spec) == (Promote(B),)
-    assert actions(view, replace(spec, full_log=True)) == (Promote(A),)
-    assert actions(change(view, A, keys=0), replace(spec, full_log=True)) == (Promote(B),), "its volume came back empty"
+    assert actions(view, replace(spec, aof_is_complete=True)) == (Promote(A),)
+    assert actions(change(view, A, keys=0), replace(spec, aof_is_complete=True)) == (Promote(B),), (
+        "its volume came back empty"
+    )
 
 
 def test_a_log_comes_before_a_replica_that_has_started_again_too() -> None:
@@ -257,7 +261,7 @@ def test_of_data_with_nothing_in_common_a_person_has_to_choose() -> None:
     assert error.remedy.startswith("Run REPLICAOF NO ONE")
     # The one that is still away may be the former primary.
     away = plan(replace(SPEC, persistent=True), gone(view, A))
-    assert isinstance(away, Round)
+    assert isinstance(away, Steps)
     assert away.blocked is not None
     assert away.blocked.remedy.startswith("Wait for s0-0, which may return with the newest data.")
     more = change(view, C, keys=4)
@@ -274,7 +278,7 @@ def test_a_dataset_that_replicates_somebody_else_is_not_cut_loose() -> None:
 
 
 def test_where_sentinels_decide_nobody_is_promoted_and_no_role_is_handed_over() -> None:
-    elsewhere = replace(SPEC, decided_elsewhere=True, primary=2)
+    elsewhere = replace(SPEC, external_election=True, primary=2)
     assert "a primary is elected" in waits(gone(formed().view(), A), elsewhere)
     assert "it is ready for a switchover" in waits(formed().view(), elsewhere)
     # A new dataset has nobody yet to decide it.
@@ -329,7 +333,7 @@ def test_without_a_record_or_a_follower_a_person_decides_unless_one_has_it_all()
     error = blocked(world.view(), spec)
     assert "s0-0 and s0-1 are primaries" in error.reason
     assert actions(world.view(), replace(spec, accept_data_loss=True)) == (Demote(B, A, name(A)),)
-    decided = replace(spec, decided_elsewhere=True)
+    decided = replace(spec, external_election=True)
     assert "one of s0-0 and s0-1 is elected primary" in waits(world.view(), decided)
     assert actions(world.view(), replace(decided, last_primary=1)) == (Demote(A, B, name(B)),)
 
@@ -357,7 +361,7 @@ def test_other_data_on_a_second_primary_is_left_to_a_person() -> None:
     error = blocked(world.view(), spec)
     assert "s0-1 is a second primary with 2 keys" in error.reason
     assert actions(world.view(), replace(spec, accept_data_loss=True)) == (Demote(B, A, name(A)),)
-    theirs = replace(spec, decided_elsewhere=True, formed=True)
+    theirs = replace(spec, external_election=True, formed=True)
     assert "the failover that promoted s0-0 demotes it" in waits(world.view(), theirs), "in any case, and soon"
 
 
@@ -381,7 +385,7 @@ def test_who_took_over_counts_once_the_recorded_primary_has_been_away_for_long()
     assert settled_primary(ReplicationState(spec, silent(both, A, for_s=1.0))) is None, "it may be back in a moment"
     away = silent(both, A)
     assert settled_primary(ReplicationState(spec, away)) == B
-    theirs = replace(spec, decided_elsewhere=True)
+    theirs = replace(spec, external_election=True)
     assert settled_primary(ReplicationState(theirs, away)) is None, "it isn't theirs yet who decide"
     assert settled_primary(ReplicationState(replace(theirs, last_primary=1), both)) == B
 
@@ -409,7 +413,7 @@ def test_keys_are_not_copied_away_by_an_empty_primary() -> None:
     for member in world.spec.members:
         view = change(view, member, announces=f"t-{member}.headless.test.svc")
     what = plan(SPEC, view)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert what.actions == (Replicate(C, A, name(A)),)
     assert what.blocked is not None
     assert "s0-1 has 2 keys that a sync from the empty primary s0-0 would erase" in what.blocked.reason
@@ -458,7 +462,7 @@ def test_a_leaving_primary_hands_over_first_and_leaving_members_are_left_alone()
     world.settle()
     assert actions(world.view(), replace(away, leaving=(C,))) == (Switchover(C, A, name(A)),)
     found = report(replace(away, leaving=(C,)), world.view())
-    assert found.condition("OnePrimary").reason == "PrimaryLeaving"
+    assert found.condition("OnePrimary").reason == "PrimaryRemoved"
 
 
 def test_while_a_handover_is_under_way_nothing_else_is_done() -> None:
@@ -466,7 +470,7 @@ def test_while_a_handover_is_under_way_nothing_else_is_done() -> None:
     stuck = change(formed().view(), A, handover=SwitchoverState.WAITING)
     stuck = change(stuck, C, upstream=name(B))
     assert actions(stuck, spec) == (AbortSwitchover(A),)
-    assert "its switchover completes" in waits(stuck, replace(spec, decided_elsewhere=True))
+    assert "its switchover completes" in waits(stuck, replace(spec, external_election=True))
 
 
 def test_a_primary_that_stepped_back_takes_its_role_again_only_if_the_other_has_not_taken_it() -> None:
@@ -488,11 +492,11 @@ def test_streams_are_chained_over_what_others_remember() -> None:
     lineage = Lineage([newest, between, oldest])
     assert lineage.contains(newest, History("a", 100))
     assert not lineage.contains(newest, oldest)
-    assert lineage.own_bytes(oldest, newest) == 20
-    assert lineage.own_bytes(newest, oldest) == 150
+    assert lineage.diverged_bytes(oldest, newest) == 20
+    assert lineage.diverged_bytes(newest, oldest) == 150
     assert lineage.continues(newest, oldest)
     assert not lineage.continues(oldest, newest)
-    assert lineage.own_bytes(newest, History("x", 5)) is None
+    assert lineage.diverged_bytes(newest, History("x", 5)) is None
     assert lineage.exceeds(newest, History("b", 200))
     same = History("n", 210, "b", 210)
     both = Lineage([same, between])

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from tests.budget import examples
 from tests.unit.dataplane.replication.world import World
-from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.plan import Action, Promote, plan
@@ -42,7 +42,7 @@ def specs(draw: st.DrawFn) -> ReplicationSpec:
     return ReplicationSpec("t", replicas, primary=wish)
 
 
-def advance(world: World, what: Round[Action], taken: list[bool] | None = None) -> None:
+def advance(world: World, what: Steps[Action], taken: list[bool] | None = None) -> None:
     """Take a round's steps, or the part of them that a run which died has taken."""
     assert sum(isinstance(step, Promote) for step in what.actions) <= 1
     for step, take in zip(what.actions, taken or [True] * len(what.actions), strict=True):
@@ -54,7 +54,7 @@ def finish(world: World) -> Done | Blocked:
     """Plan and carry out until nothing is left to do."""
     for _ in range(MOST_ROUNDS):
         what = plan(world.spec, world.view())
-        if not isinstance(what, Round):
+        if not isinstance(what, Steps):
             return what
         advance(world, what)
         world.settle()
@@ -67,7 +67,7 @@ def happen(world: World, data: st.DataObject) -> None:
     what = data.draw(st.sampled_from(HAPPENINGS))
     if what == "part of a plan":
         next_round = plan(world.spec, world.view(for_s=data.draw(st.sampled_from([0.0, 60.0]))))
-        if isinstance(next_round, Round):
+        if isinstance(next_round, Steps):
             count = len(next_round.actions)
             advance(world, next_round, data.draw(st.lists(st.booleans(), min_size=count, max_size=count)))
     elif what == "settle":
@@ -180,7 +180,7 @@ def test_a_new_dataset_is_formed_in_few_rounds(replicas: int, started_as: Role) 
     for server in world.all:
         server.role = started_as
     rounds = 0
-    while isinstance(what := plan(world.spec, world.view()), Round):
+    while isinstance(what := plan(world.spec, world.view()), Steps):
         advance(world, what)
         world.settle()
         rounds += 1

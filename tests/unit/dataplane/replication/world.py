@@ -22,7 +22,7 @@ from valkeyctl.dataplane.replication.model import (
     SwitchoverState,
 )
 from valkeyctl.dataplane.replication.plan import Action
-from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable, Why
+from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable, UnreachableReason
 
 PORT = 6379
 WRITE_BYTES = 10
@@ -140,7 +140,7 @@ class World:
 
     def view(self, *, for_s: float = 60.0) -> ReplicationView:
         """Return the observed state. Missing members have been missing for `for_s` seconds."""
-        return ReplicationView(self.spec.instance, {m: self._observe(m, for_s) for m in self.spec.everybody})
+        return ReplicationView(self.spec.instance, {m: self._observe(m, for_s) for m in self.spec.all_members})
 
     def endpoint(self, member: Member) -> Endpoint:
         """Return the endpoint of `member`."""
@@ -152,7 +152,7 @@ class World:
         if server is None:
             return Absent(member, for_s)
         if server.silent:
-            return Unreachable(self.endpoint(member), Why.NO_ANSWER, f"{member} is silent", for_s=for_s)
+            return Unreachable(self.endpoint(member), UnreachableReason.TIMEOUT, f"{member} is silent", for_s=for_s)
         replica = server.role is Role.REPLICA
         return ServerView(
             endpoint=self.endpoint(member),
@@ -168,12 +168,12 @@ class World:
                 for other in self.all
                 if other.upstream == member and other.linked
             ),
-            handover=SwitchoverState.NONE,
+            switchover=SwitchoverState.NONE,
             uptime_s=self.now - server.started_at,
-            cut_off_s=self.now - server.cut_off_at if server.was_linked and not server.linked else None,
-            established=not replica and server.followed,
-            announces=self.endpoint(member).host if server.announces else "",
-            has_log=self.has_log,
+            link_down_s=self.now - server.cut_off_at if server.was_linked and not server.linked else None,
+            has_backlog=not replica and server.followed,
+            announced_host=self.endpoint(member).host if server.announces else "",
+            aof_enabled=self.has_log,
         )
 
     def address(self, member: Member) -> Address:
@@ -196,7 +196,7 @@ class World:
             case plan.Replicate(primary=primary, to=to) | plan.Demote(primary=primary, to=to):
                 _ensure(to == self.address(primary), "a member is told the name of another")
                 self._replicate(server, self.here[primary], told=isinstance(step, plan.Demote))
-            case plan.Switchover(heir=heir):
+            case plan.Switchover(target=heir):
                 other = self.here[heir]
                 _ensure(server.role is Role.PRIMARY and other.linked and other.upstream == server.member, "in sync")
                 self._sync(other)

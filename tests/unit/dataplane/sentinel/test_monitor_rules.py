@@ -16,7 +16,7 @@ from tests.unit.dataplane.sentinel.views import (
 )
 from tests.unit.dataplane.sentinel.world import NAME, address, formed, member, spec_of
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import AGREE, report_sentinels
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.model import Parameters, SentinelsView, sentinel
@@ -42,17 +42,17 @@ def test_who_is_astray_is_told_anew_one_at_a_time_after_a_while(elsewhere: Addre
     world = formed(spec_of(sentinels=5))
     view = monitoring(monitoring(world.view(), 1, address=elsewhere), 3, address=elsewhere)
     what = plan(world.spec, view)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert what.actions == (steps.Remonitor(sentinel(1), NAME, address(0), 3, Parameters()),)
-    assert what.actions[0].sure_in_s >= 3 * 2, "the Sentinels have had three chances to mend it themselves"
+    assert what.actions[0].confirm_after_s >= 3 * 2, "the Sentinels have had three chances to mend it themselves"
 
 
 def test_one_who_is_astray_with_a_newer_configuration_would_turn_the_others_round() -> None:
     world = formed()
     view = monitoring(world.view(), 2, address=STRANGER, config_epoch=4)
     what = plan(world.spec, view)
-    assert isinstance(what, Round)
-    assert what.actions == (steps.Drop(sentinel(2), NAME),)
+    assert isinstance(what, Steps)
+    assert what.actions == (steps.RemoveWrongPrimary(sentinel(2), NAME),)
 
 
 def test_nobody_is_told_anew_while_most_are_silent() -> None:
@@ -61,7 +61,7 @@ def test_nobody_is_told_anew_while_most_are_silent() -> None:
     for ordinal in (2, 3, 4):
         view = silent_sentinel(view, ordinal)
     what = plan(world.spec, view)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert what.actions == ()
 
 
@@ -72,7 +72,7 @@ def test_a_failover_is_never_disturbed(at_most: str) -> None:
     world.sentinels[1] = None  # else it would be told to monitor
     view = monitoring(without_server(world.view(), 0), 0, **{at_most: True})
     what = plan(world.spec, view)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert what.actions == ()
     assert what.waits
 
@@ -82,9 +82,9 @@ def test_while_a_sentinel_or_a_server_says_that_it_fails_over_nothing_is_done(or
     world = formed()
     view = monitoring(world.view(), 2, parameters=Parameters(1, 1, 1))
     busy = monitoring(view, 0, failing_over=True) if ordinal else with_server(view, 0, failing_over=True)
-    assert isinstance(plan(world.spec, view), Round)
+    assert isinstance(plan(world.spec, view), Steps)
     what = plan(world.spec, busy)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert what.actions == ()
     assert report_sentinels(world.spec, busy).condition(AGREE).reason == "FailingOver"
 
@@ -107,14 +107,14 @@ def two_primaries(newer: int, older: int) -> SentinelsView:
     ],
 )
 def test_who_is_the_primary(newer: int, older: int, live: int) -> None:
-    found = SentinelState(SPEC, two_primaries(newer, older)).live
+    found = SentinelState(SPEC, two_primaries(newer, older)).primary
     assert found is not None
     assert found.member == member(live)
 
 
 def test_the_newest_word_counts_only_if_a_server_agrees() -> None:
     view = monitoring(formed().view(), 0, address=address(1), config_epoch=9)
-    found = SentinelState(SPEC, view).live
+    found = SentinelState(SPEC, view).primary
     assert found is not None
     assert found.member == member(0), "member 1 calls itself a replica"
 
@@ -134,9 +134,9 @@ def test_two_primaries_without_a_word_are_for_a_person() -> None:
 def test_an_empty_server_is_not_taken_for_the_primary_while_the_monitored_one_is_silent() -> None:
     """One that started as primary while the real one is away, before the Sentinels fail over."""
     view = with_server(without_server(formed().view(), 0), 1, role=Role.PRIMARY, primary=None, link=None)
-    assert SentinelState(SPEC, view).live is None
+    assert SentinelState(SPEC, view).primary is None
     what = plan(SPEC, view)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert what.actions == ()
 
 
@@ -146,9 +146,11 @@ def test_a_stranger_that_all_monitor_is_dropped_and_then_the_primary_monitored()
         watch = world.sentinels[ordinal]
         assert watch is not None
         watch.at, watch.epoch, watch.replicas = STRANGER, 3, {}
-    assert [type(step) for step in actions(world)] == [steps.Drop] * 3
+    assert [type(step) for step in actions(world)] == [steps.RemoveWrongPrimary] * 3
     world.take(actions(world)[0])
-    assert [type(step) for step in actions(world)] == [steps.Drop] * 2, "not monitored while others would turn it round"
+    assert [type(step) for step in actions(world)] == [steps.RemoveWrongPrimary] * 2, (
+        "not monitored while others would turn it round"
+    )
 
 
 def test_a_role_that_moved_is_followed_only_when_the_choice_is_sure() -> None:
@@ -161,7 +163,7 @@ def test_a_role_that_moved_is_followed_only_when_the_choice_is_sure() -> None:
         (steps.SetPriority, member(1)),
     ]
     what = plan(world.spec, remembering(remembering(world.view(), 0, priority=101), 1, priority=101))
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert {type(step) for step in what.actions} == {steps.SetPriority}, "they may forget at any moment"
     for step in actions(world):
         world.take(step)

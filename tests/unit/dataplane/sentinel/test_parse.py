@@ -6,7 +6,7 @@ import pytest
 
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.sentinel import observe
-from valkeyctl.dataplane.sentinel.model import Parameters, is_refused, sentinel
+from valkeyctl.dataplane.sentinel.model import Parameters, is_rejected, sentinel
 from valkeyctl.dataplane.view import Role
 
 AT = Endpoint(sentinel(0), "t-sentinel-0", "t-sentinel-0.t", "10.1.0.1", 26379)
@@ -66,7 +66,7 @@ def test_a_sentinel_s_answers() -> None:
 )
 def test_who_is_answered_with_errors_alone_is_refused(flags: str, well_ms: str, any_ms: str, *, refused: bool) -> None:
     told = {"flags": flags, "last-ok-ping-reply": well_ms, "last-ping-reply": any_ms}
-    assert is_refused(told) is refused
+    assert is_rejected(told) is refused
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_a_server_s_answers() -> None:
         SERVER_AT, [primary + b"slave0:ip=t-s0-1.t,port=6379,state=online\r\nslave_priority:1\r\n", PRIORITY]
     )
     assert told is not None
-    assert (told.role, told.followers, told.failing_over) == (Role.PRIMARY, (Address("t-s0-1.t", 6379),), True)
+    assert (told.role, told.replicas, told.failing_over) == (Role.PRIMARY, (Address("t-s0-1.t", 6379),), True)
     assert observe.server_view(SERVER_AT, [REPLICATION.replace(b"\nloading:0", b"\nloading:1"), PRIORITY]) is None
 
 

@@ -9,9 +9,9 @@ import pytest
 from tests.unit.dataplane.sentinel.views import with_sentinel
 from tests.unit.dataplane.sentinel.world import formed, id_of, spec_of
 from valkeyctl.dataplane.client import Credentials, DirectDialer
-from valkeyctl.dataplane.plan import Blocked, Done, Round
+from valkeyctl.dataplane.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.pool import ConnectionPool
-from valkeyctl.dataplane.sentinel.apply import SentinelWork
+from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
 from valkeyctl.dataplane.sentinel.model import SentinelView
 from valkeyctl.dataplane.sentinel.plan import plan
 
@@ -21,16 +21,16 @@ def test_an_up_waits_until_each_sentinel_reaches_the_replicas(facts: dict[str, b
     """Seen after a roll of Sentinels: `up` said Ready, and the last one could have promoted nobody yet."""
     world = formed()
     nobody = ConnectionPool(DirectDialer(Credentials()), timeout_s=1, max_parallel=1)
-    work = SentinelWork(world.spec, dict, dict, (nobody, nobody))
-    assert work.decide(world.view()) == Done()
+    work = MonitorReconciler(world.spec, dict, dict, (nobody, nobody))
+    assert work.plan(world.view()) == Done()
 
     def change(told: SentinelView) -> SentinelView:
         return replace(told, replicas=(replace(told.replicas[0], **facts), *told.replicas[1:]))
 
     view = with_sentinel(world.view(), 1, change)
     assert plan(world.spec, view) == Done(), "a busy machine is no drift"
-    what = work.decide(view)
-    assert isinstance(what, Round)
+    what = work.plan(view)
+    assert isinstance(what, Steps)
     assert [wait.describe() for wait in what.waits] == ["sentinel-1: wait until it reaches s0-1"]
 
 
@@ -49,6 +49,6 @@ def test_two_sentinels_with_one_id_are_refused() -> None:
     world = formed()
     view = with_sentinel(world.view(), 1, lambda told: replace(told, sentinel_id=id_of(0)))
     what = plan(world.spec, view)
-    blocked = what if isinstance(what, Blocked) else what.blocked if isinstance(what, Round) else None
+    blocked = what if isinstance(what, Blocked) else what.blocked if isinstance(what, Steps) else None
     assert blocked is not None
     assert "shares the ID" in blocked.reason

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from tests.unit.dataplane.sentinel.world import Server, Watch, World, address, member, spec_of
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.replication.conditions import report_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
@@ -69,7 +69,7 @@ def test_any_part_of_any_plan_is_safe_and_the_goal_is_reached(world: World, data
         what = plan(world.spec, world.view())
         if isinstance(what, Done):
             break
-        assert isinstance(what, Round), what
+        assert isinstance(what, Steps), what
         assert what == plan(world.spec, world.view()), "planning is deterministic"
         for step in what.actions:
             # A run that dies leaves any part undone; later ones are let through, so that there is an end.
@@ -83,8 +83,8 @@ def test_any_part_of_any_plan_is_safe_and_the_goal_is_reached(world: World, data
     assert found.ready
     assert all(condition.status.value == "True" for condition in found.conditions)
     assert found.primary == member(world.primary)
-    if world.spec.wanted is not None:
-        assert found.primary == world.spec.wanted
+    if world.spec.requested_primary is not None:
+        assert found.primary == world.spec.requested_primary
     assert {server.priority for server in world.servers.values()} == {100}
     for ordinal in range(world.spec.sentinels):
         watch = world.sentinels[ordinal]
@@ -105,11 +105,11 @@ def test_at_the_goal_there_is_nothing_to_do(world: World) -> None:
         what = plan(world.spec, world.view())
         if isinstance(what, Done):
             break
-        assert isinstance(what, Round)
+        assert isinstance(what, Steps)
         for step in what.actions:
             world.take(step)
         world.settle()
     world.settle()
     assert isinstance(plan(world.spec, world.view()), Done)
-    world.spec = replace(world.spec, wanted=None)
+    world.spec = replace(world.spec, requested_primary=None)
     assert isinstance(plan(world.spec, world.view()), Done)

@@ -18,7 +18,7 @@ from tests.unit.dataplane.sentinel.views import (
     without_server,
 )
 from tests.unit.dataplane.sentinel.world import NAME, World, formed, id_of, spec_of
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.model import SentinelsView, SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
@@ -31,7 +31,7 @@ def test_who_is_refused_by_another_sentinel_finds_it_anew_one_at_a_time() -> Non
 
     view = with_sentinel(with_sentinel(formed().view(), 0, refused), 2, refused)
     what = plan(SPEC, view)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert [(type(step), step.member) for step in what.actions] == [(steps.Reset, sentinel(0))]
 
 
@@ -71,7 +71,7 @@ UNWELL: list[tuple[str, Callable[[SentinelsView], SentinelsView]]] = [
 def test_nobody_forgets_while_something_is_wrong(why: str, change: Callable[[SentinelsView], SentinelsView]) -> None:
     world = stale(formed(), 0)
     what = plan(world.spec, change(world.view()))
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert not any(isinstance(step, steps.Reset) for step in what.actions)
     assert what.waits, why
 
@@ -92,8 +92,8 @@ def test_who_leaves_and_monitors_another_server_is_stopped_at_once() -> None:
     world = formed(spec_of(sentinels=5))
     world.spec = spec_of(sentinels=3, leaving=(sentinel(3), sentinel(4)))
     what = plan(world.spec, silent_sentinel(monitoring(world.view(), 4, address=STRANGER), 1))
-    assert isinstance(what, Round)
-    assert what.actions == (steps.Drop(sentinel(4), NAME),)
+    assert isinstance(what, Steps)
+    assert what.actions == (steps.RemoveWrongPrimary(sentinel(4), NAME),)
 
 
 def test_who_is_alive_is_not_forgotten_in_vain() -> None:
@@ -106,7 +106,7 @@ def test_who_is_alive_is_not_forgotten_in_vain() -> None:
         return replace(told, others=(*told.others, other), replicas=(*told.replicas, replica))
 
     what = plan(world.spec, with_sentinel(world.view(), 0, change))
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert what.actions == ()
     assert "Sentinel 10.1.0.1:26379" in what.waits[0].describe()
 
@@ -115,7 +115,7 @@ def test_sentinels_that_leave_stop_first_and_are_forgotten_then() -> None:
     world = formed(spec_of(sentinels=5))
     world.spec = spec_of(sentinels=3, leaving=(sentinel(3), sentinel(4)))
     done: list[str] = []
-    while isinstance(what := plan(world.spec, world.view()), Round):
+    while isinstance(what := plan(world.spec, world.view()), Steps):
         for step in what.actions:
             world.take(step)
             done.append(f"{type(step).__name__} {step.member}")

@@ -29,7 +29,7 @@ BAD: list[tuple[str, Callable[[], object]]] = [
 def test_what_cannot_be_declared(told: str, make: Callable[[], object]) -> None:
     with pytest.raises(ValueError, match=told):
         make()
-    assert SentinelSpec(NAME, SPEC.servers, 3, 1, any_quorum=True).quorum == 1
+    assert SentinelSpec(NAME, SPEC.servers, 3, 1, allow_minority_quorum=True).quorum == 1
 
 
 def test_names_are_compared_as_names() -> None:

@@ -19,7 +19,7 @@ from tests.unit.dataplane.sentinel.views import (
 )
 from tests.unit.dataplane.sentinel.world import address, formed, spec_of
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView, SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
@@ -55,7 +55,7 @@ def scattered(view: SentinelsView) -> SentinelsView:
 
 def standing_down(view: SentinelsView, spec: SentinelSpec = SPEC) -> list[Member]:
     what = plan(spec, view)
-    return [s.member for s in what.actions if isinstance(s, steps.StandDown)] if isinstance(what, Round) else []
+    return [s.member for s in what.actions if isinstance(s, steps.StopMonitoring)] if isinstance(what, Steps) else []
 
 
 STUCK = pytest.mark.parametrize("stuck", [strangers_to_each_other, never_to_be_promoted, scattered])
@@ -66,8 +66,8 @@ def test_sentinels_that_could_make_nobody_the_primary_leave_it_to_others(
     stuck: Callable[[SentinelsView], SentinelsView],
 ) -> None:
     view = stuck(without_a_primary())
-    assert standing_down(view) == list(SPEC.declared)
-    assert steps.StandDown.sure_in_s >= 3 * 2, "they have had three chances to hear of each other"
+    assert standing_down(view) == list(SPEC.members)
+    assert steps.StopMonitoring.sure_in_s >= 3 * 2, "they have had three chances to hear of each other"
     # Interrupted after any of them, it goes on with the rest.
     view = with_sentinel(view, 1, lambda told: SentinelView(told.endpoint, told.sentinel_id, told.version))
     assert standing_down(view) == [sentinel(0), sentinel(2)]
@@ -121,7 +121,7 @@ def test_sentinels_that_were_reset_while_the_primary_was_away_leave_it_to_others
     assert standing_down(view) == [], "they can fail over"
     for ordinal in range(3):
         view = with_sentinel(view, ordinal, lambda told: replace(told, replicas=(), others=()))
-    assert standing_down(view) == list(SPEC.declared)
+    assert standing_down(view) == list(SPEC.members)
     assert_none_stands_down_where_the_primary_may_live(view)
 
 
@@ -149,7 +149,7 @@ def test_sentinels_too_few_of_which_know_a_lost_primary_leave_it_to_others(
 ) -> None:
     """Those that lost what they knew, as Pods without volumes do, don't vote."""
     spec = spec_of(sentinels=count)
-    left = [member for member in spec.declared if member.ordinal not in forgetful]
+    left = [member for member in spec.members if member.ordinal not in forgetful]
     assert standing_down(forgotten(lost_primary(count), *forgetful), spec) == (left if stuck else [])
 
 
@@ -160,7 +160,7 @@ def test_a_sentinel_that_is_alone_leaves_no_primary_that_may_live() -> None:
 
 
 def test_sentinels_that_do_not_find_each_other_leave_a_lost_primary_to_others() -> None:
-    assert standing_down(strangers_to_each_other(lost_primary())) == list(SPEC.declared)
+    assert standing_down(strangers_to_each_other(lost_primary())) == list(SPEC.members)
 
     def cut_off(told: SentinelView) -> SentinelView:
         return replace(told, others=tuple(replace(other, down=True) for other in told.others))
@@ -168,7 +168,7 @@ def test_sentinels_that_do_not_find_each_other_leave_a_lost_primary_to_others() 
     view = lost_primary()
     for ordinal in range(3):
         view = with_sentinel(view, ordinal, cut_off)
-    assert standing_down(view) == list(SPEC.declared)
+    assert standing_down(view) == list(SPEC.members)
     # Two of them reach each other: these can decide.
     assert standing_down(with_sentinel(view, 1, lambda _: lost_primary().sentinels[sentinel(1)])) == []
 

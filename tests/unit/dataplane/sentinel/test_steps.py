@@ -15,7 +15,7 @@ ALL_STEPS: list[steps.Action] = [
     steps.Monitor(sentinel(0), NAME, address(0), 2, Parameters()),
     steps.Remonitor(sentinel(0), NAME, address(0), 2, Parameters()),
     steps.Remove(sentinel(0), NAME),
-    steps.Drop(sentinel(0), NAME),
+    steps.RemoveWrongPrimary(sentinel(0), NAME),
     steps.SetParameters(sentinel(0), NAME, Parameters()),
     steps.SetQuorum(sentinel(0), NAME, 2),
     steps.SetAuth(sentinel(0), NAME, "watcher"),
@@ -39,7 +39,7 @@ def test_every_step_says_where_and_what_and_needs_a_listed_right(step: steps.Act
     "step",
     [
         steps.CoordinatedSwitchover(sentinel(0), NAME, member(0), member(1)),
-        steps.Switchover(member(0), NAME, member(1), address(1), sentinel(0), 2000),
+        steps.SentinelFailover(member(0), NAME, member(1), address(1), sentinel(0), 2000),
     ],
 )
 def test_a_handover_says_from_whom_to_whom(step: steps.Action) -> None:

@@ -9,7 +9,7 @@ import pytest
 from tests.unit.dataplane.sentinel.views import SPEC, actions, monitoring, remembering, with_server
 from tests.unit.dataplane.sentinel.world import NAME, formed, spec_of
 from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.plan import Done, Round
+from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.replication.conditions import report_sentinels
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.apply import commands_of
@@ -31,10 +31,10 @@ def test_who_cannot_reach_a_living_primary_is_told_with_what_to_sign_in(facts: d
     view = monitoring(world.view(), 1, **facts)
     spec = replace(SPEC, user="watcher", authenticated=True)
     what = plan(spec, view)
-    assert isinstance(what, Round)
+    assert isinstance(what, Steps)
     assert what.actions == (steps.SetAuth(sentinel(1), NAME, "watcher"),)
     without = plan(SPEC, view)
-    assert isinstance(without, Round)
+    assert isinstance(without, Steps)
     assert without.actions == ()
 
 
@@ -43,8 +43,8 @@ def test_who_is_refused_by_a_living_replica_is_told_too() -> None:
     spec = replace(SPEC, user="watcher", authenticated=True)
     refused = remembering(formed().view(), 1, down=True, linked=False, rejects=True)
     what = plan(spec, refused)
-    assert isinstance(what, Round)
-    assert what.actions == tuple(steps.SetAuth(each, NAME, "watcher") for each in SPEC.declared)
+    assert isinstance(what, Steps)
+    assert what.actions == tuple(steps.SetAuth(each, NAME, "watcher") for each in SPEC.members)
     assert report_sentinels(spec, refused).condition("SentinelsAgree").reason == "RejectedByReplica"
     silent = remembering(refused, 1, rejects=False)
     assert isinstance(plan(spec, silent), Done)
@@ -62,8 +62,8 @@ def test_who_asks_another_server_in_the_place_of_one_connects_anew(server: int) 
 
     stays = seen(run_id="another", info_age_ms=9_000, uptime_s=60)
     what = plan(spec, stays)
-    assert isinstance(what, Round)
-    those = SPEC.declared if server else (sentinel(2),)
+    assert isinstance(what, Steps)
+    those = SPEC.members if server else (sentinel(2),)
     assert what.actions == tuple(steps.Reconnect(each, NAME, "watcher") for each in those)
     assert report_sentinels(spec, stays).condition("SentinelsAgree").reason == "WrongServer"
     assert [command[:3] for command in commands_of(what.actions[0], Credentials("watcher", "secret"))] == [

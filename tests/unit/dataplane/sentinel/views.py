@@ -7,11 +7,11 @@ from dataclasses import replace
 
 from tests.unit.dataplane.sentinel.world import World, address, member, spec_of
 from valkeyctl.dataplane.model import Address, Endpoint
-from valkeyctl.dataplane.plan import Round
+from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.sentinel import steps
-from valkeyctl.dataplane.sentinel.model import SentinelsView, SentinelView, ServerView, sentinel
+from valkeyctl.dataplane.sentinel.model import MonitoredServerView, SentinelsView, SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
-from valkeyctl.dataplane.view import Absent, Unreachable, Why
+from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
 
 SPEC = spec_of()
 STRANGER = Address("elsewhere", 6379)
@@ -20,7 +20,7 @@ STRANGER = Address("elsewhere", 6379)
 def actions(world: World) -> tuple[steps.Action, ...]:
     """Return the steps of the current plan."""
     next_plan = plan(world.spec, world.view())
-    assert isinstance(next_plan, Round), next_plan
+    assert isinstance(next_plan, Steps), next_plan
     return next_plan.actions
 
 
@@ -34,7 +34,7 @@ def with_sentinel(view: SentinelsView, ordinal: int, change: Callable[[SentinelV
 def with_server(view: SentinelsView, ordinal: int, **facts: object) -> SentinelsView:
     """Return `view` with fields of one server replaced."""
     observed = view.servers[member(ordinal)]
-    assert isinstance(observed, ServerView)
+    assert isinstance(observed, MonitoredServerView)
     return SentinelsView(view.outcomes, {**view.servers, member(ordinal): replace(observed, **facts)})  # type: ignore[arg-type]
 
 
@@ -68,5 +68,7 @@ def without_server(view: SentinelsView, ordinal: int) -> SentinelsView:
 def silent_sentinel(view: SentinelsView, ordinal: int) -> SentinelsView:
     """Return `view` with one Sentinel unreachable."""
     target = sentinel(ordinal)
-    outcome = Unreachable(Endpoint(target, f"t-{target}", "", "10.1.0.9", 26379), Why.NO_ANSWER, f"{target}: no answer")
+    outcome = Unreachable(
+        Endpoint(target, f"t-{target}", "", "10.1.0.9", 26379), UnreachableReason.TIMEOUT, f"{target}: no answer"
+    )
     return SentinelsView({**view.outcomes, target: outcome}, view.servers)

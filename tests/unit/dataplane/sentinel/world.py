@@ -10,13 +10,13 @@ from valkeyctl.dataplane.sentinel.model import (
     KnownReplica,
     KnownSentinel,
     Monitored,
+    MonitoredServerView,
     Parameters,
     Sentinel,
     SentinelOutcome,
     SentinelSpec,
     SentinelsView,
     SentinelView,
-    ServerView,
     sentinel,
 )
 from valkeyctl.dataplane.sentinel.state import eligible
@@ -124,8 +124,10 @@ class World:
                 assert watch is None or watch.at != primary_address, "who is right is left alone"
                 self.sentinels[ordinal] = Watch(step.address, 0, step.quorum, step.parameters)
             case steps.Remove():
-                assert isinstance(step, steps.Drop) or step.member in self.spec.leaving
-                assert not isinstance(step, steps.Drop) or (watch is not None and watch.at != primary_address)
+                assert isinstance(step, steps.RemoveWrongPrimary) or step.member in self.spec.leaving
+                assert not isinstance(step, steps.RemoveWrongPrimary) or (
+                    watch is not None and watch.at != primary_address
+                )
                 self.sentinels[ordinal] = None
             case steps.SetParameters(parameters=parameters):
                 assert watch is not None
@@ -158,7 +160,7 @@ class World:
                     "it would choose another, and demote the primary"
                 )
                 self._fail_over(watch, to.ordinal)
-            case steps.CoordinatedSwitchover(to=to) | steps.Switchover(to=to):
+            case steps.CoordinatedSwitchover(to=to) | steps.SentinelFailover(to=to):
                 initiator = step.member if isinstance(step, steps.CoordinatedSwitchover) else step.sentinel
                 leader = self.sentinels[initiator.ordinal]
                 assert leader is not None
@@ -177,7 +179,7 @@ class World:
             sentinel_member: self._sentinel_view(sentinel_member)
             if sentinel_member.ordinal in self.sentinels
             else Absent(sentinel_member)
-            for sentinel_member in self.spec.everybody
+            for sentinel_member in self.spec.all_members
         }
         return SentinelsView(outcomes, {member(o): self._server_view(o) for o in self.servers})
 
@@ -239,15 +241,15 @@ class World:
             reaches_quorum=usable >= watch.quorum and usable > (usable + len(watch.foreign_nodes)) // 2,
         )
 
-    def _server_view(self, ordinal: int) -> ServerView:
+    def _server_view(self, ordinal: int) -> MonitoredServerView:
         server = self.servers[ordinal]
         endpoint = Endpoint(member(ordinal), f"t-s0-{ordinal}", address(ordinal).host, f"10.0.0.{ordinal}")
         if server.follows is None:
             followers = tuple(address(o) for o, other in self.servers.items() if other.follows == ordinal)
-            return ServerView(endpoint, Role.PRIMARY, self.version, 10, server.priority, followers=followers)
+            return MonitoredServerView(endpoint, Role.PRIMARY, self.version, 10, server.priority, replicas=followers)
         link = ReplicaLink(up=True, syncing=False, was_up=True)
         at = address(server.follows)
-        return ServerView(endpoint, Role.REPLICA, self.version, 10, server.priority, primary=at, link=link)
+        return MonitoredServerView(endpoint, Role.REPLICA, self.version, 10, server.priority, primary=at, link=link)
 
 
 def formed(spec: SentinelSpec | None = None, version: str = "9.1.2") -> World:

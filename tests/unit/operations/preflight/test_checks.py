@@ -7,8 +7,12 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.providers.test_providers import OBJECTS, props
 from valkeyctl.kube.client import Api
-from valkeyctl.kube.errors import ApiUnreachable
-from valkeyctl.operations.preflight.checks import KubernetesTooOld, check_kubernetes_version, parse_kubernetes_version
+from valkeyctl.kube.errors import ApiUnreachableError
+from valkeyctl.operations.preflight.checks import (
+    KubernetesTooOldError,
+    check_kubernetes_version,
+    parse_kubernetes_version,
+)
 from valkeyctl.providers.preflight import PreflightProvider
 
 
@@ -39,7 +43,7 @@ def test_numbers(told: dict[str, str], numbers: tuple[int, int] | None) -> None:
 
 def test_an_old_one_is_refused_with_both_versions(fake: FakeApi, api: Api) -> None:
     tells(fake, {"major": "1", "minor": "28", "gitVersion": "v1.28.15"})
-    with pytest.raises(KubernetesTooOld, match=r"1\.28 is not supported.* 1\.29 or later"):
+    with pytest.raises(KubernetesTooOldError, match=r"1\.28 is not supported.* 1\.29 or later"):
         check_kubernetes_version(api)
 
 
@@ -57,7 +61,7 @@ def test_one_that_does_not_say_is_not_refused(fake: FakeApi, api: Api, status: i
 
 def test_one_that_cannot_be_reached_is_not_taken_for_new(fake: FakeApi, api: Api) -> None:
     fake.close()
-    with pytest.raises(ApiUnreachable):
+    with pytest.raises(ApiUnreachableError):
         check_kubernetes_version(api)
 
 
@@ -68,7 +72,7 @@ def test_prepare_refuses_at_preview_and_before_the_first_write(fake: FakeApi) ->
     assert "Kubernetes 1.28 is not supported" in failure.reason
     assert "Upgrade the Kubernetes cluster" in failure.reason
     for attempt in (lambda: PreflightProvider().create(news), lambda: PreflightProvider().update("id", news, news)):
-        with pytest.raises(KubernetesTooOld):
+        with pytest.raises(KubernetesTooOldError):
             attempt()
     assert {method for method, _ in fake.seen} == {"GET"}
 

@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 from pulumi.runtime import rpc
 
-from valkeyctl.dataplane.errors import InvalidSlots
+from valkeyctl.dataplane.errors import InvalidSlotsError
 from valkeyctl.kube.desired_state import DesiredState
 from valkeyctl.kube.status import InstanceStatus
 from valkeyctl.operations.preflight.immutable import (
-    ChangeRefused,
+    ChangeRefusedError,
     owners,
     planned_inputs,
     refuse_move,
@@ -76,12 +76,12 @@ def test_more_and_fewer_replicas_are_fine(replicas: float) -> None:
 def test_replacing_the_only_copies_in_memory_takes_consent() -> None:
     alone = inputs(replicas=0.0, workload_revision="a")
     refuse_unsafe(alone, alone, None)
-    with pytest.raises(ChangeRefused, match="would lose all data") as raised:
+    with pytest.raises(ChangeRefusedError, match="would lose all data") as raised:
         refuse_unsafe(alone, {**alone, "workload_revision": "b"}, None)
     # Its namespace was deleted by hand: nobody holds anything.
     refuse_unsafe(alone, {**alone, "workload_revision": "b"}, None, runs=False)
     assert "allowDataLoss: true" in str(raised.value)
-    with pytest.raises(ChangeRefused):
+    with pytest.raises(ChangeRefusedError):
         refuse_unsafe(alone, {**alone, "workload_revision": "b"}, FORMED)
     # Not to correct a first `up` that failed, say over its image.
     refuse_unsafe(alone, {**alone, "workload_revision": "b"}, InstanceStatus("Failed"))
@@ -96,7 +96,7 @@ def test_replacing_pods_whose_data_stays_is_fine(more: dict[str, Any]) -> None:
 
 def test_a_volume_that_is_written_to_only_from_now_on_protects_nothing_yet() -> None:
     alone = inputs(replicas=0.0, workload_revision="a", persistent=False)
-    with pytest.raises(ChangeRefused, match="without replicas or persistence"):
+    with pytest.raises(ChangeRefusedError, match="without replicas or persistence"):
         refuse_unsafe(alone, {**alone, "workload_revision": "b", "persistent": True}, None)
     refuse_unsafe(alone, {**alone, "persistent": True}, None)
 
@@ -116,7 +116,7 @@ def test_the_layout_that_it_has_may_be_declared() -> None:
     ],
 )
 def test_impossible_slots_are_refused(slots: dict[str, str], told: str) -> None:
-    with pytest.raises(InvalidSlots, match=told):
+    with pytest.raises(InvalidSlotsError, match=told):
         planned_inputs({}, inputs(slots=slots), None)
 
 
@@ -185,7 +185,7 @@ def test_what_takes_running_servers_is_refused_beside_a_pause(
 ) -> None:
     more, where, told = {**SHAPES, **OF_A_DATASET}[change]
     made, architecture = (of_a_dataset, "failover") if change in OF_A_DATASET else (declared, "cluster")
-    with pytest.raises(ChangeRefused) as raised:
+    with pytest.raises(ChangeRefusedError) as raised:
         refuse_unsafe(
             made(paused=before), made(paused=after, **more), standing(paused=before, architecture=architecture)
         )
@@ -197,9 +197,9 @@ def test_what_takes_running_servers_is_refused_beside_a_pause(
 def test_an_up_that_did_not_come_to_its_end_hides_no_pause() -> None:
     """The old inputs are those of the last `up` that began, and the status of the last that brought something about."""
     resumed, other = of_a_dataset(paused=False), of_a_dataset(paused=False, replicas=2.0)
-    with pytest.raises(ChangeRefused, match="resumes the instance"):
+    with pytest.raises(ChangeRefusedError, match="resumes the instance"):
         refuse_unsafe(resumed, other, standing(paused=True, architecture="failover"))
-    with pytest.raises(ChangeRefused, match="resumes the instance"):
+    with pytest.raises(ChangeRefusedError, match="resumes the instance"):
         refuse_unsafe(of_a_dataset(paused=True), other, standing(paused=False, architecture="failover"))
     # Its servers run, though it isn't right yet: it may be corrected.
     refuse_unsafe(resumed, other, standing(paused=False, architecture="failover"))
@@ -210,7 +210,7 @@ def test_what_a_paused_instance_has_in_its_logs_is_not_given_up_unasked(*, after
     """With neither a log nor snapshots declared, servers begin empty beside an old log."""
     log, nothing = {"settings": {"appendonly": "yes"}}, {"settings": {"appendonly": "no"}, "persistent": False}
     olds, news = declared(paused=True, persistent=True, **log), declared(paused=after, **nothing)
-    with pytest.raises(ChangeRefused, match="all data is in the AOFs"):
+    with pytest.raises(ChangeRefusedError, match="all data is in the AOFs"):
         refuse_unsafe(olds, news, standing(paused=True))
     refuse_unsafe(olds, {**news, "allow_data_loss": True}, standing(paused=True))
     # Snapshots are read, whatever is declared; and servers that run have all of it in memory.
@@ -220,7 +220,7 @@ def test_what_a_paused_instance_has_in_its_logs_is_not_given_up_unasked(*, after
 
 def test_without_a_status_the_old_inputs_tell() -> None:
     for live in (None, InstanceStatus(""), standing(paused=True, destroying=True)):
-        with pytest.raises(ChangeRefused, match="`replicas` from 1 to 2"):
+        with pytest.raises(ChangeRefusedError, match="`replicas` from 1 to 2"):
             refuse_unsafe(declared(paused=True), declared(paused=False, replicas=2.0), live)
 
 
@@ -240,7 +240,7 @@ def test_what_can_wait_for_the_pods_is_let_through_beside_a_pause(before: bool, 
 def test_a_log_is_not_begun_with_the_pause(made: Callable[..., dict[str, Any]]) -> None:
     """Servers that have none would stop as if they had, and save nothing."""
     without, with_log = ({"settings": {"appendonly": word}} for word in ("no", "yes"))
-    with pytest.raises(ChangeRefused, match="cannot enable `appendonly` in the update that pauses") as raised:
+    with pytest.raises(ChangeRefusedError, match="cannot enable `appendonly` in the update that pauses") as raised:
         refuse_unsafe(made(paused=False, **without), made(paused=True, **with_log), None)
     assert raised.value.where == "config.appendonly"
     # Stopped, they have saved a snapshot, and load that; a log that is given up has been written until then.
@@ -328,7 +328,7 @@ ONE, TWO = storage("1Gi", 2.0**30), storage("2Gi", 2.0**31)
 def test_storage_that_a_stateful_set_cannot_follow_is_refused(
     olds: dict[str, Any], news: dict[str, Any], told: str
 ) -> None:
-    with pytest.raises(ChangeRefused, match=told) as raised:
+    with pytest.raises(ChangeRefusedError, match=told) as raised:
         refuse_storage_change(olds, news)
     assert "persistence" in str(raised.value)
 
@@ -344,7 +344,7 @@ def test_new_unchanged_and_growing_storage_is_let_through(olds: dict[str, Any], 
 @pytest.mark.parametrize("change", [(ONE, NONE), (NONE, ONE), (TWO, ONE), (ONE, storage("1Gi", 2.0**30, "fast"))])
 def test_the_same_holds_for_volumes_of_sentinels(change: tuple[dict[str, Any], dict[str, Any]]) -> None:
     before, after = ({"sentinel_storage": one["storage"] or False} for one in change)
-    with pytest.raises(ChangeRefused) as raised:
+    with pytest.raises(ChangeRefusedError) as raised:
         refuse_storage_change(before, after)
     assert "sentinel.persistence" in str(raised.value)
     # An instance that has no Sentinels of its own, or had none, has nothing to compare.
@@ -360,7 +360,7 @@ def test_the_same_holds_for_volumes_of_sentinels(change: tuple[dict[str, Any], d
     ],
 )
 def test_an_instance_is_not_replaced_by_an_empty_one_elsewhere(key: str, told: str, remedy: str) -> None:
-    with pytest.raises(ChangeRefused, match=told) as raised:
+    with pytest.raises(ChangeRefusedError, match=told) as raised:
         refuse_move({key: "former"}, {key: "other"})
     assert remedy in str(raised.value)
     for olds, news in (({}, {key: "other"}), ({key: "other"}, {key: "other"}), ({key: "former"}, {key: rpc.UNKNOWN})):

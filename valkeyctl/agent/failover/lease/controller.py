@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Protocol
 
-from valkeyctl.agent.client import Link, MalformedReply, fields_of
+from valkeyctl.agent.client import MalformedReplyError, ServerConnection, info_fields
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease import rules
 from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE, NO_PRIMARY, Clock, Fence, LocalServer, PersistentState
@@ -33,16 +33,16 @@ from valkeyctl.agent.failover.lease.state import (
     shared_info,
     view_of,
 )
-from valkeyctl.agent.member_status import LeasePeerStatus
-from valkeyctl.agent.monitor import Phase, ReplicaOffsets, ServerState, of_dataset
+from valkeyctl.agent.member_status import LeaseSection
+from valkeyctl.agent.monitor import ReplicaOffsets, ServerPhase, ServerState, replication_state
 from valkeyctl.agent.peers import RecentStatusCache
-from valkeyctl.dataplane.candidates import AOF_KINDS, Data, Kind
-from valkeyctl.dataplane.cluster.parse import SAY_HOW_FAR
+from valkeyctl.dataplane.candidates import AOF_KINDS, DataKind, DataState
+from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.replication.election import MOST_LAG_BYTES
+from valkeyctl.dataplane.replication.election import MAX_LAG_BYTES
 from valkeyctl.dataplane.replication.model import INFO, ReplicationSpec
-from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease, handed_to, reported
+from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease, with_holder, with_unreachable_report
 
 POLL_TIMEOUT_S = 0.3
 """Seconds to wait for a fresh poll of the local server before falling back to the previous one."""
@@ -65,11 +65,11 @@ class ServerMonitor(Protocol):
         """Return the result of the last poll."""
         ...
 
-    def look_again(self, timeout_s: float) -> ServerState:
+    def refresh(self, timeout_s: float) -> ServerState:
         """Return a poll that starts after this call, or the last poll after `timeout_s` seconds."""
         ...
 
-    def poke(self) -> None:
+    def request_poll(self) -> None:
         """Trigger a poll without waiting for it."""
         ...
 
@@ -77,7 +77,7 @@ class ServerMonitor(Protocol):
 class PeerClient(Protocol):
     """The HA loops of the other members."""
 
-    def ask(self, own: LeasePeerStatus, members: frozenset[Member]) -> Mapping[Member, LeasePeerStatus]:
+    def query(self, own: LeaseSection, members: frozenset[Member]) -> Mapping[Member, LeaseSection]:
         """Send the status `own` to `members` and return their statuses, omitting those that time out."""
         ...
 
@@ -97,12 +97,12 @@ class LeaseController:
         *,
         watch: ServerMonitor,
         held: Callable[[], bool],
-        connect: Callable[[Member], Link],
+        connect: Callable[[Member], ServerConnection],
         endpoint_of: EndpointOf,
         spec: Callable[[], ReplicationSpec | None],
         failover_disabled: Callable[[], bool],
-        disk_trouble: Callable[[ServerState], str],
-        loaded: Callable[[], Data],
+        disk_problem: Callable[[ServerState], str],
+        loaded: Callable[[], DataState],
         fence: Fence,
         persisted: PersistentState,
         lease_client: LeaseClient,
@@ -121,7 +121,7 @@ class LeaseController:
         self._watch, self._held, self._connect = watch, held, connect
         self._endpoint_of, self._spec, self._failover_disabled = endpoint_of, spec, failover_disabled
         self.fence, self._persisted, self.lease_client = fence, persisted, lease_client
-        self._disk_trouble, self._loaded = disk_trouble, loaded
+        self._disk_problem, self._loaded = disk_problem, loaded
         self._others, self._now, self._log = others, clock, log
         self._local = LocalServer(lambda: connect(me.member), fence, clock, sleep)
         self.in_sync: frozenset[Member] = frozenset()
@@ -129,8 +129,8 @@ class LeaseController:
         self._queried_at = self._disk_switchover_at = float("-inf")
         self.shutting_down = False
         """Whether the local server is about to stop. It is not promoted again until a new process has started."""
-        self._peer_statuses: Mapping[Member, LeasePeerStatus] | None = None
-        self._recent = RecentStatusCache[LeasePeerStatus](lambda status: status.phase == Phase.LOADING, clock)
+        self._peer_statuses: Mapping[Member, LeaseSection] | None = None
+        self._recent = RecentStatusCache[LeaseSection](lambda status: status.phase == ServerPhase.LOADING, clock)
         self._in_sync_at: float | None = None
         self._upstream_io_at = clock()
         self._acked_at: dict[Member, float] = {}
@@ -150,14 +150,14 @@ class LeaseController:
         if isinstance(action, QueryPeers):
             statuses = self._query_peers(lease_state)
             statuses = self._with_loading_peers({**statuses, **self._query_upstream(lease_state, statuses)})
-            lease_state = replace(self._lease_state(self._watch.look_again(POLL_TIMEOUT_S)), peers=statuses)
+            lease_state = replace(self._lease_state(self._watch.refresh(POLL_TIMEOUT_S)), peers=statuses)
             action = rules.decide(lease_state)
             if isinstance(action, HoldLease | ReportPartition) and not lease_state.own.is_primary:
                 # Reuse these statuses after the write: querying dead peers again would cost another timeout.
                 self._queried_at, self._peer_statuses = lease_state.now, statuses
         self._log_action(action)
         self._execute(action, lease_state)
-        yielding = lease_state.lease is not None and lease_state.lease.yielding is not None
+        yielding = lease_state.lease is not None and lease_state.lease.previous_holder is not None
         return yielding or not isinstance(action, Idle)
 
     def demote_for_shutdown(self) -> bool:
@@ -176,7 +176,7 @@ class LeaseController:
     def others(self) -> frozenset[Member]:
         """Return the other members in the spec and the other candidates."""
         spec = self._spec()
-        desired = frozenset(spec.everybody) if spec is not None else frozenset[Member]()
+        desired = frozenset(spec.all_members) if spec is not None else frozenset[Member]()
         return (desired | self._persisted.candidates) - {self.me.member}
 
     def enforce_deadline(self) -> float:
@@ -188,13 +188,13 @@ class LeaseController:
         remaining_s = IDLE_INTERVAL_S if until is None else until - DEMOTE_MARGIN_S - self._now()
         if remaining_s > 0:
             return min(IDLE_INTERVAL_S, max(DEMOTE_RETRY_S, remaining_s))
-        if self._watch.state.phase is Phase.DOWN and self._held():
+        if self._watch.state.phase is ServerPhase.DOWN and self._held():
             self.fence.disarm()
         else:
             was_primary = self._watch.state.serving and not self._watch.state.is_replica
             if self._local.demote(None) and was_primary:
                 self._log.warning(SOURCE, "demoted self: primary Lease was not renewed in time")
-            self._watch.poke()
+            self._watch.request_poll()
             self.wake()
         return DEMOTE_RETRY_S
 
@@ -206,19 +206,19 @@ class LeaseController:
             return
         if self._in_sync_at is None:
             # The agent has just started, so take the age of the data from the server's own link downtime.
-            self._in_sync_at = self._now() - max(0.0, float(state.facts.get("master_link_down_since_seconds", "0")))
+            self._in_sync_at = self._now() - max(0.0, float(state.fields.get("master_link_down_since_seconds", "0")))
         is_primary = not state.is_replica and self.fence.until is not None
-        self._offsets.note(state)
+        self._offsets.record_poll(state)
         if is_primary or self.shutting_down:
             self.in_sync = frozenset(self._in_sync_replicas(state))
-        if is_primary or (state.link_up and state.facts.get("master_sync_in_progress") == "0"):
-            self._persisted.record_synced(state.facts.get("run_id", ""))
+        if is_primary or (state.link_up and state.fields.get("master_sync_in_progress") == "0"):
+            self._persisted.record_synced(state.fields.get("run_id", ""))
             self._in_sync_at = self._now()
         self._record_traffic(state, is_primary=is_primary)
 
     def _record_traffic(self, state: ServerState, *, is_primary: bool) -> None:
         """Record when replication traffic last arrived, because a dead link can be reported as up for a minute."""
-        now, info = self._now(), state.facts
+        now, info = self._now(), state.fields
         if is_primary:
             acked_at = {
                 m: now - replica.lag_s for m, replica in self._replicas(state).items() if replica.lag_s is not None
@@ -234,9 +234,9 @@ class LeaseController:
 
     def _in_sync_replicas(self, state: ServerState) -> dict[Member, Address]:
         """Return the in-sync replicas of the local server, with the addresses under which it lists them."""
-        _, baseline = self._offsets.place
+        _, baseline = self._offsets.baseline
         return {
-            m: replica.at for m, replica in self._replicas(state).items() if baseline - replica.offset <= MOST_LAG_BYTES
+            m: replica.at for m, replica in self._replicas(state).items() if baseline - replica.offset <= MAX_LAG_BYTES
         }
 
     def _replicas(self, state: ServerState) -> dict[Member, ListedReplica]:
@@ -247,7 +247,7 @@ class LeaseController:
             return {}
         at = {replica.at: replica for replica in view.replicas if replica.online}
         replicas: dict[Member, ListedReplica] = {}
-        for member in spec.everybody:
+        for member in spec.all_members:
             endpoint = self._endpoint_of(member)
             for host in (endpoint.host, endpoint.address):
                 if listed := at.get(Address(host, endpoint.port)):
@@ -255,7 +255,7 @@ class LeaseController:
         return replicas
 
     def _lease_state(self, state: ServerState) -> LeaseState:
-        client, live = self.lease_client, of_dataset(state)
+        client, live = self.lease_client, replication_state(state)
         with self.fence.lock:
             return LeaseState(
                 now=self._now(),
@@ -276,7 +276,7 @@ class LeaseController:
                 rolled_back_until=client.rolled_back_until,
                 in_sync_at=self._now() if self._in_sync_at is None else self._in_sync_at,
                 upstream_io_at=self._upstream_io_at,
-                min_replicas=live.least_replicas if live is not None else 0,
+                min_replicas=live.min_replicas if live is not None else 0,
                 acked_at=self._acked_at,
                 busy=client.busy,
                 in_sync=self.in_sync,
@@ -288,42 +288,44 @@ class LeaseController:
                 disk_switchover_at=self._disk_switchover_at,
             )
 
-    def _status(self, state: ServerState) -> LeasePeerStatus:
+    def _status(self, state: ServerState) -> LeaseSection:
         until, now = self.fence.until, self._now()
         observed = self.lease_client.observed
         holder = observed.lease.holder if observed is not None else None
         remaining_s = 0.0 if until is None else min(MAX_WRITABLE_S, max(0.0, until - now))
-        kept = bool(self._persisted.synced_run_id) and state.facts.get("run_id") == self._persisted.synced_run_id
-        loaded = Data() if kept else self._loaded()
-        stream, baseline = self._offsets.place
-        return LeasePeerStatus(
+        kept = bool(self._persisted.synced_run_id) and state.fields.get("run_id") == self._persisted.synced_run_id
+        loaded = DataState() if kept else self._loaded()
+        stream, baseline = self._offsets.baseline
+        return LeaseSection(
             member=self.me.member,
             token=self.me.token,
             phase=str(state.phase),
-            held=state.phase is Phase.DOWN and self._held(),
-            kept=kept,
-            info=shared_info(state.facts) if state.serving else None,
+            held=state.phase is ServerPhase.DOWN and self._held(),
+            has_current_data=kept,
+            info=shared_info(state.fields) if state.serving else None,
             writable_s=remaining_s,
-            in_touch=self.lease_client.api_reachable,
-            disk_works=state.serving and not self._disk_trouble(state),
-            logged_at=(loaded.written_at or 0.0) if loaded.kind in AOF_KINDS else 0.0,
-            full_log=loaded.kind is Kind.FULL_LOG,
-            stream=stream,
-            due=baseline,
+            api_reachable=self.lease_client.api_reachable,
+            disk_ok=state.serving and not self._disk_problem(state),
+            aof_written_at=(loaded.written_at or 0.0) if loaded.kind in AOF_KINDS else 0.0,
+            aof_is_complete=loaded.kind is DataKind.COMPLETE_AOF,
+            replication_id=stream,
+            baseline_offset=baseline,
             holder=holder.identity(self.instance) if holder is not None else "",
         )
 
-    def _query_peers(self, lease_state: LeaseState, failsafe_s: float = 0.0) -> Mapping[Member, LeasePeerStatus]:
-        return self._others.ask(replace(self._status(self._watch.state), asks=failsafe_s), lease_state.members)
+    def _query_peers(self, lease_state: LeaseState, failsafe_s: float = 0.0) -> Mapping[Member, LeaseSection]:
+        return self._others.query(
+            replace(self._status(self._watch.state), failsafe_request_s=failsafe_s), lease_state.members
+        )
 
-    def _with_loading_peers(self, peers: Mapping[Member, LeasePeerStatus]) -> Mapping[Member, LeasePeerStatus]:
+    def _with_loading_peers(self, peers: Mapping[Member, LeaseSection]) -> Mapping[Member, LeaseSection]:
         """Add the cached statuses of peers that were just loading and did not answer: they still have their data."""
-        known = self._recent.added_to(peers)
+        known = self._recent.with_cached(peers)
         return {m: status if m in peers else replace(status, writable_s=0.0) for m, status in known.items()}
 
     def _query_upstream(
-        self, lease_state: LeaseState, peers: Mapping[Member, LeasePeerStatus]
-    ) -> Mapping[Member, LeasePeerStatus]:
+        self, lease_state: LeaseState, peers: Mapping[Member, LeaseSection]
+    ) -> Mapping[Member, LeaseSection]:
         """Query the upstream server directly with `INFO` if its agent did not answer.
 
         That agent may not use the Lease, as during a rolling update to or from another failover mode.
@@ -333,23 +335,23 @@ class LeaseController:
             return {}
         try:
             link = self._connect(upstream)
-        except (OSError, MalformedReply):
+        except (OSError, MalformedReplyError):
             return {}
         try:
-            info = fields_of(link.ask(INFO)[0])
-        except (OSError, MalformedReply):
+            info = info_fields(link.execute(INFO)[0])
+        except (OSError, MalformedReplyError):
             return {}
         finally:
             link.close()
-        return {upstream: LeasePeerStatus(upstream, "", phase=str(Phase.SERVING), info=shared_info(info))}
+        return {upstream: LeaseSection(upstream, "", phase=str(ServerPhase.SERVING), info=shared_info(info))}
 
-    def handle_peer_status(self, request: LeasePeerStatus) -> LeasePeerStatus:
+    def handle_peer_status(self, request: LeaseSection) -> LeaseSection:
         """Answer a peer's request with the local status, and with a failsafe grant if one is requested and safe."""
-        state = self._watch.look_again(POLL_TIMEOUT_S)
-        granted_s = self._grant_failsafe(request, state) if request.asks > 0 else 0.0
-        return replace(self._status(state), promises_s=granted_s)
+        state = self._watch.refresh(POLL_TIMEOUT_S)
+        granted_s = self._grant_failsafe(request, state) if request.failsafe_request_s > 0 else 0.0
+        return replace(self._status(state), failsafe_granted_s=granted_s)
 
-    def _grant_failsafe(self, requester: LeasePeerStatus, state: ServerState) -> float:
+    def _grant_failsafe(self, requester: LeaseSection, state: ServerState) -> float:
         """Grant failsafe mode by promising not to take over. Return the granted seconds; 0 is a refusal.
 
         A grant and a promotion exclude each other under the fence's lock. A member with an armed fence may be
@@ -360,9 +362,9 @@ class LeaseController:
             observed = self.lease_client.observed
             if self.fence.until is not None or (state.serving and not state.is_replica):
                 return 0.0
-            if observed is not None and observed.lease.holder != requester.seat:
+            if observed is not None and observed.lease.holder != requester.identity:
                 return 0.0
-            granted_s = min(requester.asks, self.timing.failsafe_s)
+            granted_s = min(requester.failsafe_request_s, self.timing.failsafe_s)
             self._persisted.grant_failsafe(self._now() + granted_s)
             return granted_s
 
@@ -392,7 +394,7 @@ class LeaseController:
                 self._local.follow(self._address_of(to) or NO_PRIMARY)
             case Switchover(to=to):
                 self._switch_over(to)
-        self._watch.look_again(POLL_TIMEOUT_S)
+        self._watch.refresh(POLL_TIMEOUT_S)
         self.wake()
 
     def _write_lease(self, lease_state: LeaseState, action: HoldLease | TransferLease | ReportPartition) -> None:
@@ -404,7 +406,7 @@ class LeaseController:
             case ReportPartition():
                 if lease_state.lease is not None:
                     self.lease_client.submit(
-                        LeaseWrite(reported(lease_state.lease, self.me), lambda _at, _written: None)
+                        LeaseWrite(with_unreachable_report(lease_state.lease, self.me), lambda _at, _written: None)
                     )
 
     def _hold_lease(self, lease_state: LeaseState, action: HoldLease) -> None:
@@ -438,7 +440,9 @@ class LeaseController:
         # While the former holder may accept writes, keep its duration if that is the longer one.
         duration_s = max(self.timing.duration_s, lease.duration_s if after is not None else 0)
         serves = lease_state.own.is_primary
-        body = handed_to(lease, self.me, candidates=candidates, yielding=after, duration_s=duration_s, serves=serves)
+        body = with_holder(
+            lease, self.me, candidates=candidates, previous_holder=after, duration_s=duration_s, is_primary=serves
+        )
         self.lease_client.submit(LeaseWrite(body, held))
 
     def _transfer(self, lease_state: LeaseState, action: TransferLease) -> None:
@@ -447,16 +451,16 @@ class LeaseController:
         if lease is None or spec is None:
             return
         if not action.yielding:
-            ended = lease_state.own.phase == Phase.DOWN and lease_state.own.held
+            ended = lease_state.own.phase == ServerPhase.DOWN and lease_state.own.held
             if ended:
                 self.fence.disarm()
             elif not self._local.demote(None):
                 return
-        body = handed_to(
+        body = with_holder(
             lease,
             action.to,
             candidates=spec.members,
-            yielding=self.me if action.yielding else None,
+            previous_holder=self.me if action.yielding else None,
             duration_s=self.timing.duration_s,
         )
         self.lease_client.submit(LeaseWrite(body, lambda _at, _written: None))
@@ -469,13 +473,13 @@ class LeaseController:
         requested_at = self._failsafe_at = self._now()
         others = lease_state.others
         statuses = self._query_peers(lease_state, self.timing.failsafe_s) if others else {}
-        granted = [statuses[member].promises_s if member in statuses else 0.0 for member in others]
+        granted = [statuses[member].failsafe_granted_s if member in statuses else 0.0 for member in others]
         shortest_s = min(granted, default=self.timing.failsafe_s)
         if shortest_s > KILL_MARGIN_S:
             self._extend(requested_at + shortest_s - KILL_MARGIN_S)
             return
         silent = ", ".join(
-            str(peer) for peer in sorted(others) if peer not in statuses or statuses[peer].promises_s <= 0
+            str(peer) for peer in sorted(others) if peer not in statuses or statuses[peer].failsafe_granted_s <= 0
         )
         self._log.warning(SOURCE, f"cannot renew the Lease or enter failsafe mode: no grant from {silent}")
 
@@ -486,7 +490,7 @@ class LeaseController:
                 self.fence.arm(until)
 
     def _switch_over(self, to: Member) -> None:
-        state = self._watch.look_again(POLL_TIMEOUT_S)
+        state = self._watch.refresh(POLL_TIMEOUT_S)
         listed, until = self._in_sync_replicas(state).get(to), self.fence.until
         within_s = min(SWITCHOVER_TIMEOUT_S, 0.0 if until is None else until - DEMOTE_MARGIN_S - self._now() - 0.5)
         if listed is None or within_s < 1.0:
@@ -494,13 +498,13 @@ class LeaseController:
             return
         try:
             target = self._connect(to)
-        except (OSError, MalformedReply):
+        except (OSError, MalformedReplyError):
             target = None
 
         def request_ack() -> None:
             """Make the target acknowledge its offset now instead of at its next one-second interval."""
             if target is not None:
-                target.tell(SAY_HOW_FAR)
+                target.send(REQUEST_ACK)
 
         switched = self._local.switch_over(listed, within_s, request_ack)
         if target is not None:
@@ -508,7 +512,7 @@ class LeaseController:
         if not switched:
             self._log.warning(SOURCE, f"switchover to {to} failed")
             self._retry_switchover_at = self._now() + SWITCHOVER_RETRY_S
-        elif self._disk_trouble(state):
+        elif self._disk_problem(state):
             self._disk_switchover_at = self._now()
 
     def _address_of(self, member: Member | None) -> Address | None:

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from valkeyctl.agent.client import Command, ErrorReply, Link, MalformedReply, fields_of
+from valkeyctl.agent.client import Command, MalformedReplyError, ReplyError, ServerConnection, info_fields
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.failover.lease.state import DEMOTE_MARGIN_S, MIN_REMAINING_S
 from valkeyctl.dataplane.model import Address, Member
@@ -164,8 +164,13 @@ ACK_INTERVAL_S = 0.01
 class LocalServer:
     """Role changes of the local server, kept consistent with the fence. Thread-safe."""
 
-    def __init__(self, connect: Callable[[], Link], fence: Fence, clock: Clock, sleep: Callable[[float], None]) -> None:
-        """Store the dependencies. `connect` returns an authenticated connection or raises OSError or MalformedReply."""
+    def __init__(
+        self, connect: Callable[[], ServerConnection], fence: Fence, clock: Clock, sleep: Callable[[float], None]
+    ) -> None:
+        """Store the dependencies.
+
+        `connect` returns an authenticated connection or raises OSError or MalformedReplyError.
+        """
         self._connect = connect
         self._fence = fence
         self._now = clock
@@ -192,9 +197,9 @@ class LocalServer:
             ):
                 return False
             self._unconfirmed_run_id = _run_id(link)
-            info = link.ask(("REPLICAOF", "NO", "ONE"), INFO_REPLICATION)[1]
+            info = link.execute(("REPLICAOF", "NO", "ONE"), INFO_REPLICATION)[1]
             self._unconfirmed_run_id = ""
-            return fields_of(info).get("role") == "master"
+            return info_fields(info).get("role") == "master"
         return False
 
     def demote(self, follow: Address | None) -> bool:
@@ -209,10 +214,10 @@ class LocalServer:
         with self._connection() as link, self._fence.lock:
             if link is None:
                 return False
-            run_id, info = _run_id(link), fields_of(link.ask(INFO_REPLICATION)[0])
+            run_id, info = _run_id(link), info_fields(link.execute(INFO_REPLICATION)[0])
             if info.get("role") == "master":
-                link.ask(("REPLICAOF", (follow or NO_PRIMARY).host, (follow or NO_PRIMARY).port))
-                info = fields_of(link.ask(INFO_REPLICATION)[0])
+                link.execute(("REPLICAOF", (follow or NO_PRIMARY).host, (follow or NO_PRIMARY).port))
+                info = info_fields(link.execute(INFO_REPLICATION)[0])
             if not _is_settled_replica(info) or run_id == self._unconfirmed_run_id:
                 return False
             self._fence.disarm()
@@ -224,10 +229,10 @@ class LocalServer:
         with self._connection() as link, self._fence.lock:
             if link is None:
                 return False
-            if not _is_settled_replica(fields_of(link.ask(INFO_REPLICATION)[0])):
+            if not _is_settled_replica(info_fields(link.execute(INFO_REPLICATION)[0])):
                 return False
-            reply = link.ask(("REPLICAOF", to.host, to.port))[0]
-            return not isinstance(reply, ErrorReply)
+            reply = link.execute(("REPLICAOF", to.host, to.port))[0]
+            return not isinstance(reply, ReplyError)
         return False
 
     def switch_over(self, listed: Address, within_s: float, request_ack: Callable[[], None]) -> bool:
@@ -245,38 +250,38 @@ class LocalServer:
             if link is None:
                 return False
             timeout_ms = max(1, int(within_s * 1000))
-            reply = link.ask(failover_to(listed, timeout_ms))[0]
-            if isinstance(reply, ErrorReply):
+            reply = link.execute(failover_to(listed, timeout_ms))[0]
+            if isinstance(reply, ReplyError):
                 return False
             deadline = self._now() + within_s + 1.0
             while self._now() < deadline:
                 request_ack()
-                if (switched := switchover_result(fields_of(link.ask(INFO_REPLICATION)[0]))) is not None:
+                if (switched := switchover_result(info_fields(link.execute(INFO_REPLICATION)[0]))) is not None:
                     return switched
                 self._sleep(ACK_INTERVAL_S)
         # The outcome is unknown, so the Lease must stay with the target. The fence stops this server in either case.
         return True
 
     @contextmanager
-    def _connection(self) -> Generator[Link | None]:
+    def _connection(self) -> Generator[ServerConnection | None]:
         """Yield a connection, or None if connecting fails.
 
         A connection error ends the `with` block silently; the server monitor reports it.
         """
         try:
             link = self._connect()
-        except (OSError, MalformedReply):
+        except (OSError, MalformedReplyError):
             yield None
             return
         try:
-            with suppress(OSError, MalformedReply):
+            with suppress(OSError, MalformedReplyError):
                 yield link
         finally:
             link.close()
 
 
-def _run_id(link: Link) -> str:
-    return fields_of(link.ask(INFO_SERVER)[0]).get("run_id", "")
+def _run_id(link: ServerConnection) -> str:
+    return info_fields(link.execute(INFO_SERVER)[0]).get("run_id", "")
 
 
 def _is_settled_replica(info: dict[str, str]) -> bool:

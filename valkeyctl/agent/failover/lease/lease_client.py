@@ -14,7 +14,13 @@ from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.fencing import Clock
 from valkeyctl.agent.failover.lease.state import ObservedLease, Timing
 from valkeyctl.kube.labels import primary_lease_name
-from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease, new_primacy, parse_primacy, path_of_primacy
+from valkeyctl.kube.primary_lease import (
+    HolderIdentity,
+    PrimaryLease,
+    new_primary_lease,
+    parse_primary_lease,
+    primary_lease_path,
+)
 
 if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
@@ -41,7 +47,7 @@ class LeaseRef:
     @property
     def lease(self) -> str:
         """Return the API path of the Lease."""
-        return path_of_primacy(self.namespace, self.instance)
+        return primary_lease_path(self.namespace, self.instance)
 
 
 @dataclass(frozen=True)
@@ -148,19 +154,19 @@ class LeaseClient:
 
     def follow(self, stopping: threading.Event) -> None:
         """Watch the Lease until `stopping` is set. Raises RuntimeError if the watch thread dies."""
-        from valkeyctl.kube.client import Follow  # noqa: PLC0415 - deferred so that the server starts first
+        from valkeyctl.kube.client import ObjectWatch  # noqa: PLC0415 - deferred so that the server starts first
 
         while (api := self._connected()) is None:
             if stopping.wait(POLL_S):
                 return
         ref = self._ref
-        watch = Follow(
+        watch = ObjectWatch(
             api,
-            path_of_primacy(ref.namespace),
+            primary_lease_path(ref.namespace),
             primary_lease_name(ref.instance),
-            seen=lambda obj: None if obj is None else self.update_cache(obj),
-            failed=self._failed,
-            pause_s=(POLL_S, IDLE_INTERVAL_S),
+            on_change=lambda obj: None if obj is None else self.update_cache(obj),
+            on_error=self._failed,
+            backoff_s=(POLL_S, IDLE_INTERVAL_S),
         )
         thread = threading.Thread(target=watch.run, name="lease-watch", daemon=True)
         thread.start()
@@ -208,13 +214,13 @@ class LeaseClient:
         if state is None or state.automatic_failover_s is None:
             self.replacement = None
             return
-        replacement = new_primacy(ref.namespace, ref.instance, state.owner, duration_s=state.automatic_failover_s)
-        self.replacement = parse_primacy(replacement, ref.instance)
+        replacement = new_primary_lease(ref.namespace, ref.instance, state.owner, duration_s=state.automatic_failover_s)
+        self.replacement = parse_primary_lease(replacement, ref.instance)
         self._warn_once("the Lease was deleted: the primary recreates it; if there is no primary, run `pulumi up`")
         self._on_change()
 
     def _write(self, write: LeaseWrite) -> None:
-        from valkeyctl.kube.errors import ApiConflict, ApiInvalid, KubeError  # noqa: PLC0415
+        from valkeyctl.kube.errors import ApiConflictError, ApiInvalidError, KubeError  # noqa: PLC0415
 
         api = self._connected()
         if api is None:
@@ -222,14 +228,14 @@ class LeaseClient:
         sent_at = self.tried_at = self._now()
         try:
             obj = api.replace(self._ref.lease, write.body)
-        except (ApiConflict, ApiInvalid):
+        except (ApiConflictError, ApiInvalidError):
             # The Lease was modified, deleted or recreated since it was read.
             self._poll()
         except KubeError as error:
             self._failed(error)
         else:
             self.update_cache(obj)
-            write.done(sent_at, parse_primacy(obj, self._ref.instance))
+            write.done(sent_at, parse_primary_lease(obj, self._ref.instance))
 
     def update_cache(self, obj: Object, *, before: ObservedLease | None = None) -> None:
         """Cache a Lease object from the API server, unless it is not newer than the cached one.
@@ -239,7 +245,7 @@ class LeaseClient:
         means that the API server's store was restored from a backup. That version is accepted, and `rolled_back_until`
         blocks promotion until the deadline of any later holder has passed.
         """
-        now, lease = self._now(), parse_primacy(obj, self._ref.instance)
+        now, lease = self._now(), parse_primary_lease(obj, self._ref.instance)
         with self._lock:
             self._record_response()
             self.replacement, last = None, self.observed
@@ -249,8 +255,8 @@ class LeaseClient:
                     return
                 self.rolled_back_until = now + max(last.expiry_s, current.expiry_s)
                 self._log.warning(SOURCE, "accepting an older Lease resourceVersion: the API server was rolled back")
-            is_target = lease.holder == self._ref.me and lease.yielding is not None
-            same = last is not None and last.lease.yielding == lease.yielding
+            is_target = lease.holder == self._ref.me and lease.previous_holder is not None
+            same = last is not None and last.lease.previous_holder == lease.previous_holder
             self.switchover_since = (
                 (self.switchover_since if same and self.switchover_since else now) if is_target else None
             )
@@ -262,7 +268,7 @@ class LeaseClient:
 
         if self._api is None:
             try:
-                self._api = self._make_api().hasty(API_TIMEOUT_S)
+                self._api = self._make_api().with_timeout(API_TIMEOUT_S)
             except KubeError as error:
                 self._failed(error)
         return self._api

@@ -29,7 +29,7 @@ from valkeyctl.agent.failover.lease.state import (
     choose,
     upstream_address,
 )
-from valkeyctl.agent.member_status import PING_S, LeasePeerStatus
+from valkeyctl.agent.member_status import PING_S, LeaseSection
 from valkeyctl.dataplane.candidates import Candidate, best_first
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -65,18 +65,18 @@ def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSp
         state.unreachable_s < PARTITION_AFTER_S
         or state.min_replicas == 0
         or lease.holder is None
-        or lease.yielding is not None
+        or lease.previous_holder is not None
     ):
         return Idle()
-    if state.busy or lease.unreached_by is not None:
-        return Idle(PARTITION_REPORTED if state.busy or lease.unreached_by == state.me else "")
+    if state.busy or lease.unreachable_from is not None:
+        return Idle(PARTITION_REPORTED if state.busy or lease.unreachable_from == state.me else "")
     if state.peers is None:
         return QueryPeers()
     others = [replica for replica in state.peers.values() if replica.is_settled_replica]
     if (
         lease.holder.member in state.peers
         or len(others) < state.min_replicas
-        or not all(status.is_cut_off for status in others)
+        or not all(status.is_disconnected for status in others)
     ):
         return Idle()
     last_spec = replace(spec, last_primary=lease.holder.member.ordinal)
@@ -90,10 +90,10 @@ def transfer_on_partition(state: LeaseState) -> Action | None:
     The local server must have had too few replicas for a full Lease duration. The reporting replica must not have
     disconnected earlier than the others (`ACK_TOLERANCE_S`).
     """
-    target, required = state.lease.unreached_by if state.lease is not None else None, state.min_replicas
+    target, required = state.lease.unreachable_from if state.lease is not None else None, state.min_replicas
     if target is None or not state.holds or state.replacement is not None or target.member not in state.acked_at:
         return None
-    if int(state.own.facts.get("min_slaves_good_slaves", "0")) >= required or len(state.acked_at) < required:
+    if int(state.own.fields.get("min_slaves_good_slaves", "0")) >= required or len(state.acked_at) < required:
         return None
     enough_until = sorted(state.acked_at.values(), reverse=True)[required - 1]
     if (
@@ -141,7 +141,7 @@ def as_primary(state: LeaseState) -> Action:
         return _adopt(state)
     return (
         _continue_switchover(state, lease.holder)
-        if lease.yielding == state.me
+        if lease.previous_holder == state.me
         else _demote_non_holder(state, lease.holder)
     )
 
@@ -159,8 +159,8 @@ def renew(state: LeaseState) -> Action:
         transfer = None if state.failover_disabled else _start_switchover(state) or transfer_on_partition(state)
         if transfer is not None:
             return transfer
-        # Renew early until `served_by` names this member: it is the only record that this server accepted writes.
-        unrecorded = state.lease is not None and state.lease.served_by != state.me.member
+        # Renew early until `last_primary` names this member: it is the only record that this server accepted writes.
+        unrecorded = state.lease is not None and state.lease.last_primary != state.me.member
         if state.writable_until is None or state.is_due(RETRY_S if failing or unrecorded else state.timing.renew_s):
             return HoldLease()
     if (
@@ -181,8 +181,8 @@ def _start_switchover(state: LeaseState) -> Action | None:
     ):
         return None
     # Follow only the request in the Lease. The cached spec can be stale and would undo a switchover by `pulumi up`.
-    requested = None if state.lease.wish == state.me.member else state.lease.wish
-    any_target = state.switchover_on_stop or state.lease.wishes_any or state.me.member not in state.spec.members
+    requested = None if state.lease.switchover_target == state.me.member else state.lease.switchover_target
+    any_target = state.switchover_on_stop or state.lease.switchover_to_any or state.me.member not in state.spec.members
     disk_fails = _needs_disk_switchover(state)
     if not any_target and not disk_fails and requested not in state.in_sync:
         return None
@@ -193,33 +193,33 @@ def _start_switchover(state: LeaseState) -> Action | None:
         return QueryPeers()
     best = next(iter(_switchover_targets(state, state.spec, state.peers, requested)), None)
     # Ignore a request that would move the role from a working disk to a failing one.
-    is_requested = best is not None and best.member == requested and (best.disk_works or not state.own.disk_works)
-    if best is None or not (any_target or is_requested or (disk_fails and best.disk_works)):
+    is_requested = best is not None and best.member == requested and (best.disk_ok or not state.own.disk_ok)
+    if best is None or not (any_target or is_requested or (disk_fails and best.disk_ok)):
         return None
     why = "the local server rejects writes because of a disk error" if disk_fails else "switchover requested"
-    return TransferLease(best.seat, yielding=True, why=why)
+    return TransferLease(best.identity, yielding=True, why=why)
 
 
 def _needs_disk_switchover(state: LeaseState) -> bool:
     """Return whether the local server rejects writes because of its disk and should switch over to a replica."""
     return (
-        not state.own.disk_works
+        not state.own.disk_ok
         and bool(state.in_sync)
         and state.now - state.disk_switchover_at >= DISK_SWITCHOVER_INTERVAL_S
     )
 
 
 def _switchover_targets(
-    state: LeaseState, spec: ReplicationSpec, peers: Mapping[Member, LeasePeerStatus], wanted: Member | None
-) -> list[LeasePeerStatus]:
+    state: LeaseState, spec: ReplicationSpec, peers: Mapping[Member, LeaseSection], wanted: Member | None
+) -> list[LeaseSection]:
     """Return the possible switchover targets, best first. `wanted` is the requested member."""
     ready = [
         status
         for member, status in peers.items()
-        if member in state.in_sync and member in spec.members and status.in_touch and status.is_settled_replica
+        if member in state.in_sync and member in spec.members and status.api_reachable and status.is_settled_replica
     ]
     return best_first(
-        ready, lambda status: Candidate(status.member, disk_ok=status.disk_works, requested=status.member == wanted)
+        ready, lambda status: Candidate(status.member, disk_ok=status.disk_ok, requested=status.member == wanted)
     )
 
 
@@ -229,7 +229,7 @@ def _continue_switchover(state: LeaseState, target: HolderIdentity) -> Action:
     Run `FAILOVER TO` once the target has armed its fence. Take the Lease back if the target is not ready in time or the
     switchover failed.
     """
-    if state.busy or state.own.facts.get("master_failover_state", "no-failover") != "no-failover":
+    if state.busy or state.own.fields.get("master_failover_state", "no-failover") != "no-failover":
         return Idle()
     if state.writable_until is None:
         return Demote(target.member, "the write deadline passed during the switchover")
@@ -237,7 +237,7 @@ def _continue_switchover(state: LeaseState, target: HolderIdentity) -> Action:
         return QueryPeers()
     failed = state.now < state.retry_switchover_at
     peer = state.peers.get(target.member)
-    if peer is not None and peer.seat == target and peer.writable_s > 0 and not failed:
+    if peer is not None and peer.identity == target and peer.writable_s > 0 and not failed:
         return Switchover(target.member)
     if (failed or state.age_s > TARGET_READY_S) and state.is_due(RETRY_S):
         return HoldLease("the switchover did not complete")
@@ -249,7 +249,7 @@ def _continue_switchover(state: LeaseState, target: HolderIdentity) -> Action:
 
 def _adopt(state: LeaseState) -> Action:
     """Acquire a Lease without a holder for the existing primary, unless another member also reports being a primary."""
-    if state.spec is None or state.busy or state.me.member not in state.spec.everybody:
+    if state.spec is None or state.busy or state.me.member not in state.spec.all_members:
         return Idle()
     if state.peers is None:
         return QueryPeers()
@@ -266,7 +266,7 @@ def _demote_non_holder(state: LeaseState, holder: HolderIdentity) -> Action:
     follows = (
         peer is not None and peer.is_settled_replica and state.member_at(upstream_address(peer)) == state.me.member
     )
-    if peer is not None and peer.seat == holder and follows:
+    if peer is not None and peer.identity == holder and follows:
         return (
             Idle("waiting for the Lease: its holder switched over to this member")
             if state.writable_until is not None
@@ -278,7 +278,7 @@ def _demote_non_holder(state: LeaseState, holder: HolderIdentity) -> Action:
 # ----------------------------------------------------------------------------------------------------------------------
 # The local server is not a primary: promote it, transfer the Lease to a better candidate, or replicate.
 
-PeerStatuses = Mapping[Member, LeasePeerStatus]
+PeerStatuses = Mapping[Member, LeaseSection]
 
 MAX_MISSED_S = 60.0
 """Maximum seconds of writes that a replica may have missed and still replace a primary whose volume may return."""
@@ -294,8 +294,8 @@ def as_holder(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> 
     """
     if state.busy or (state.shutting_down and state.own.is_settled_replica):
         return Idle("not promoting: the local server is shutting down" if state.shutting_down else "")
-    if lease.yielding is not None and not state.rolled_back:
-        return _await_switchover(state, lease.yielding)
+    if lease.previous_holder is not None and not state.rolled_back:
+        return _await_switchover(state, lease.previous_holder)
     if state.now < state.failsafe_until:
         return Idle("not promoting: a failsafe grant to the previous holder is still in effect")
     if state.peers is None:
@@ -327,7 +327,7 @@ def _await_switchover(state: LeaseState, former: HolderIdentity) -> Action:
     if state.peers is None:
         return QueryPeers()
     peer = state.peers.get(former.member)
-    if peer is not None and peer.seat == former and peer.is_settled_replica and peer.writable_s <= 0:
+    if peer is not None and peer.identity == former and peer.is_settled_replica and peer.writable_s <= 0:
         return HoldLease("the previous holder no longer accepts writes")
     return HoldLease("preparing for a switchover to this member", after=former)
 
@@ -336,7 +336,7 @@ def _promote_or_transfer(state: LeaseState, spec: ReplicationSpec, peers: PeerSt
     """Promote the local replica if it is the best candidate; otherwise transfer the Lease to the better one or wait."""
     upstream = peers.get(state.upstream) if state.upstream is not None else None
     if upstream is not None and upstream.is_primary:
-        return TransferLease(upstream.seat, yielding=False, why=f"{upstream.member} is already the primary")
+        return TransferLease(upstream.identity, yielding=False, why=f"{upstream.member} is already the primary")
     if why := _why_another_may_write(state, peers):
         return Idle(f"not promoting: {why}")
     if (
@@ -350,9 +350,9 @@ def _promote_or_transfer(state: LeaseState, spec: ReplicationSpec, peers: PeerSt
     if choice.winner is None:
         return Idle(f"not promoting: {choice.why}")
     target = peers[choice.winner]
-    if not target.in_touch:
+    if not target.api_reachable:
         return Idle(f"not promoting: {target.member} has newer data but cannot reach the API server")
-    return TransferLease(target.seat, yielding=False, why=f"{target.member} has newer data")
+    return TransferLease(target.identity, yielding=False, why=f"{target.member} has newer data")
 
 
 def _why_another_may_write(state: LeaseState, peers: PeerStatuses) -> str:
@@ -386,11 +386,11 @@ def _transfer_after_exit(state: LeaseState, lease: PrimaryLease, spec: Replicati
             if lease.holder == replacement
             else TransferLease(replacement, yielding=False, why="this Pod is terminating")
         )
-    ready = {member: status for member, status in peers.items() if member in state.in_sync and status.in_touch}
+    ready = {member: status for member, status in peers.items() if member in state.in_sync and status.api_reachable}
     choice = _choose(state, spec, ready, last=state.me.member)
     if choice.winner is None:
         return Idle(f"not transferring the Lease: no replica can take over now: {choice.why}")
-    return TransferLease(ready[choice.winner].seat, yielding=False, why="the local server exited")
+    return TransferLease(ready[choice.winner].identity, yielding=False, why="the local server exited")
 
 
 # --- Not holding the Lease -------------------------------------------------------------------------------------------
@@ -412,8 +412,8 @@ def as_follower(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -
         if action is not None:
             return action
     # During a switchover, keep replicating from the old primary until the switchover is complete.
-    other = holder not in (state.upstream, state.me.member) and lease.yielding is None
-    return Replicate(holder) if other and holder in spec.everybody else report_partition(state, lease, spec)
+    other = holder not in (state.upstream, state.me.member) and lease.previous_holder is None
+    return Replicate(holder) if other and holder in spec.all_members else report_partition(state, lease, spec)
 
 
 def _may_acquire(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> bool:
@@ -459,7 +459,7 @@ def _with_api_access(peers: PeerStatuses) -> PeerStatuses:
 
     Call this only after they have had enough time to act.
     """
-    return {member: status for member, status in peers.items() if status.in_touch or status.is_primary}
+    return {member: status for member, status in peers.items() if status.api_reachable or status.is_primary}
 
 
 def _silent_live_primary(state: LeaseState, peers: PeerStatuses) -> Member | None:
@@ -469,7 +469,9 @@ def _silent_live_primary(state: LeaseState, peers: PeerStatuses) -> Member | Non
     Lease mode would have stopped before the Lease could be taken.
     """
     upstreams = (
-        state.member_at(upstream_address(status)) for status in (state.own, *peers.values()) if status.hears_primary
+        state.member_at(upstream_address(status))
+        for status in (state.own, *peers.values())
+        if status.receives_from_primary
     )
     return next((member for member in upstreams if member not in (None, state.me.member, *peers)), None)
 
@@ -477,7 +479,7 @@ def _silent_live_primary(state: LeaseState, peers: PeerStatuses) -> Member | Non
 def _holder_may_return(lease: PrimaryLease, spec: ReplicationSpec, peers: PeerStatuses, holder: Member) -> bool:
     """Return whether the last holder's volume may return with newer writes whose loss the user has not accepted."""
     serves = holder in peers and peers[holder].info is not None
-    return spec.persistent and holder in spec.everybody and not serves and lease.given_up != holder
+    return spec.persistent and holder in spec.all_members and not serves and lease.data_loss_accepted_for != holder
 
 
 def _why_wait(state: LeaseState, peers: PeerStatuses) -> str:
@@ -485,17 +487,19 @@ def _why_wait(state: LeaseState, peers: PeerStatuses) -> str:
     if state.missed_s > MAX_MISSED_S:
         return f"its volume has {state.missed_s:.0f}s of writes that were not replicated"
     # A replica with a failing disk would reject writes. After a restart, its old AOF would count as the last primary's.
-    works = any(status.disk_works and status.is_settled_replica for status in peers.values())
+    works = any(status.disk_ok and status.is_settled_replica for status in peers.values())
     return "" if works else "no replica has a working disk"
 
 
 def _choose(state: LeaseState, spec: ReplicationSpec, peers: PeerStatuses, *, last: Member) -> Election:
     """Choose the next primary, accepting data loss if the Lease records the user's consent."""
-    consent = state.lease is not None and state.lease.given_up is not None
+    consent = state.lease is not None and state.lease.data_loss_accepted_for is not None
     last = _last_primary(state.lease, peers, last)
-    full_log = state.lease is not None and state.lease.served_by == last and last in peers and peers[last].full_log
+    full_log = (
+        state.lease is not None and state.lease.last_primary == last and last in peers and peers[last].aof_is_complete
+    )
     spec = replace(
-        spec, last_primary=last.ordinal, full_log=full_log, accept_data_loss=spec.accept_data_loss or consent
+        spec, last_primary=last.ordinal, aof_is_complete=full_log, accept_data_loss=spec.accept_data_loss or consent
     )
     return choose(spec, peers, state.endpoint_of)
 
@@ -503,14 +507,14 @@ def _choose(state: LeaseState, spec: ReplicationSpec, peers: PeerStatuses, *, la
 def _last_primary(lease: PrimaryLease | None, peers: PeerStatuses, holder: Member) -> Member:
     """Return the member whose AOF counts as the last primary's.
 
-    That is normally the holder, but the holder may have exited before it accepted a write. If `served_by` names another
-    member and both have only their AOFs, the later modification time decides: a promoted replica appended to its own
-    AOF, whereas one that was never promoted stopped writing first.
+    That is normally the holder, but the holder may have exited before it accepted a write. If `last_primary` names
+    another member and both have only their AOFs, the later modification time decides: a promoted replica appended to
+    its own AOF, whereas one that was never promoted stopped writing first.
     """
-    served_by = lease.served_by if lease is not None else None
+    served_by = lease.last_primary if lease is not None else None
     if served_by is None or served_by == holder or not {served_by, holder} <= set(peers):
         return holder
-    return served_by if peers[served_by].logged_at > peers[holder].logged_at > 0 else holder
+    return served_by if peers[served_by].aof_written_at > peers[holder].aof_written_at > 0 else holder
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -536,7 +540,7 @@ def without_automatic_failover(state: LeaseState) -> Action:
     upstream = state.peers.get(state.upstream)
     if upstream is None or not upstream.is_primary:
         return Idle()
-    return TransferLease(upstream.seat, yielding=False, why=f"{upstream.member} is already the primary")
+    return TransferLease(upstream.identity, yielding=False, why=f"{upstream.member} is already the primary")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -560,7 +564,7 @@ def decide(state: LeaseState) -> Action:
         return without_automatic_failover(state)
     if state.own.is_primary:
         return as_primary(state)
-    if state.spec is None or state.me.member not in state.spec.everybody:
+    if state.spec is None or state.me.member not in state.spec.all_members:
         return Idle("idle: the spec is unknown or does not include this member")
     if state.lease is None:
         return Idle("idle: the Lease has not been read yet")

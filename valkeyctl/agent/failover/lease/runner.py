@@ -9,17 +9,17 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent import http
-from valkeyctl.agent.client import DnsCache, Link, connected
+from valkeyctl.agent.client import DnsCache, ServerConnection, connect_authenticated
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.failover.base import StartAs, Told, Wait
+from valkeyctl.agent.failover.base import PeerStatuses, StartAs, Wait
 from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseController, ServerMonitor
 from valkeyctl.agent.failover.lease.fencing import Fence, PersistentState, boot_time
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseRef
 from valkeyctl.agent.failover.lease.state import EndpointOf, Timing
-from valkeyctl.agent.member_status import LeasePeerStatus, MemberStatus
-from valkeyctl.agent.monitor import Phase, ServerState
-from valkeyctl.agent.peers import NotOurs, PeerApi, Peers, secure
-from valkeyctl.dataplane.candidates import Data
+from valkeyctl.agent.member_status import LeaseSection, MemberStatus
+from valkeyctl.agent.monitor import ServerPhase, ServerState
+from valkeyctl.agent.peers import InvalidMessageError, PeerApi, Peers, tls_handshake
+from valkeyctl.dataplane.candidates import DataState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.primary_lease import HolderIdentity
@@ -89,7 +89,7 @@ class LeaseFailover:
     """The `FailoverMode` that lets the local server accept writes only while this member holds the Lease.
 
     When `VALKEY_AUTOMATIC_FAILOVER` is set, this is the only part of the agent that promotes a server. The reconciler
-    then plans with `decided_elsewhere` and `last_primary=holder`, and neither promotes nor switches over.
+    then plans with `external_election` and `last_primary=holder`, and neither promotes nor switches over.
     """
 
     def __init__(
@@ -100,14 +100,14 @@ class LeaseFailover:
         duration_s: int,
         watch: ServerMonitor,
         held: Callable[[], bool],
-        connect: Callable[[], Link],
+        connect: Callable[[], ServerConnection],
         passwords: Callable[[], tuple[bytes, ...]],
         addresses: Callable[[], Mapping[Member, str]],
         endpoint_of: EndpointOf,
-        declared: Callable[[], ReplicationSpec | None],
-        stands_still: Callable[[], bool],
-        disk_trouble: Callable[[ServerState], str],
-        loaded: Callable[[], Data],
+        spec: Callable[[], ReplicationSpec | None],
+        failover_disabled: Callable[[], bool],
+        disk_problem: Callable[[ServerState], str],
+        loaded: Callable[[], DataState],
         api: Callable[[], Api],
         on_change: Callable[[], None] = lambda: None,
     ) -> None:
@@ -117,14 +117,14 @@ class LeaseFailover:
             duration_s: The Lease duration, in seconds.
             watch: The monitor of the local server.
             held: Returns whether no server is running and the startup gate is closed.
-            connect: Returns an authenticated connection to the local server, or raises OSError or MalformedReply.
+            connect: Returns an authenticated connection to the local server, or raises OSError or MalformedReplyError.
             passwords: Returns the instance's passwords.
             addresses: Returns the addresses of the other agents.
             endpoint_of: Returns a member's endpoint. `host` is the name for `REPLICAOF`; `address` is "" while unknown.
-            declared: Returns the desired state, or None until it is known.
-            stands_still: Returns whether the spec disables automatic failover, so that this mode remains only until the
-                Pod is replaced.
-            disk_trouble: Returns the disk error that makes the local server reject writes, or "".
+            spec: Returns the desired state, or None until it is known.
+            failover_disabled: Returns whether the spec disables automatic failover, so that this mode remains only
+                until the Pod is replaced.
+            disk_problem: Returns the disk error that makes the local server reject writes, or "".
             loaded: Returns the data that the server loaded at startup. Used until it has been a primary or in sync.
             api: Creates the API client on first use. May raise KubeError.
             on_change: Called when `primary` changes, to update the EndpointSlice and the role label. Must not block.
@@ -155,9 +155,9 @@ class LeaseFailover:
             held=held,
             connect=lambda member: self._connected(connect, member),
             endpoint_of=endpoint_of,
-            spec=declared,
-            failover_disabled=stands_still,
-            disk_trouble=disk_trouble,
+            spec=spec,
+            failover_disabled=failover_disabled,
+            disk_problem=disk_problem,
             loaded=loaded,
             fence=fence,
             persisted=persisted,
@@ -173,7 +173,7 @@ class LeaseFailover:
         self._names = PeerAddresses(env.host_of, family)
         self._known_addresses: tuple[dict[Member, str], dict[Member, str]] = ({}, {})
         self._notified_primary: Member | None = None
-        self._role: tuple[Phase, bool] | None = None
+        self._role: tuple[ServerPhase, bool] | None = None
         self._failed: BaseException | None = None
 
     # --- Interface to the rest of the agent --------------------------------------------------------------------------
@@ -183,7 +183,7 @@ class LeaseFailover:
         """Return the HTTP handlers of this mode, by path."""
         return {PATH: self._handle_peer_request}
 
-    def listen(self, state: ServerState) -> None:
+    def on_poll(self, state: ServerState) -> None:
         """Wake the HA loop if the server's phase or role changed. Call this after every poll."""
         role = (state.phase, state.is_replica)
         if role != self._role:
@@ -214,15 +214,15 @@ class LeaseFailover:
         cached = self._lease_client.observed
         if cached is None or cached.lease.holder is None or boot_time() - cached.since >= cached.expiry_s:
             return None
-        holder = (cached.lease.yielding or cached.lease.holder).member
+        holder = (cached.lease.previous_holder or cached.lease.holder).member
         return holder if holder != self._env.member else None
 
-    def confirms(self, since: float) -> bool:
+    def confirm_primary(self, since: float) -> bool:
         """Return `is_primary`. No request is needed: no other member can be promoted before the local deadline."""
         del since
         return self.is_primary
 
-    def start_as(self, me: MemberStatus, peers: Told, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | Wait:
         """Let the exited server start, always as a replica, and disarm the fence."""
         del me, peers, waited_s
         self._controller.shutting_down = False
@@ -230,9 +230,9 @@ class LeaseFailover:
         holder = self.holder
         if holder is None or holder == self._env.member:
             return StartAs("the Lease determines the primary")
-        return StartAs(f"{holder} holds the Lease", follow=holder)
+        return StartAs(f"{holder} holds the Lease", replica_of=holder)
 
-    def hand_over(self, deadline: float) -> str:
+    def switch_over(self, deadline: float) -> str:
         """Switch over before the server stops, wait for the result, and return it as a log message.
 
         `deadline` is a `time.monotonic` value. Returns immediately if the server is not a primary. A primary that is
@@ -240,8 +240,8 @@ class LeaseFailover:
         """
         began_at, was_primary = time.monotonic(), False
         while (now := time.monotonic()) < deadline:
-            state = self._watch.look_again(POLL_TIMEOUT_S)
-            if state.phase is Phase.SILENT and self._controller.fence.until is not None:
+            state = self._watch.refresh(POLL_TIMEOUT_S)
+            if state.phase is ServerPhase.UNRESPONSIVE and self._controller.fence.until is not None:
                 time.sleep(BUSY_INTERVAL_S / 2)
                 continue
             if not state.serving:
@@ -265,12 +265,12 @@ class LeaseFailover:
         self._controller.demote_for_shutdown()
         return "switchover failed: no replica was promoted in time"
 
-    def rest(self) -> None:
+    def prepare_shutdown(self) -> None:
         """Demote the server and disarm the fence, so that the watchdog cannot interrupt its shutdown."""
         deadline = time.monotonic() + DEMOTE_TIMEOUT_S
         while (
             not self._controller.demote_for_shutdown()
-            and self._watch.state.phase is not Phase.DOWN
+            and self._watch.state.phase is not ServerPhase.DOWN
             and time.monotonic() < deadline
         ):
             time.sleep(BUSY_INTERVAL_S)
@@ -297,11 +297,11 @@ class LeaseFailover:
 
     # --- Peer API ----------------------------------------------------------------------------------------------------
 
-    def ask(self, own: LeasePeerStatus, members: frozenset[Member]) -> Mapping[Member, LeasePeerStatus]:
+    def query(self, own: LeaseSection, members: frozenset[Member]) -> Mapping[Member, LeaseSection]:
         """Send the status `own` to `members` in parallel and return their statuses, omitting those that time out."""
         self._update_addresses()
         self._sent_status = MemberStatus(own.member, lease=own)
-        statuses = self._peers.ask(members, PEER_TIMEOUT_S)
+        statuses = self._peers.query(members, PEER_TIMEOUT_S)
         if len(statuses) < len(members):
             self._names.request_refresh()
         return {member: status.lease for member, status in statuses.items() if status.lease is not None}
@@ -311,7 +311,7 @@ class LeaseFailover:
         for before, current in zip(self._known_addresses, (self._addresses(), self._names.addresses()), strict=True):
             changed = {member: at for member, at in current.items() if before.get(member) != at}
             before.update(changed)
-            self._peers.learn(changed)
+            self._peers.update_addresses(changed)
 
     def _own_status(self) -> MemberStatus:
         assert self._sent_status is not None  # noqa: S101 - `ask` has just set it
@@ -322,15 +322,15 @@ class LeaseFailover:
         if request.method != "POST":
             return http.Response(405, b"method not allowed\n", {"Allow": "POST"})
         try:
-            peer, nonce = self._peer_api.read_question(request)
-        except NotOurs as error:
+            peer, nonce = self._peer_api.verify_request(request)
+        except InvalidMessageError as error:
             return http.Response(403, f"{error}\n".encode())
         if peer.lease is None:
             return http.Response(400, b"the status has no Lease section\n")
         own = self._controller.handle_peer_status(peer.lease)
-        return self._peer_api.answer(peer.member, nonce, MemberStatus(own.member, lease=own))
+        return self._peer_api.build_response(peer.member, nonce, MemberStatus(own.member, lease=own))
 
-    def _connected(self, connect: Callable[[], Link], member: Member) -> Link:
+    def _connected(self, connect: Callable[[], ServerConnection], member: Member) -> ServerConnection:
         if member == self._env.member:
             return connect()
         endpoint = self.endpoint_of(member)
@@ -338,7 +338,9 @@ class LeaseFailover:
         address = self._peers.addresses().get(member) or endpoint.address
         if not address:
             raise ConnectionError(f"the address of {member} is unknown")
-        return connected(address, endpoint.port, self._passwords(), SERVER_TIMEOUT_S, secure=secure(self._env))
+        return connect_authenticated(
+            address, endpoint.port, self._passwords(), SERVER_TIMEOUT_S, tls=tls_handshake(self._env)
+        )
 
     # --- Threads -----------------------------------------------------------------------------------------------------
 
@@ -354,7 +356,7 @@ class LeaseFailover:
     def _after_server_start(self, stopping: threading.Event, work: Callable[[], None]) -> None:
         """Run `work` once the server has started or `API_AFTER_S` has passed: importing the API client is slow."""
         deadline = time.monotonic() + API_AFTER_S
-        while self._watch.state.phase is Phase.DOWN and time.monotonic() < deadline:
+        while self._watch.state.phase is ServerPhase.DOWN and time.monotonic() < deadline:
             if stopping.wait(BUSY_INTERVAL_S / 2):
                 return
         work()

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TypeAlias
 
-from valkeyctl.agent.member_status import LeasePeerStatus
-from valkeyctl.dataplane.info import StillLoading, is_database, is_replica_entry
+from valkeyctl.agent.member_status import LeaseSection
+from valkeyctl.dataplane.info import StillLoadingError, is_database, is_replica_entry
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import Outcome, ReplicationSpec, ReplicationView, ServerView, server_view
-from valkeyctl.dataplane.view import ReplicaLink, Unreachable, Why
+from valkeyctl.dataplane.view import ReplicaLink, Unreachable, UnreachableReason
 from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -118,45 +118,49 @@ class Election:
     why: str = ""
 
 
-def choose(spec: ReplicationSpec, peers: Mapping[Member, LeasePeerStatus], endpoint_of: EndpointOf) -> Election:
+def choose(spec: ReplicationSpec, peers: Mapping[Member, LeaseSection], endpoint_of: EndpointOf) -> Election:
     """Choose the next primary among the members whose statuses are in `peers`. Pure.
 
     The caller must know that no other server can accept writes: if any member has data of known age, the election does
     not wait for members missing from `peers`. `spec.last_primary` must be the last holder.
     """
     view = ReplicationView(
-        spec.instance, {member: _outcome(peers.get(member), endpoint_of(member)) for member in spec.everybody}
+        spec.instance, {member: _outcome(peers.get(member), endpoint_of(member)) for member in spec.all_members}
     )
     outcomes = {member: _drop_dead_link(view, outcome) for member, outcome in view.outcomes.items()}
-    view = ReplicationView(spec.instance, outcomes, due={status.stream: status.due for status in peers.values()})
-    decision = decide_primary(ReplicationState(replace(spec, patience_s=0.0, decided_elsewhere=False), view))
+    view = ReplicationView(
+        spec.instance,
+        outcomes,
+        baseline_offsets={status.replication_id: status.baseline_offset for status in peers.values()},
+    )
+    decision = decide_primary(ReplicationState(replace(spec, member_timeout_s=0.0, external_election=False), view))
     if decision.problem is not None:
         return Election(None, decision.problem.reason)
     if decision.waits:
         return Election(
             None, "; ".join(f"{member}: wait until {description}" for member, description in decision.waits)
         )
-    winner = decision.primary or decision.heir
+    winner = decision.primary or decision.candidate
     return Election(winner.member) if winner is not None else Election(None, "no member is reachable")
 
 
-def view_of(status: LeasePeerStatus, endpoint: Endpoint) -> ServerView | None:
+def view_of(status: LeaseSection, endpoint: Endpoint) -> ServerView | None:
     """Convert a status to a `ServerView`; return None if the server is not serving or its `INFO` cannot be parsed."""
-    text = "\n".join(f"{name}:{value}" for name, value in status.facts.items())
+    text = "\n".join(f"{name}:{value}" for name, value in status.fields.items())
     try:
         view = server_view(endpoint, text.encode(), [b"", b""])
-    except (StillLoading, ValueError, LookupError):
+    except (StillLoadingError, ValueError, LookupError):
         return None
-    if status.kept and view.link is not None:
+    if status.has_current_data and view.link is not None:
         # The agent knows that this process was a primary or in sync with one, although `INFO` does not show it.
         view = replace(view, link=replace(view.link, was_up=True))
     return view
 
 
-def _outcome(status: LeasePeerStatus | None, endpoint: Endpoint) -> Outcome:
+def _outcome(status: LeaseSection | None, endpoint: Endpoint) -> Outcome:
     if status is None:
-        return Unreachable(endpoint, Why.NO_ANSWER, "its agent does not respond", for_s=1.0)
-    why = Why.LOADING if status.phase == "loading" else Why.CONNECT_FAILED
+        return Unreachable(endpoint, UnreachableReason.TIMEOUT, "its agent does not respond", for_s=1.0)
+    why = UnreachableReason.LOADING if status.phase == "loading" else UnreachableReason.CONNECT_FAILED
     return view_of(status, endpoint) or Unreachable(endpoint, why, f"its server is {status.phase}", for_s=1.0)
 
 
@@ -165,13 +169,13 @@ def _drop_dead_link(view: ReplicationView, outcome: Outcome) -> Outcome:
     if not isinstance(outcome, ServerView) or outcome.link is None or view.member_at(outcome.upstream) in view.nodes:
         return outcome
     return replace(
-        outcome, link=ReplicaLink(up=False, syncing=outcome.link.syncing, was_up=outcome.link.was_up), cut_off_s=0
+        outcome, link=ReplicaLink(up=False, syncing=outcome.link.syncing, was_up=outcome.link.was_up), link_down_s=0
     )
 
 
-def upstream_address(status: LeasePeerStatus) -> Address | None:
+def upstream_address(status: LeaseSection) -> Address | None:
     """Return the address from which a replica is configured to replicate; None for any other server."""
-    info = status.facts
+    info = status.fields
     if info.get("role") != "slave":
         return None
     return Address(info.get("master_host", ""), int(info.get("master_port", "0") or 0))
@@ -236,7 +240,7 @@ class LeaseState:
     timing: Timing
     endpoint_of: EndpointOf
     spec: ReplicationSpec | None
-    own: LeasePeerStatus
+    own: LeaseSection
     failover_disabled: bool = False
     observed: ObservedLease | None = None
     replacement: PrimaryLease | None = None
@@ -252,7 +256,7 @@ class LeaseState:
     min_replicas: int = 0
     acked_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
     busy: bool = False
-    peers: Mapping[Member, LeasePeerStatus] | None = None
+    peers: Mapping[Member, LeaseSection] | None = None
     in_sync: frozenset[Member] = field(default_factory=frozenset[Member])
     candidates: frozenset[Member] = field(default_factory=frozenset[Member])
     failsafe_until: float = 0.0
@@ -278,7 +282,7 @@ class LeaseState:
     @property
     def members(self) -> frozenset[Member]:
         """Return the peers to query: the members in the spec and the candidates."""
-        desired = frozenset(self.spec.everybody) if self.spec else frozenset[Member]()
+        desired = frozenset(self.spec.all_members) if self.spec else frozenset[Member]()
         return (desired | self.others) - {self.me.member}
 
     @property

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from tests.unit.agent.failover.lease.world import World
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.primary_lease import WISH_ANNOTATION
+from valkeyctl.kube.primary_lease import SWITCHOVER_REQUEST_ANNOTATION
 
 
 def wish(world: World, member: Member) -> None:
     """Request a switchover to `member`."""
-    annotate(world, WISH_ANNOTATION, member)
+    annotate(world, SWITCHOVER_REQUEST_ANNOTATION, member)
 
 
 def annotate(world: World, name: str, member: Member) -> None:

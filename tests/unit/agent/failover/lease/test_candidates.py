@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.agent.failover.lease.annotations import annotate
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
-from valkeyctl.kube.primary_lease import GIVEN_UP_ANNOTATION, HolderIdentity, handed_to, parse_primacy
+from valkeyctl.kube.primary_lease import DATA_LOSS_ANNOTATION, HolderIdentity, parse_primary_lease, with_holder
 
 
 def test_who_stands_still_is_in_nobody_s_way(world: World) -> None:
@@ -71,7 +71,7 @@ def test_consent_makes_no_second_primary_beside_an_only_candidate_that_lives() -
         world.cut_off(ZERO)
         world.cut_from_api.add(ZERO)
         world.pods[ONE].still = world.pods[TWO].still = False
-        annotate(world, GIVEN_UP_ANNOTATION, ZERO)
+        annotate(world, DATA_LOSS_ANNOTATION, ZERO)
         world.run(10 * DURATION_S)
         assert world.primary == ZERO, world.logs()
 
@@ -85,8 +85,8 @@ def test_an_only_candidate_that_is_gone_for_good_is_replaced_by_an_appointed_one
         without_automatic_failover(world, still=False)
         world.run(5 * DURATION_S)
         assert world.primary is None, world.logs()
-        lease = parse_primacy(world.lease, "t")
-        world.put(handed_to(replace(lease, holder=None), HolderIdentity(ONE), candidates=world.spec.members))
+        lease = parse_primary_lease(world.lease, "t")
+        world.put(with_holder(replace(lease, holder=None), HolderIdentity(ONE), candidates=world.spec.members))
         world.run(DURATION_S)
         assert world.primary in (ONE, TWO), world.logs()
         assert copied <= set(world.servers[world.primary].log)
@@ -98,7 +98,7 @@ def only_candidate(*, persistent: bool = False) -> World:
     world.run(5.0)
     without_automatic_failover(world, still=True)
     world.run(5.0)
-    assert parse_primacy(world.lease, "t").candidates == {ZERO}, world.logs()
+    assert parse_primary_lease(world.lease, "t").candidates == {ZERO}, world.logs()
     return world
 
 

@@ -6,7 +6,7 @@ from contextlib import closing
 
 from tests.unit.agent.failover.lease.annotations import annotate
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
-from valkeyctl.kube.primary_lease import GIVEN_UP_ANNOTATION
+from valkeyctl.kube.primary_lease import DATA_LOSS_ANNOTATION
 
 
 def test_a_primary_that_is_back_with_its_log_comes_before_a_copy_that_fell_behind() -> None:
@@ -101,10 +101,10 @@ def test_newer_writes_can_be_given_up() -> None:
     with closing(parted_for(600.0)) as world:
         world.run(30.0)
         assert world.primary is None, world.logs()
-        annotate(world, GIVEN_UP_ANNOTATION, ZERO)
+        annotate(world, DATA_LOSS_ANNOTATION, ZERO)
         world.run(DURATION_S + 5.0)
         assert world.primary == ONE, world.logs()
-        assert GIVEN_UP_ANNOTATION not in world.lease["metadata"]["annotations"]
+        assert DATA_LOSS_ANNOTATION not in world.lease["metadata"]["annotations"]
 
 
 def test_a_copy_that_still_loads_is_not_given_up_with_the_lost_one() -> None:
@@ -120,7 +120,7 @@ def test_a_copy_that_still_loads_is_not_given_up_with_the_lost_one() -> None:
         world.loading.add(TWO)
         world.run(DURATION_S + 10.0)
         assert world.primary is None, world.logs()
-        annotate(world, GIVEN_UP_ANNOTATION, ZERO)
+        annotate(world, DATA_LOSS_ANNOTATION, ZERO)
         world.run(DURATION_S + 5.0)
         assert world.primary is None, world.logs()
         world.kill_agent(TWO, 3.0)

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.agent.failover.lease.servers import Server
 from tests.unit.agent.failover.lease.world import endpoint_of, over_the_wire
 from valkeyctl.agent.failover.lease.state import choose, shared_info, view_of
-from valkeyctl.agent.member_status import LeasePeerStatus, MemberStatus
+from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 
@@ -15,16 +15,28 @@ ZERO, ONE, TWO = (Member(0, ordinal) for ordinal in range(3))
 SPEC = ReplicationSpec("t", 2, formed=True, last_primary=0)
 
 
-def word(server: Server, *, kept: bool = True) -> LeasePeerStatus:
+def word(server: Server, *, kept: bool = True) -> LeaseSection:
     pairs = (line.partition(":") for line in server.info.decode().splitlines())
-    return LeasePeerStatus(
-        server.member, "a", "serving", kept=kept, info=shared_info({k: v for k, _, v in pairs}), in_touch=True
+    return LeaseSection(
+        server.member,
+        "a",
+        "serving",
+        has_current_data=kept,
+        info=shared_info({k: v for k, _, v in pairs}),
+        api_reachable=True,
     )
 
 
 def test_there_and_back() -> None:
-    told = LeasePeerStatus(
-        ONE, "token", "down", held=True, writable_s=1.5, asks=10.0, promises_s=3.0, holder="t-s0-1/x"
+    told = LeaseSection(
+        ONE,
+        "token",
+        "down",
+        held=True,
+        writable_s=1.5,
+        failsafe_request_s=10.0,
+        failsafe_granted_s=3.0,
+        holder="t-s0-1/x",
     )
     assert over_the_wire(told) == told
     full = word(Server(TWO, "run", log=[1, 2], placed=True, replica=False))
@@ -60,7 +72,8 @@ def test_nonsense(text: bytes) -> None:
 )
 def test_a_connection_may_be_up_and_lead_nowhere(facts: dict[str, str], cut_off: bool) -> None:  # noqa: FBT001
     assert (
-        LeasePeerStatus(ONE, "a", info={"role": "slave", "master_sync_in_progress": "0", **facts}).is_cut_off is cut_off
+        LeaseSection(ONE, "a", info={"role": "slave", "master_sync_in_progress": "0", **facts}).is_disconnected
+        is cut_off
     )
 
 

@@ -16,8 +16,8 @@ from valkeyctl.agent.client import Command, Reply
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, boot_time
 from valkeyctl.agent.failover.lease.runner import LeaseFailover
-from valkeyctl.agent.monitor import Phase
-from valkeyctl.dataplane.candidates import Data
+from valkeyctl.agent.monitor import ServerPhase
+from valkeyctl.dataplane.candidates import DataState
 from valkeyctl.dataplane.model import Endpoint
 
 BUSY_S = 2.0
@@ -29,10 +29,10 @@ class Busy:
     def __init__(self) -> None:
         self.server = Server(ONE, "r", replica=False)
         self.watch = PlayedWatch()
-        self.watch.turn(Phase.SILENT)
+        self.watch.turn(ServerPhase.UNRESPONSIVE)
         self._answers = False
 
-    def ask(self, *commands: Command) -> list[Reply]:
+    def execute(self, *commands: Command) -> list[Reply]:
         if not self._answers:
             raise TimeoutError
         return [self.server.do(command) for command in commands]
@@ -42,7 +42,7 @@ class Busy:
 
     def thaw(self) -> None:
         self._answers = True
-        self.watch.turn(Phase.SERVING, info=b"role:master\n")
+        self.watch.turn(ServerPhase.SERVING, info=b"role:master\n")
 
 
 def primacy_of(folder: Path, busy: Busy, fence: str) -> LeaseFailover:
@@ -59,19 +59,21 @@ def primacy_of(folder: Path, busy: Busy, fence: str) -> LeaseFailover:
         passwords=lambda: (b"secret",),
         addresses=dict,
         endpoint_of=lambda member: Endpoint(member, "", "", "", 6379),
-        declared=lambda: None,
-        stands_still=lambda: False,
-        disk_trouble=lambda _state: "",
-        loaded=Data,
+        spec=lambda: None,
+        failover_disabled=lambda: False,
+        disk_problem=lambda _state: "",
+        loaded=DataState,
         api=lambda: pytest.fail("nobody asks the API server"),
     )
 
 
 def hand_over(primacy: LeaseFailover) -> None:
-    assert primacy.hand_over(time.monotonic() + 10.0) == "switchover skipped: no replica is in sync"
+    assert primacy.switch_over(time.monotonic() + 10.0) == "switchover skipped: no replica is in sync"
 
 
-@pytest.mark.parametrize("stop", [hand_over, LeaseFailover.rest], ids=["nobody takes over", "all members are paused"])
+@pytest.mark.parametrize(
+    "stop", [hand_over, LeaseFailover.prepare_shutdown], ids=["nobody takes over", "all members are paused"]
+)
 def test_it_takes_no_more_writes_before_it_saves(tmp_path: Path, stop: Callable[[LeaseFailover], None]) -> None:
     """Else watchdog.sh ends it in the middle of that, when the time for its writes is over."""
     busy = Busy()
@@ -87,5 +89,5 @@ def test_it_takes_no_more_writes_before_it_saves(tmp_path: Path, stop: Callable[
 def test_one_that_may_take_no_writes_is_not_waited_for(tmp_path: Path) -> None:
     """It has nothing to hand over, and may hang for good."""
     primacy, began_at = primacy_of(tmp_path, Busy(), "replica\n"), time.monotonic()
-    assert primacy.hand_over(began_at + LONG_WAIT_S) == "switchover skipped: the server is unresponsive"
+    assert primacy.switch_over(began_at + LONG_WAIT_S) == "switchover skipped: the server is unresponsive"
     assert time.monotonic() - began_at < TIMEOUT_S

@@ -26,14 +26,14 @@ from valkeyctl.agent.failover.lease.controller import LeaseController
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, Fence, PersistentState
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseRef
 from valkeyctl.agent.failover.lease.state import Timing
-from valkeyctl.agent.member_status import LeasePeerStatus, MemberStatus
-from valkeyctl.agent.monitor import DatasetState, Phase, ServerState
-from valkeyctl.dataplane.candidates import Data, Kind
-from valkeyctl.dataplane.info import disk_trouble
+from valkeyctl.agent.member_status import LeaseSection, MemberStatus
+from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase, ServerState
+from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.desired_state import KEY, render_desired_state
-from valkeyctl.kube.errors import ApiConflict, ApiUnreachable
+from valkeyctl.kube.errors import ApiConflictError, ApiUnreachableError
 from valkeyctl.kube.primary_lease import HolderIdentity
 
 TICK_S = 0.2
@@ -60,7 +60,7 @@ class Link:
     by: Member
     server: Server
 
-    def ask(self, *commands: Command) -> list[Reply]:
+    def execute(self, *commands: Command) -> list[Reply]:
         """Run commands and return their replies. The agent may freeze before sending and before reading."""
         self.world.pause(self.by)
         self.world.before_asking(self.by, commands)
@@ -75,7 +75,7 @@ class Link:
         self.world.pause(self.by)
         return replies
 
-    def tell(self, *_commands: Command) -> None:
+    def send(self, *_commands: Command) -> None:
         """Do nothing: simulated replicas report their offsets without being prompted."""
 
     def close(self) -> None:
@@ -89,28 +89,28 @@ class Watch:
     world: World
     member: Member
     number: int = 0
-    state: ServerState = field(default_factory=lambda: ServerState(0, Phase.DOWN, 0.0, 0.0))
+    state: ServerState = field(default_factory=lambda: ServerState(0, ServerPhase.DOWN, 0.0, 0.0))
 
-    def look_again(self, timeout_s: float) -> ServerState:  # noqa: ARG002 - the monitor's signature
+    def refresh(self, timeout_s: float) -> ServerState:  # noqa: ARG002 - the monitor's signature
         server = self.world.servers.get(self.member)
         self.number += 1
         now = self.world.now
         if server is None or not server.alive:
-            self.state = ServerState(self.number, Phase.DOWN, now, now)
+            self.state = ServerState(self.number, ServerPhase.DOWN, now, now)
         elif server.frozen:
-            self.state = ServerState(self.number, Phase.SILENT, now, now)
+            self.state = ServerState(self.number, ServerPhase.UNRESPONSIVE, now, now)
         elif self.member in self.world.loading:
-            self.state = ServerState(self.number, Phase.LOADING, now, now)
+            self.state = ServerState(self.number, ServerPhase.LOADING, now, now)
         else:
             replicas = {m: o for m, o in self.world.servers.items() if o.alive and o.upstream == self.member}
             server.listed = {m: len(o.log) for m, o in replicas.items() if o.linked}
             min_replicas = self.world.least_replicas
-            self.state = DatasetState(
-                self.number, Phase.SERVING, now, now, info=server.info, least_replicas=min_replicas
+            self.state = ReplicationServerState(
+                self.number, ServerPhase.SERVING, now, now, info=server.info, min_replicas=min_replicas
             )
         return self.state
 
-    def poke(self) -> None:
+    def request_poll(self) -> None:
         """Do nothing: the simulation polls the server on its own schedule."""
 
 
@@ -121,7 +121,7 @@ class Api:
     world: World
     by: Member
 
-    def hasty(self, _answer_s: float) -> Api:
+    def with_timeout(self, _answer_s: float) -> Api:
         return self
 
     def find(self, path: str) -> dict[str, Any] | None:
@@ -133,7 +133,7 @@ class Api:
     def replace(self, _path: str, body: dict[str, Any]) -> dict[str, Any]:
         outcome = self.world.waits_for_api(self.by, body)
         if outcome == "lost":
-            raise ApiUnreachable("no answer")
+            raise ApiUnreachableError("no answer")
         written = self.world.put(body)
         self.world.after_writing(self.by)
         if outcome == "slow":
@@ -187,7 +187,7 @@ class Pod:
             endpoint_of=endpoint_of,
             spec=lambda: world.spec,
             failover_disabled=lambda: self.still,
-            disk_trouble=lambda state: disk_trouble(state.facts),
+            disk_problem=lambda state: disk_problem(state.fields),
             loaded=lambda: world.loaded(self.member),
             fence=self.fence,
             persisted=memory,
@@ -205,10 +205,10 @@ class Pod:
         """Return whether the HA loop is running. A `plain` Pod has no HA loop and no watchdog."""
         return not self.plain and self.world.now >= max(self.frozen_until, self.dead_until)
 
-    def ask(self, own: LeasePeerStatus, members: frozenset[Member]) -> Mapping[Member, LeasePeerStatus]:
-        """Exchange `LeasePeerStatus` with the reachable `members`, and return their replies."""
+    def query(self, own: LeaseSection, members: frozenset[Member]) -> Mapping[Member, LeaseSection]:
+        """Exchange `LeaseSection` with the reachable `members`, and return their replies."""
         self.world.pause(self.member)
-        replies: dict[Member, LeasePeerStatus] = {}
+        replies: dict[Member, LeaseSection] = {}
         for member in sorted(members):
             other = self.world.pods.get(member)
             if other is not None and other.awake and not other.busy and self.world.reaches(self.member, member):
@@ -386,11 +386,11 @@ class World:
             "" for a normal response, "slow" for a delayed one, or "lost" for a write without a response.
 
         Raises:
-            ApiUnreachable: The member is cut off from the API server, or a read gets no response.
+            ApiUnreachableError: The member is cut off from the API server, or a read gets no response.
         """
         if member in self.cut_from_api:
             self.wait_in_request(2.0)
-            raise ApiUnreachable("no answer")
+            raise ApiUnreachableError("no answer")
         if self._depth < 3 and self.random.random() < self.pausing:
             outcome = self.random.choice(("slow", "lost", "late"))
             if outcome == "late" and body is not None:
@@ -401,7 +401,7 @@ class World:
             if outcome == "lost" and body is not None and self.random.random() < 0.5:
                 self._try_put(body)
             if body is None:
-                raise ApiUnreachable("no answer")
+                raise ApiUnreachableError("no answer")
             return "lost"
         return ""
 
@@ -414,13 +414,13 @@ class World:
             self._depth -= 1
 
     def put(self, body: dict[str, Any]) -> dict[str, Any]:
-        """Write the Lease. Raises `ApiConflict` if the UID or resourceVersion does not match."""
+        """Write the Lease. Raises `ApiConflictError` if the UID or resourceVersion does not match."""
         stored, submitted = self.lease.get("metadata") or {}, body["metadata"]
         if (submitted.get("uid"), submitted.get("resourceVersion")) != (
             stored.get("uid"),
             stored.get("resourceVersion"),
         ):
-            raise ApiConflict("the object has been modified", status=409)
+            raise ApiConflictError("the object has been modified", status=409)
         version = str(next(self._versions))
         self.lease = {**body, "metadata": {"uid": version, **submitted, "resourceVersion": version}}
         return self.lease
@@ -443,7 +443,7 @@ class World:
         self._versions = itertools.count(version + next(self._restored), OBJECTS)
 
     def _try_put(self, body: dict[str, Any]) -> None:
-        with suppress(ApiConflict):
+        with suppress(ApiConflictError):
             self.put(body)
 
     def later(self, seconds: float, what: Callable[[], None]) -> None:
@@ -524,12 +524,12 @@ class World:
         server.disk_full = member in self.full
         self.servers[member] = server
 
-    def loaded(self, member: Member) -> Data:
+    def loaded(self, member: Member) -> DataState:
         """Return the disk metadata that the agent read when the server started."""
         server = self.servers[member]
         if not self.logging or server.was_linked or not server.loaded_from:
-            return Data()
-        return Data(Kind.FULL_LOG if self.always else Kind.LOG, written_at=server.loaded_from)
+            return DataState()
+        return DataState(DataKind.COMPLETE_AOF if self.always else DataKind.AOF, written_at=server.loaded_from)
 
     def write_heavily(self) -> None:
         """Make each write take 2 MiB of the replication stream from now on, i.e. 10 MiB per second."""
@@ -636,7 +636,7 @@ class World:
         )
 
 
-def over_the_wire(status: LeasePeerStatus) -> LeasePeerStatus:
+def over_the_wire(status: LeaseSection) -> LeaseSection:
     """Return the Lease section as a peer decodes it."""
     decoded = MemberStatus.decode(MemberStatus(status.member, lease=status).encode()).lease
     assert decoded is not None
