@@ -289,7 +289,7 @@ def _switchover_context(group: LiveGroup, mode: FailoverMode, context: _Context)
         reconcile,
         context.check_interrupted,
         context.progress,
-        lambda step: context.engine.info(step.message),
+        lambda step: log_step(context.engine, step),
         route_writes_to,
         time.monotonic() + SCALE_IN_TIMEOUT_S,
     )

@@ -371,7 +371,7 @@ def test_no_sentinel_is_evicted_where_another_is_lost_while_a_budget_refuses(
         return "The disruption budget sessions-sentinel needs 2 healthy pods and has 2 currently"
 
     stage.fake.budget = budget
-    with pytest.raises(DeadlineExceededError, match="sentinel-0 must respond"):
+    with pytest.raises(DeadlineExceededError, match="waiting for sentinel-0 to respond"):
         SentinelMonitorProvider().create({**set_declared(stage), "workload_revision": "r2", "timeout_s": 3.0})
     assert refused == [f"{PODS}/sessions-sentinel-2"]
     assert refused[0] in stage.fake.objects
@@ -403,7 +403,10 @@ def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_pass
 
     del stage.fake.objects[f"{PODS}/sessions-sentinel-1"]["metadata"]["labels"]["app.kubernetes.io/instance"]
     assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is True
-    assert "sessions-sentinel-1: put back app.kubernetes.io/instance=sessions" in capsys.readouterr().err
+    assert (
+        "restore selector labels of Pod sessions-sentinel-1: app.kubernetes.io/instance=sessions"
+        in capsys.readouterr().err
+    )
     SentinelMonitorProvider().update("id", made.outs or {}, declared)
     assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is False
     keep_passwords(stage.fake, "changed by hand")
