@@ -36,19 +36,19 @@ class Add(BaseStep):
 
 @dataclass(frozen=True)
 class AddWhenSure(Add):
-    sure_in_s: ClassVar[float] = 0.15
+    confirm_after_s: ClassVar[float] = 0.15
 
 
 @dataclass(frozen=True)
 class AddAndRest(Add):
-    settles_in_s: ClassVar[float] = 3600.0
+    retry_after_s: ClassVar[float] = 3600.0
 
 
 @dataclass
 class Counting:
     """A number that is to become as large as declared."""
 
-    decide: Callable[[int], Plan[Add]]
+    plan: Callable[[int], Plan[Add]]
     refuses: Mapping[Add, errors.ValkeyctlError] = field(default_factory=dict[Add, errors.ValkeyctlError])
     number: int = 0
     looks: int = 0

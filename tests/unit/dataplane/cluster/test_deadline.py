@@ -121,7 +121,7 @@ class Slow:
     def converge(self) -> float:
         """Returns how long it took."""
         began = self.clock.now
-        CONVERGE.converge(
+        CONVERGE.reconcile_cluster(
             self.world.spec,
             self.directory,
             lambda _: pytest.fail("nobody is dialled"),
@@ -165,13 +165,13 @@ def test_a_slow_step_is_not_repeated_before_it_has_had_time_to_take_effect(
     monkeypatch.setattr(CONVERGE, "observe_over", lambda *_: view)
     monkeypatch.setattr(CONVERGE, "apply_all", apply_slowly)
     with pytest.raises(errors.DeadlineExceededError):
-        CONVERGE.converge(
+        CONVERGE.reconcile_cluster(
             THREE,
             lambda: view.endpoints,
             lambda _: pytest.fail("no connection is expected"),
             deadline_s=12.0,
             progress=lambda _: None,
             check_interrupted=lambda: None,
-            decide=lambda *_: Steps((step,)),
+            planner=lambda *_: Steps((step,)),
         )
-    assert started_at[1] - started_at[0] >= apply_s + step.settles_in_s
+    assert started_at[1] - started_at[0] >= apply_s + step.retry_after_s

@@ -62,11 +62,11 @@ def test_a_full_disk_is_not_ready_with_the_reason() -> None:
 def test_a_primary_that_is_left_alone_and_refuses_writes_is_told() -> None:
     alone = gone(gone(formed().view(), B), C)
     assert "Writable" not in {one.type for one in report(SPEC, alone).conditions}, "it takes them"
-    told = report(SPEC, change(alone, A, in_touch=0)).condition("Writable")
+    told = report(SPEC, change(alone, A, good_replicas=0)).condition("Writable")
     assert (told.status, told.reason) == (Status.FALSE, "NotEnoughReplicas")
     assert "s0-0 rejects writes with NOREPLICAS" in told.message
     assert "`minReplicasToWrite: 0`" in told.message
-    replica = change(formed().view(), B, in_touch=0)
+    replica = change(formed().view(), B, good_replicas=0)
     assert "Writable" not in {one.type for one in report(SPEC, replica).conditions}, "nobody writes to it"
 
 

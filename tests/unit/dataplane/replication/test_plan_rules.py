@@ -67,7 +67,7 @@ def gone(view: ReplicationView, member: Member, for_s: float = 60.0) -> Replicat
     """The same view without a member's Pod, and with the links to it down."""
     for other, node in view.nodes.items():
         if view.member_at(node.upstream) == member:
-            view = change(view, other, link=DOWN, cut_off_s=int(for_s))
+            view = change(view, other, link=DOWN, link_down_s=int(for_s))
     return instead(view, member, Absent(member, for_s))
 
 
@@ -145,14 +145,14 @@ def test_nobody_is_promoted_while_others_reach_who_does_not_answer_us() -> None:
 def test_nobody_is_promoted_beside_a_server_that_does_not_let_us_in(why: UnreachableReason) -> None:
     view = silent(formed().view(), A, why)
     for member in (B, C):
-        view = change(view, member, link=DOWN, cut_off_s=60)
+        view = change(view, member, link=DOWN, link_down_s=60)
     assert "a member that cannot be queried may be" in blocked(view).reason
 
 
 def test_an_empty_replica_is_not_promoted_while_another_has_data() -> None:
     view = gone(formed().view(), A)
     empty = History("e" * 40, 0)
-    assert actions(change(view, B, keys=0, history=empty, link=NEVER, cut_off_s=None)) == (Promote(C),)
+    assert actions(change(view, B, keys=0, history=empty, link=NEVER, link_down_s=None)) == (Promote(C),)
 
 
 def test_a_stream_of_deletions_is_newer_than_the_keys_that_it_deleted() -> None:
@@ -166,7 +166,7 @@ def test_disks_of_unknown_age_wait_for_those_that_may_be_newer() -> None:
     persistent = replace(SPEC, persistent=True)
     view = gone(formed().view(), A, for_s=9999.0)
     for member in (B, C):
-        view = change(view, member, link=NEVER, cut_off_s=None)
+        view = change(view, member, link=NEVER, link_down_s=None)
     assert "it may have newer data" in waits(view, persistent)
     assert actions(view, replace(persistent, accept_data_loss=True)) == (Promote(B),)
     # Without volumes a Pod that is gone has taken its data along.
@@ -178,24 +178,24 @@ def test_consent_to_go_on_without_who_is_lost_gives_up_nobody_who_still_loads() 
     consent = replace(SPEC, persistent=True, accept_data_loss=True)
     view = gone(formed().view(), A, for_s=9999.0)
     followed = silent(view, C, UnreachableReason.LOADING, for_s=9999.0)
-    from_disk = change(followed, B, link=NEVER, cut_off_s=None)
+    from_disk = change(followed, B, link=NEVER, link_down_s=None)
     assert "s0-2: wait until it responds" in waits(from_disk, consent)
     assert "s0-0: wait until it responds" not in waits(from_disk, consent)
     assert actions(followed, consent) == (Promote(B),), "it had all that there was"
 
 
 @pytest.mark.parametrize(
-    ("cut_off_s", "behind", "promoted"), [(5, 0, B), (11, 0, B), (40, 0, A), (5, MAX_LAG_BYTES, B), (5, 2 << 20, A)]
+    ("link_down_s", "behind", "promoted"), [(5, 0, B), (11, 0, B), (40, 0, A), (5, MAX_LAG_BYTES, B), (5, 2 << 20, A)]
 )
 def test_a_log_comes_before_a_replica_that_did_not_follow_to_its_end(
-    cut_off_s: int, behind: int, promoted: Member
+    link_down_s: int, behind: int, promoted: Member
 ) -> None:
     """The former primary started again 5 s ago, with its log, and knows no place in the stream any more."""
     view = formed().view()
     for member in (B, C):
-        view = change(view, member, link=DOWN, cut_off_s=cut_off_s)
-    back = {"role": Role.REPLICA, "upstream": name(B), "link": NEVER, "has_log": True, "uptime_s": 5, "keys": 3}
-    view = change(view, A, history=History("f" * 40, 0), established=False, replicas=(), **back)
+        view = change(view, member, link=DOWN, link_down_s=link_down_s)
+    back = {"role": Role.REPLICA, "upstream": name(B), "link": NEVER, "aof_enabled": True, "uptime_s": 5, "keys": 3}
+    view = change(view, A, history=History("f" * 40, 0), has_backlog=False, replicas=(), **back)
     copied = view.nodes[B].history
     view = replace(view, baseline_offsets={copied.replication_id: copied.offset + behind})
     assert actions(view, replace(SPEC, last_primary=0)) == (Promote(promoted),)
@@ -205,9 +205,9 @@ def test_a_log_that_lacks_nothing_comes_before_any_replica() -> None:
     """With `appendfsync always` the former primary has what it took after a replica had lost its link, too."""
     view = formed().view()
     for member in (B, C):
-        view = change(view, member, link=DOWN, cut_off_s=5)
-    back = {"role": Role.REPLICA, "upstream": name(B), "link": NEVER, "has_log": True, "uptime_s": 5, "keys": 3}
-    view = change(view, A, history=History("f" * 40, 0), established=False, replicas=(), **back)
+        view = change(view, member, link=DOWN, link_down_s=5)
+    back = {"role": Role.REPLICA, "upstream": name(B), "link": NEVER, "aof_enabled": True, "uptime_s": 5, "keys": 3}
+    view = change(view, A, history=History("f" * 40, 0), has_backlog=False, replicas=(), **back)
     spec = replace(SPEC, last_primary=0)
     assert actions(view, spec) == (Promote(B),)
     assert actions(view, replace(spec, aof_is_complete=True)) == (Promote(A),)
@@ -221,7 +221,7 @@ def test_a_log_comes_before_a_replica_that_has_started_again_too() -> None:
     was promoted without the writes of the last half second.
     """
     view = formed().view()
-    started = {"role": Role.REPLICA, "link": NEVER, "cut_off_s": 0, "has_log": True, "established": False}
+    started = {"role": Role.REPLICA, "link": NEVER, "link_down_s": 0, "aof_enabled": True, "has_backlog": False}
     view = change(view, B, upstream=name(A), uptime_s=11, **started)
     view = change(view, C, upstream=name(A), uptime_s=14, history=History("e" * 40, 0), **started)
     lost = {"history": History("f" * 40, 0), "replicas": (), "uptime_s": 14, "upstream": name(B)}
@@ -232,12 +232,12 @@ def test_a_log_comes_before_a_replica_that_has_started_again_too() -> None:
 def test_a_snapshot_without_a_place_may_be_newer_than_the_disk_of_a_replica_that_was_away() -> None:
     """The former primary was promoted while nobody followed it, and its snapshots name no place in the stream since."""
     spec = replace(SPEC, replicas=1, last_primary=0)
-    disk = {"role": Role.REPLICA, "upstream": name(C), "link": NEVER, "cut_off_s": None, "established": False}
+    disk = {"role": Role.REPLICA, "upstream": name(C), "link": NEVER, "link_down_s": None, "has_backlog": False}
     view = change(formed(spec).view(), B, **disk)
     view = change(view, A, **disk, history=History("f" * 40, 0), replicas=(), keys=90)
     assert "cannot be determined: s0-0 (90 keys), s0-1 (3 keys)" in blocked(view, spec).reason
     assert actions(view, replace(spec, accept_data_loss=True)) == (Promote(A),)
-    followed = change(view, B, link=DOWN, cut_off_s=5)
+    followed = change(view, B, link=DOWN, link_down_s=5)
     assert actions(followed, spec) == (Promote(B),), "it had all until the former primary ended"
 
 
@@ -245,7 +245,7 @@ def test_of_two_histories_that_parted_the_recorded_or_else_the_newer_one_goes_on
     view = gone(formed().view(), A)
     end = view.nodes[B].history.offset
     old = view.nodes[B].history.replication_id
-    view = change(view, B, history=History("d" * 40, end + 5, old, end), link=NEVER, cut_off_s=None)
+    view = change(view, B, history=History("d" * 40, end + 5, old, end), link=NEVER, link_down_s=None)
     view = change(view, C, history=History(old, end + 100), link=DOWN)
     assert actions(view) == (Promote(B),)
     assert actions(view, replace(SPEC, last_primary=2)) == (Promote(C),)
@@ -254,8 +254,8 @@ def test_of_two_histories_that_parted_the_recorded_or_else_the_newer_one_goes_on
 def test_of_data_with_nothing_in_common_a_person_has_to_choose() -> None:
     view = formed().view()
     for member, other in ((A, "a"), (B, "b"), (C, "c")):
-        view = change(view, member, role=Role.REPLICA, upstream=name(member), link=DOWN, cut_off_s=60)
-        view = change(view, member, history=History(other * 40, 500), established=False)
+        view = change(view, member, role=Role.REPLICA, upstream=name(member), link=DOWN, link_down_s=60)
+        view = change(view, member, history=History(other * 40, 500), has_backlog=False)
     error = blocked(view)
     assert "cannot be determined: s0-0 (3 keys), s0-1 (3 keys), s0-2 (3 keys)" in error.reason
     assert error.remedy.startswith("Run REPLICAOF NO ONE")
@@ -272,7 +272,7 @@ def test_a_dataset_that_replicates_somebody_else_is_not_cut_loose() -> None:
     world = formed()
     theirs = Address("old.example.com", PORT)
     link = ReplicaLink(up=True, syncing=False, was_up=True)
-    view = change(world.view(), A, role=Role.REPLICA, upstream=theirs, link=link, established=False)
+    view = change(world.view(), A, role=Role.REPLICA, upstream=theirs, link=link, has_backlog=False)
     error = blocked(view)
     assert "s0-0, which has the most data, replicates old.example.com:6379" in error.reason
 
@@ -400,7 +400,7 @@ def test_replicas_are_pointed_to_the_primary_by_its_name() -> None:
 
 
 def test_servers_announce_their_names_first() -> None:
-    view = change(formed().view(), B, announces="10.0.0.2")
+    view = change(formed().view(), B, announced_host="10.0.0.2")
     assert actions(view) == (Announce(B),)
 
 
@@ -411,7 +411,7 @@ def test_keys_are_not_copied_away_by_an_empty_primary() -> None:
     world.here[B].log, world.here[A].followed = (1, 2), True
     view = world.view()
     for member in world.spec.members:
-        view = change(view, member, announces=f"t-{member}.headless.test.svc")
+        view = change(view, member, announced_host=f"t-{member}.headless.test.svc")
     what = plan(SPEC, view)
     assert isinstance(what, Steps)
     assert what.actions == (Replicate(C, A, name(A)),)
@@ -467,14 +467,16 @@ def test_a_leaving_primary_hands_over_first_and_leaving_members_are_left_alone()
 
 def test_while_a_handover_is_under_way_nothing_else_is_done() -> None:
     spec = replace(SPEC, primary=1)
-    stuck = change(formed().view(), A, handover=SwitchoverState.WAITING)
+    stuck = change(formed().view(), A, switchover=SwitchoverState.WAITING)
     stuck = change(stuck, C, upstream=name(B))
     assert actions(stuck, spec) == (AbortSwitchover(A),)
     assert "its switchover completes" in waits(stuck, replace(spec, external_election=True))
 
 
 def test_a_primary_that_stepped_back_takes_its_role_again_only_if_the_other_has_not_taken_it() -> None:
-    view = change(formed().view(), A, role=Role.REPLICA, upstream=name(B), link=DOWN, handover=SwitchoverState.RUNNING)
+    view = change(
+        formed().view(), A, role=Role.REPLICA, upstream=name(B), link=DOWN, switchover=SwitchoverState.RUNNING
+    )
     assert actions(view) == (AbortSwitchover(A),)
     taken = change(view, B, role=Role.PRIMARY, upstream=None, link=None)
     assert "its switchover completes" in waits(taken)

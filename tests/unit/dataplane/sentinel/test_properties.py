@@ -31,7 +31,7 @@ def worlds(draw: st.DrawFn) -> World:
     spec = spec_of(
         members,
         count,
-        wanted=None if wanted is None else member(wanted),
+        requested_primary=None if wanted is None else member(wanted),
         leaving=tuple(sentinel(o) for o in range(count, count + more)),
     )
     servers = {

@@ -17,7 +17,7 @@ BAD: list[tuple[str, Callable[[], object]]] = [
     ("at least 2 of 3", lambda: SentinelSpec(NAME, SPEC.servers, 3, 1)),
     ("must be 1 to 3", lambda: SentinelSpec(NAME, SPEC.servers, 3, 4)),
     ("at least one Sentinel", lambda: SentinelSpec(NAME, SPEC.servers, 0, 1)),
-    ("not a server in the spec", lambda: spec_of(wanted=member(9))),
+    ("not a server in the spec", lambda: spec_of(requested_primary=member(9))),
     ("in the spec and leaving", lambda: spec_of(leaving=(sentinel(1),))),
     ("40 hexadecimal", lambda: spec_of(ids={0: "short"})),
     ("IDs must be unique", lambda: spec_of(ids={0: id_of(0), 1: id_of(0)})),

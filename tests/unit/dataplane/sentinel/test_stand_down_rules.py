@@ -67,7 +67,7 @@ def test_sentinels_that_could_make_nobody_the_primary_leave_it_to_others(
 ) -> None:
     view = stuck(without_a_primary())
     assert standing_down(view) == list(SPEC.members)
-    assert steps.StopMonitoring.sure_in_s >= 3 * 2, "they have had three chances to hear of each other"
+    assert steps.StopMonitoring.confirm_after_s >= 3 * 2, "they have had three chances to hear of each other"
     # Interrupted after any of them, it goes on with the rest.
     view = with_sentinel(view, 1, lambda told: SentinelView(told.endpoint, told.sentinel_id, told.version))
     assert standing_down(view) == [sentinel(0), sentinel(2)]
