@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, silent, stray
+from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, promote_manually, unreachable
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.endpointslices import ensure_endpoints, pods_in, slice_path
@@ -26,11 +26,11 @@ def test_nobody_is_led_to_a_stray_because_the_primary_is_silent_for_a_moment(fak
     guide.update(spec, world.view())
     before = writers_go_to()
     assert before == (world.view().nodes[A].endpoint.pod,)
-    stray(world, B)
-    world.here[C].upstream = B
+    promote_manually(world, B)
+    world.current[C].upstream = B
     world.settle()
     view = world.view()
-    guide.update(spec, silent(view, A, for_s=1.0))
+    guide.update(spec, unreachable(view, A, for_s=1.0))
     assert writers_go_to() == before
-    guide.update(spec, silent(view, A))
+    guide.update(spec, unreachable(view, A))
     assert writers_go_to() == (view.nodes[B].endpoint.pod,)

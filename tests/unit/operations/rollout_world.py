@@ -46,7 +46,7 @@ class Scene:
     def declare(self, spec: Spec, version: str) -> None:
         """Change the shards and the version at once. New members start with the new version."""
         self.world.version = version
-        self.world.become(replace(spec, primaries={}, persistent=False))
+        self.world.change_spec(replace(spec, primaries={}, persistent=False))
         self.spec = replace(spec, leaving=self.world.spec.leaving)
         self.pods = {m: RolloutPod(m, outdated=self.world.at(m).version != version) for m in spec.members}
 
@@ -62,7 +62,7 @@ class Scene:
             if not isinstance(next_plan, Steps) or not next_plan.actions:
                 break
             for step in next_plan.actions:
-                self.world.take(step)
+                self.world.apply(step)
             self.world.settle()
         self.world.settle()
 
@@ -73,7 +73,7 @@ class Scene:
             for member in step.members:
                 self.replaced.append(member)
                 self.pods[member] = RolloutPod(member)
-                self.world.fresh(member)
+                self.world.recreate(member)
             self.world.settle()
             if not step.loses_data:
                 self.world.check()
@@ -81,7 +81,7 @@ class Scene:
             wanted = replace(self.spec, primaries=step.primaries)
             while isinstance(next_plan := plan_roles(wanted, self.world.view()), Steps) and next_plan.actions:
                 for action in next_plan.actions:
-                    self.world.take(action)
+                    self.world.apply(action)
                 self.world.settle()
             for shard, ordinal in step.primaries.items():
                 assert self.world.primary_of(shard) == Member(shard, ordinal)

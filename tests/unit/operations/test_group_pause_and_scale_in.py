@@ -67,9 +67,9 @@ def test_a_primary_that_stays_needs_nobody() -> None:
 
 def test_a_primary_goes_when_one_that_stays_is_in_sync() -> None:
     world = formed()
-    world.take(Switchover(A, C, world.address(C)))
+    world.apply(Switchover(A, C, world.address(C)))
     world.settle()
-    world.here[B].upstream = C
+    world.current[B].upstream = C
     world.settle()
     view = world.view()
     assert serving_primary(SPEC, view) == C

@@ -217,7 +217,7 @@ def test_the_specification_names_who_is_to_be_primary_and_handovers_get_there() 
         assert isinstance(what, Steps)
         handed = [step for step in what.actions if isinstance(step, ClusterSwitchover)]
         assert len(handed) == 1
-        world.take(handed[0])
+        world.apply(handed[0])
         world.settle()
     nodes = [placement.nodes[world.primary_of(shard)] for shard in range(3)]
     assert sorted(nodes) == ["a", "b", "c"]

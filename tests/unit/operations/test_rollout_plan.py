@@ -157,7 +157,7 @@ def test_shards_that_leave_are_emptied_first_and_are_no_part_of_the_roll() -> No
     """Fewer shards and another image in one `up`: whatever the data plane still does with who leaves is waited for."""
     before = spec_of(6, 1)
     world = formed(before)
-    world.become(replace(spec_of(3, 1), layout=planned_layout(3, before.layout)))
+    world.change_spec(replace(spec_of(3, 1), layout=planned_layout(3, before.layout)))
     pods = {member: RolloutPod(member, outdated=True) for member in world.spec.members}
     waited: set[int] = set()
     while isinstance(what := plan(world.spec, world.view()), Steps):
@@ -165,7 +165,7 @@ def test_shards_that_leave_are_emptied_first_and_are_no_part_of_the_roll() -> No
         assert isinstance(step, Await)
         waited |= {action.member.shard for action in what.actions}
         for action in sorted(what.actions, key=lambda action: action.member.shard)[:2]:
-            world.take(action)
+            world.apply(action)
         world.settle()
     assert waited > {3, 4, 5}
     assert plan_rollout(ObservedCluster(world.spec, world.view()), pods, RolloutOptions()) == Replace((S01,))
@@ -350,7 +350,7 @@ def test_stopped_anywhere_and_disturbed_it_goes_on(made: Scene, data: st.DataObj
         member = data.draw(st.sampled_from(members))
         # With fewer shards that have slots, and so a vote, nobody would elect a lost primary's heir.
         if fault == "lost" and made.spec.replicas and (voters >= 3 or not made.world.at(member).slots):
-            made.world.fresh(member)
+            made.world.recreate(member)
             made.pods[member] = RolloutPod(member)
             made.world.settle()
             made.heal()

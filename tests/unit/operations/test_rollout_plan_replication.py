@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.unit.dataplane.replication.test_plan_rules import change, formed, gone, silent
+from tests.unit.dataplane.replication.test_plan_rules import change, formed, gone, unreachable
 from tests.unit.dataplane.replication.world import World
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Steps
@@ -56,9 +56,9 @@ def test_the_replicas_go_first_from_the_highest_ordinal_down() -> None:
 def test_then_the_role_moves_and_the_former_primary_goes_last() -> None:
     world = formed()
     assert decide(world.view(), pods(A)) == SwitchPrimaries({0: B.ordinal})
-    world.take(Switchover(A, B, world.address(B)))
+    world.apply(Switchover(A, B, world.address(B)))
     world.settle()
-    world.here[C].upstream = B
+    world.current[C].upstream = B
     world.settle()
     assert decide(world.view(), pods(A)) == Replace((A,))
 
@@ -103,11 +103,11 @@ def test_nobody_goes_while_a_replica_of_the_newest_template_is_not_in_sync() -> 
 
 
 def test_an_outdated_replica_that_does_not_answer_is_replaced() -> None:
-    assert decide(silent(formed().view(), B), pods(A, B)) == Replace((B,))
+    assert decide(unreachable(formed().view(), B), pods(A, B)) == Replace((B,))
 
 
 def test_nobody_goes_while_the_primary_does_not_answer() -> None:
-    assert isinstance(decide(silent(formed().view(), A), pods(A, B, C)), Await)
+    assert isinstance(decide(unreachable(formed().view(), A), pods(A, B, C)), Await)
 
 
 def test_the_only_copy_is_kept() -> None:
@@ -186,27 +186,27 @@ class Scene:
             if not isinstance(what, Steps) or not what.actions:
                 break
             for step in what.actions:
-                self.world.take(step)
+                self.world.apply(step)
             self.world.settle()
 
     def take(self, step: RolloutStep) -> None:
         """Carry a step out, as Kubernetes and the servers would, and judge it."""
-        written = {entry for server in self.world.all for entry in server.log}
+        written = {entry for server in self.world.all for entry in server.writes}
         if isinstance(step, Replace):
             (member,) = step.members
-            assert self.world.here[member].role is Role.REPLICA, "a primary is replaced before it handed over"
+            assert self.world.current[member].role is Role.REPLICA, "a primary is replaced before it handed over"
             self.replaced.append(member)
             self.pods[member] = RolloutPod(member)
             self.world.remove(member)
-            self.world.fresh(member, Role.REPLICA)
+            self.world.recreate(member, Role.REPLICA)
         elif isinstance(step, SwitchPrimaries):
             (now,) = self.world.primaries
             target = Member(0, step.primaries[0])
-            self.world.take(Switchover(now.member, target, self.world.address(target)))
+            self.world.apply(Switchover(now.member, target, self.world.address(target)))
         self.world.settle()
         self.heal()
         (primary,) = self.world.primaries
-        assert written == set(primary.log), "what was written is there"
+        assert written == set(primary.writes), "what was written is there"
         self.world.write(primary.member)
         self.world.settle()
 
@@ -220,7 +220,7 @@ def test_a_roll_ends_with_every_pod_new_once_and_nothing_lost(
     world = formed(replace(spec, primary=None))
     if 0 < first <= replicas:
         heir = Member(0, first)
-        world.take(Switchover(A, heir, world.address(heir)))
+        world.apply(Switchover(A, heir, world.address(heir)))
         world.settle()
     scene = Scene(spec, world, {member: RolloutPod(member, outdated=True) for member in spec.members})
     scene.heal()

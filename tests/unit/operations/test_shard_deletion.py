@@ -8,7 +8,7 @@ import pytest
 from tests.unit.dataplane.cluster.test_properties import finish
 from tests.unit.dataplane.cluster.test_rebalance import formed as world_with_keys
 from tests.unit.dataplane.cluster.test_rebalance import target
-from tests.unit.dataplane.cluster.views import absent, add_peer, change, stranger, unreachable
+from tests.unit.dataplane.cluster.views import absent, add_peer, change, foreign_peer, unreachable
 from tests.unit.dataplane.cluster.views import formed as formed_world
 from tests.unit.dataplane.cluster.world import World
 from tests.unit.kube.fake_api import FakeApi
@@ -120,7 +120,7 @@ def test_no_answer_is_waited_for_that_would_change_nothing_or_cannot_come(facts:
 
 def test_one_that_others_believe_to_own_slots_keeps_it(three: View) -> None:
     """It took them with a newer epoch, and the former owner hasn't heard."""
-    taker = stranger(7, slots=SlotSet.span(0, 9), host="sessions-s3-0.x")
+    taker = foreign_peer(7, slots=SlotSet.span(0, 9), host="sessions-s3-0.x")
     heard = add_peer(three, taker, [Member(2, 1)])
     assert "s3-0 did not respond" in deletion_blocker(3, shard_state_of(3, {Member(3, 0)}, heard))
 
@@ -132,13 +132,13 @@ def cut_short(*, since_9: bool) -> World:
     """A scale-out from three shards to four that stopped while the new shard was given its first slots."""
     three = Spec("t", 3, 1, planned_layout(3), formed=True)
     world = world_with_keys(three, since_9=since_9)
-    world.become(target(4, 1, three.layout))
+    world.change_spec(target(4, 1, three.layout))
     world.phases = lambda: 3  # slots are opened and their keys sent, and none is given over
     while True:
         what = plan(world.spec, world.view())
         assert isinstance(what, Steps)
         for step in what.actions:
-            world.take(step)
+            world.apply(step)
         if any(node.importing or node.is_migrating_slots for node in world.view().nodes.values()):
             return world
         world.settle()
@@ -177,7 +177,7 @@ def test_keys_without_a_slot_keep_a_shard_where_they_are_no_copies() -> None:
 @pytest.mark.parametrize("since_9", [False, True], ids=["by keys", "by servers"])
 def test_one_that_has_given_all_it_had_goes(since_9: bool) -> None:  # noqa: FBT001
     world = world_with_keys(Spec("t", 4, 1, planned_layout(4), formed=True), since_9=since_9)
-    world.become(target(3, 1, world.spec.layout))
+    world.change_spec(target(3, 1, world.spec.layout))
     assert finish(world) == Done()
     facts = shard_state_of(3, NEW, world.view())
     assert set(facts.reachable) == set(NEW)

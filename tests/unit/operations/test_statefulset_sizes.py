@@ -42,7 +42,7 @@ def test_a_shard_makes_room_once_it_has_left(fake: FakeApi) -> None:
     directory = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
     world = World(Spec("t", 3, 1, planned_layout(3)))
     finish(world)
-    world.become(Spec("t", 2, 1, planned_layout(2, planned_layout(3)), formed=True))
+    world.change_spec(Spec("t", 2, 1, planned_layout(2, planned_layout(3)), formed=True))
     told: list[CompletedStep] = []
     while not told:
         what = plan(world.spec, world.view())
@@ -59,7 +59,7 @@ def test_a_shard_makes_room_once_it_has_left(fake: FakeApi) -> None:
 def test_a_shard_has_left_though_one_of_its_pods_never_found_a_place() -> None:
     world = World(Spec("t", 4, 2, planned_layout(4)))
     finish(world)
-    world.become(Spec("t", 3, 2, planned_layout(3, planned_layout(4)), formed=True))
+    world.change_spec(Spec("t", 3, 2, planned_layout(3, planned_layout(4)), formed=True))
     leaving = world.spec.leaving
     world.remove(Member(3, 2))
     world.remove(Member(0, 2))

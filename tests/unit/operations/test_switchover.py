@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, formed, stray
+from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, formed, promote_manually
 from tests.unit.dataplane.sentinel import views
 from tests.unit.dataplane.sentinel.world import address
 from tests.unit.dataplane.sentinel.world import formed as watched
@@ -39,7 +39,7 @@ class Watched(SentinelMode):
 
 PROMOTED = views.monitoring(BEFORE, 1, address=address(B.ordinal), config_epoch=7)
 PROMOTING = views.monitoring(BEFORE, 1, failing_over=True)
-HARDLY_HEARD = views.silent_sentinel(views.silent_sentinel(BEFORE, 1), 2)
+HARDLY_HEARD = views.unreachable_sentinel(views.unreachable_sentinel(BEFORE, 1), 2)
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ HARDLY_HEARD = views.silent_sentinel(views.silent_sentinel(BEFORE, 1), 2)
 def test_of_two_primaries_none_steps_back_by_an_old_word(now: SentinelsView, demoted: set[Member]) -> None:
     """The Sentinels may have promoted B since they were asked last: it would be made a replica of A again."""
     world = formed()
-    stray(world, B)
+    promote_manually(world, B)
     view = world.view()
     what = plan(spec_with_fresh_primary(view, Watched(now), SPEC), view)
     steps = what.actions if isinstance(what, Steps) else ()

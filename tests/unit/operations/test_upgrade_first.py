@@ -7,7 +7,7 @@ from dataclasses import replace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.unit.dataplane.cluster.test_properties import some_of
+from tests.unit.dataplane.cluster.test_properties import random_subset
 from tests.unit.dataplane.cluster.views import change_all
 from tests.unit.dataplane.cluster.world import PHASES
 from tests.unit.operations.rollout_world import Scene, scene, spec_of
@@ -49,7 +49,7 @@ def up(made: Scene) -> None:
         made.take(step)
     assert what == Done()
     assert {made.world.at(member).version for member in made.spec.members} == {made.world.version}
-    made.world.delete_the_left()
+    made.world.delete_leaving_pods()
     made.world.check()
     made.world.check_served()
 
@@ -106,7 +106,7 @@ def test_a_shard_that_leaves_is_emptied_before_anybody_is_upgraded() -> None:
 def test_slots_that_stay_are_no_fault_and_those_without_an_owner_are_given_away() -> None:
     made = older(3)
     spec = replace(spec_from(made, 4), keep_slots=True)
-    made.world.become(spec)
+    made.world.change_spec(spec)
     assert not moves(plan(made.world.spec, made.world.view()))
     made.world.at(Member(0, 0)).slots -= SlotSet.span(0, 9)
     up_to_done(made)
@@ -118,7 +118,7 @@ def up_to_done(made: Scene) -> None:
         if not isinstance(what := plan(made.world.spec, made.world.view()), Steps):
             break
         for step in what.actions:
-            made.world.take(step)
+            made.world.apply(step)
         made.world.settle()
     assert what == Done()
 
@@ -145,9 +145,9 @@ def test_whatever_is_declared_after_an_interruption_the_next_run_ends_it(
                 made.declare(spec_from(made, data.draw(st.integers(1, 4), "shards")), NEW)
                 continue
         if isinstance(what, Steps):
-            steps = some_of(data, what).actions if len(what.actions) < 50 else what.actions
+            steps = random_subset(data, what).actions if len(what.actions) < 50 else what.actions
             for step in steps:
-                made.world.take(step)
+                made.world.apply(step)
                 made.world.check()
         elif isinstance(what, Done) and not isinstance(step := made.next(), Finished):
             made.take(step)

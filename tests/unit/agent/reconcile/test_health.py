@@ -67,13 +67,13 @@ OFF = {
     "slots 5, 7 are migrating or importing": change(VIEW, S00, migrating={7: "x" * 40}, importing={5: "x" * 40}),
     "the replication link is down": change(VIEW, S00, role=Role.REPLICA, link=DOWN),
     "s1-1 is missing from CLUSTER NODES": forgotten(VIEW, S11, S00),
-    "a CLUSTER MEET handshake is in progress": views.add_peer(VIEW, views.stranger(1, handshake=True), [S00]),
-    "u-s0-0.headless.test.svc is not a member of the instance": views.add_peer(VIEW, views.stranger(1), [S00]),
+    "a CLUSTER MEET handshake is in progress": views.add_peer(VIEW, views.foreign_peer(1, handshake=True), [S00]),
+    "u-s0-0.headless.test.svc is not a member of the instance": views.add_peer(VIEW, views.foreign_peer(1), [S00]),
     "s2-0 has two node IDs": views.add_peer(
-        VIEW, views.stranger(1, host=HOSTS[S20], failed=True, slots=SlotSet()), [S00]
+        VIEW, views.foreign_peer(1, host=HOSTS[S20], failed=True, slots=SlotSet()), [S00]
     ),
     "s9-0 is not in the spec": views.add_peer(
-        VIEW, views.stranger(1, host=HOSTS[S00].replace("s0-0", "s9-0"), slots=SlotSet()), [S00]
+        VIEW, views.foreign_peer(1, host=HOSTS[S00].replace("s0-0", "s9-0"), slots=SlotSet()), [S00]
     ),
     "s1-1 replicates s2-0": seen_of(VIEW, S11, S00, primary_id=VIEW.nodes[S20].node_id),
     "s1-1 replicates an unknown node": seen_of(VIEW, S11, S00, primary_id="f" * 40),

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.dataplane.replication.test_plan_rules import DOWN, SPEC, A, B, C, change, formed, gone, silent
+from tests.unit.dataplane.replication.test_plan_rules import DOWN, SPEC, A, B, C, change, formed, gone, unreachable
 from valkeyctl.agent.reconcile.replication import block_unfenced_promotion
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Blocked, Done, Steps
@@ -19,7 +19,7 @@ def unreached(view: ReplicationView, member: Member) -> ReplicationView:
     for other in view.nodes:
         if other != member:
             view = change(view, other, link=DOWN, cut_off_s=60)
-    return silent(view, member)
+    return unreachable(view, member)
 
 
 @pytest.mark.parametrize("recorded", [None, 0])
@@ -67,7 +67,7 @@ def test_where_nobody_knows_who_was_the_primary_all_have_to_answer() -> None:
     view = formed().view()
     for member in (A, B):
         view = change(view, member, role=view.nodes[C].role, upstream=None, link=DOWN, cut_off_s=60)
-    view = silent(view, C)
+    view = unreachable(view, C)
     planned = Steps((Promote(A),))
     left = block_unfenced_promotion(planned, SPEC, view)
     assert isinstance(left, Blocked)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, gone, name, stray
+from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, gone, name, promote_manually
 from valkeyctl.agent.reconcile.replication import ReplicationReconciler
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Plan, Steps
@@ -31,7 +31,7 @@ def test_of_two_primaries_none_steps_back_by_an_old_word(asked: Member | None, d
     once more, and what A had taken meanwhile was lost.
     """
     world = formed()
-    stray(world, B)
+    promote_manually(world, B)
     way: Any = SimpleNamespace(
         primary=lambda: A,
         refresh_primary=lambda: asked,
@@ -51,7 +51,7 @@ def test_nobody_begins_empty_while_a_member_that_was_to_go_may_have_the_data() -
     world = formed()
     for member in (A, B):
         world.remove(member)
-        world.fresh(member, Role.REPLICA)
+        world.recreate(member, Role.REPLICA)
     view = gone(world.view(), C)
     assert any(isinstance(step, Promote) for step in actions_of(decided(way, view)))
     assert not any(isinstance(step, Promote) for step in actions_of(decided(way, view, C)))

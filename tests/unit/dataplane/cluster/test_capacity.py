@@ -169,7 +169,7 @@ def test_a_new_shard_without_slots_is_right_until_they_move() -> None:
     five = replace(FOUR, shards=5, replicas=1, layout=planned_layout(5, FOUR.layout))
     world = formed(replace(FOUR, replicas=1))
     for member in five.members[8:]:
-        world.fresh(member)
+        world.recreate(member)
     world.spec = replace(five, keep_slots=True)
     assert finish(world) == Done()
     assert not any(world.at(member).slots for member in five.shard_members(4))

@@ -39,7 +39,7 @@ def test_a_full_disk_is_not_ready_with_the_reason() -> None:
 
 @pytest.mark.parametrize(("tellers", "told"), [([S01], "s0-1 still lists "), ([S01, S10], "s0-1, s1-0 still list ")])
 def test_who_remembers_a_node_that_is_gone_is_told_in_good_english(tellers: list[Member], told: str) -> None:
-    gone = views.stranger(5, host="t-s9-0.headless.test.svc", slots=SlotSet(), failed=True, linked=False)
+    gone = views.foreign_peer(5, host="t-s9-0.headless.test.svc", slots=SlotSet(), failed=True, linked=False)
     condition = report_of(SPEC, views.add_peer(formed().view(), gone, tellers)).condition("MembersKnown")
     assert condition.message.startswith(told)
 

@@ -114,7 +114,7 @@ class Slow:
         self.clock.now += 200 if moves else 1
         for step in todo:
             if not (self.stuck and step in moves):
-                self.world.take(step)
+                self.world.apply(step)
         self.world.settle()
         return {}
 
@@ -138,10 +138,10 @@ def test_a_long_move_ends_well_and_one_that_stands_still_does_not(
 ) -> None:
     monkeypatch.setattr(rebalance, "MAX_KEYS_PER_JOB", 1)
     world = formed(THREE, writes=20)
-    world.become(target(4, 1, THREE.layout))
+    world.change_spec(target(4, 1, THREE.layout))
     slow = Slow(world, clock, monkeypatch)
     assert slow.converge() > 2 * STILL_S
-    world.become(target(3, 1, world.spec.layout))
+    world.change_spec(target(3, 1, world.spec.layout))
     slow.stuck = True
     began = clock.now
     with pytest.raises(errors.DeadlineExceededError):

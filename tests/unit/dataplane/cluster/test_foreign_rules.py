@@ -16,12 +16,12 @@ from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.steps import AssignSlots, ClusterReplicate, ClusterSwitchover, Forget, LeaveForeignCluster
 from valkeyctl.dataplane.view import Job, JobState, Role, View
 
-EMPTY = views.stranger(2, slots=SlotSet())
+EMPTY = views.foreign_peer(2, slots=SlotSet())
 FOREIGN = [
-    views.stranger(1),
-    views.stranger(3, failed=True),
-    views.stranger(4, host="t-s0-0.headless.other.svc"),
-    views.stranger(5, host=""),
+    views.foreign_peer(1),
+    views.foreign_peer(3, failed=True),
+    views.foreign_peer(4, host="t-s0-0.headless.other.svc"),
+    views.foreign_peer(5, host=""),
 ]
 
 
@@ -37,7 +37,7 @@ def test_nothing_is_done_beside_somebody_elses_node(peer: object) -> None:
 
 def test_beside_a_stranger_that_owns_nothing_the_instance_is_healed() -> None:
     """The stranger itself is left: it would come back, and its own cluster's nodes would forget whom ours forget."""
-    dead = views.stranger(3, slots=SlotSet(), failed=True, linked=False)
+    dead = views.foreign_peer(3, slots=SlotSet(), failed=True, linked=False)
     view = views.add_peer(views.add_peer(formed().view(), EMPTY, SPEC.members), dead, SPEC.members)
     assert "CLUSTER RESET HARD on that node" in views.blocked(SPEC, view).remedy
     view = change(view, S01, role=Role.PRIMARY, primary_id="", link=None, keys=0)
@@ -73,9 +73,9 @@ def test_a_stranger_that_is_being_given_slots_may_have_keys(entangled: dict[str,
 def test_a_fresh_member_leaves_the_cluster_that_it_was_pulled_into() -> None:
     """It owns nothing, and nobody of ours would bring the strangers back to it."""
     world = formed()
-    world.fresh(S21)
-    world.fresh(S11)
-    pulled = views.add_peer(world.view(), views.stranger(1), [S21])
+    world.recreate(S21)
+    world.recreate(S11)
+    pulled = views.add_peer(world.view(), views.foreign_peer(1), [S21])
     assert views.actions(SPEC, pulled) == (LeaveForeignCluster(S21),), "and nothing else, before it has left"
     peer = replace(EMPTY, node_id="f" * 40, handshake=True)
     assert "CLUSTER MEET handshakes" in views.waits(SPEC, views.add_peer(pulled, peer, [S21]))
@@ -84,10 +84,10 @@ def test_a_fresh_member_leaves_the_cluster_that_it_was_pulled_into() -> None:
     follower = replace(EMPTY, role=Role.REPLICA, primary_id=node.node_id)
     stays = {
         "it has keys": change(pulled, S21, keys=1),
-        "it replicates somebody": change(pulled, S21, role=Role.REPLICA, primary_id=views.stranger(1).node_id),
+        "it replicates somebody": change(pulled, S21, role=Role.REPLICA, primary_id=views.foreign_peer(1).node_id),
         "a stranger replicates it": views.add_peer(pulled, follower, [S21]),
         "it remembers whose our slots are": views.add_peer(pulled, known, [S21]),
-        "an owner of ours is in that cluster too": views.add_peer(pulled, views.stranger(1), [S00]),
+        "an owner of ours is in that cluster too": views.add_peer(pulled, views.foreign_peer(1), [S00]),
     }
     for why, view in stays.items():
         assert "does not belong to this instance" in views.blocked(SPEC, view).reason, why
@@ -95,7 +95,7 @@ def test_a_fresh_member_leaves_the_cluster_that_it_was_pulled_into() -> None:
 
 def test_an_instance_that_may_have_lost_its_slots_to_strangers_leaves_them_by_consent() -> None:
     """Two clusters that meet both claim all slots, and the older claims are dropped, with their keys."""
-    view = views.add_peer(World(SPEC).view(), views.stranger(1), SPEC.members)
+    view = views.add_peer(World(SPEC).view(), views.foreign_peer(1), SPEC.members)
     everybody = tuple(LeaveForeignCluster(member) for member in SPEC.members)
     assert views.actions(SPEC, view) == everybody, "it was never Ready"
     was_ready = replace(SPEC, formed=True)
@@ -111,13 +111,13 @@ def test_two_members_with_one_id_are_left_to_a_person() -> None:
 
 def test_a_dead_entry_that_owns_nothing_is_forgotten_whoever_it_was() -> None:
     for host in ("", "u-s0-0.headless.test.svc", "t-s2-1.headless.test.svc", "t-s9-0.headless.test.svc"):
-        peer = views.stranger(8, host=host, failed=True, linked=False, slots=SlotSet())
+        peer = views.foreign_peer(8, host=host, failed=True, linked=False, slots=SlotSet())
         steps = views.actions(SPEC, views.add_peer(formed().view(), peer, [S00, S21]))
         assert [(step.member, type(step)) for step in steps] == [(S00, Forget), (S21, Forget)]
 
 
 def test_a_node_that_has_not_told_its_name_yet_is_waited_for() -> None:
-    peer = views.stranger(8, host="", slots=SlotSet())
+    peer = views.foreign_peer(8, host="", slots=SlotSet())
     assert "learns the host name of 10.9.9.8:6379" in views.waits(SPEC, views.add_peer(formed().view(), peer, [S00]))
     nobody = replace(peer, suspect=True)
     steps = views.actions(SPEC, views.add_peer(formed().view(), nobody, [S00]))
@@ -126,7 +126,7 @@ def test_a_node_that_has_not_told_its_name_yet_is_waited_for() -> None:
 
 def test_an_owner_that_was_lost_before_anybody_heard_its_name_is_nobody_elses() -> None:
     """Seen on a busy machine: killed a moment after it was given its slots, and replaced by an empty one."""
-    peer = views.stranger(8, host="", linked=False)
+    peer = views.foreign_peer(8, host="", linked=False)
     view = change(formed().view(), S01, role=Role.PRIMARY, primary_id="", link=None, keys=0)  # there is something to do
     for silent in (peer, replace(peer, suspect=True)):
         seen = views.add_peer(view, silent, [S00, S20])
@@ -167,7 +167,7 @@ def test_slots_of_a_shard_that_comes_back_undeclared_take_consent() -> None:
 
 def test_the_copy_of_a_primary_that_comes_back_undeclared_takes_over() -> None:
     world = formed()
-    world.take(ClusterSwitchover(S21, S20))
+    world.apply(ClusterSwitchover(S21, S20))
     world.settle()
     fewer = Spec("t", 3, 0, planned_layout(3), formed=True)
     silent, missed = come_back(world, fewer, S21)

@@ -19,7 +19,7 @@ def lost_and_forgotten(writes: int, shard: int = 2, *, persistent: bool = True) 
     world.spec = replace(THREE, persistent=persistent)
     for member in THREE.shard_members(shard):
         former = world.at(member).node_id
-        world.fresh(member)
+        world.recreate(member)
         for node in world.nodes.values():
             node.known.pop(former, None)
     return world

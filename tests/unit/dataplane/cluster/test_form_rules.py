@@ -26,7 +26,7 @@ def test_epochs_and_slots_come_before_anybody_is_introduced() -> None:
 def test_members_without_slots_call_on_primaries_and_each_pair_meets_once() -> None:
     world = views.World(SPEC)
     for step in views.actions(SPEC, world.view()):
-        world.take(step)
+        world.apply(step)
     steps = [step for step in views.actions(SPEC, world.view()) if isinstance(step, Meet)]
     assert len({frozenset((step.member, step.to)) for step in steps}) == len(steps) == 15
     mixed = [step for step in steps if step.member.ordinal != step.to.ordinal]
@@ -69,7 +69,7 @@ def test_a_broken_link_to_the_right_address_is_left_to_the_server() -> None:
 def test_an_introduction_under_way_is_not_begun_again() -> None:
     world = formed()
     world.at(S10).address = "10.0.7.7"
-    temporary = views.stranger(3, handshake=True, host="", slots=SlotSet())
+    temporary = views.foreign_peer(3, handshake=True, host="", slots=SlotSet())
     under_way = replace(temporary, address="10.0.7.7", port=6379)
     view = views.add_peer(world.view(), under_way, [m for m in SPEC.members if m != S10])
     assert "it is connected to" in views.waits(SPEC, view)

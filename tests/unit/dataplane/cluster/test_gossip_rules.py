@@ -23,10 +23,10 @@ Move = MigrateSlots | MigrateKeys
 def ready(*, since_9: bool) -> tuple[Spec, View]:
     """A scale-out whose new member is ready to take slots from all others."""
     world = formed(THREE, since_9=since_9)
-    world.become(target(4, 0, THREE.layout))
+    world.change_spec(target(4, 0, THREE.layout))
     while not any(isinstance(step, Move) for step in actions(world.spec, world.view())):
         for step in actions(world.spec, world.view()):
-            world.take(step)
+            world.apply(step)
         world.settle()
     return world.spec, world.view()
 

@@ -26,7 +26,7 @@ AWAY = Member(2, 1)
 def without_one() -> World:
     """A scale-in whose leaving shard has lost a replica's server, but not its Pod."""
     world = formed(THREE)
-    world.become(target(2, 1, THREE.layout))
+    world.change_spec(target(2, 1, THREE.layout))
     world.remove(AWAY)
     world.settle()
     return world
@@ -48,16 +48,16 @@ def test_is_not_forgotten_while_slots_are_open_to_it() -> None:
     """A scale-out that was killed while keys were sent, and reverted: they may be where nobody answers now."""
     three = Spec("t", 3, 0, planned_layout(3), formed=True)
     world = formed(three, since_9=False)
-    world.become(target(4, 0, three.layout))
+    world.change_spec(target(4, 0, three.layout))
     world.phases = lambda: 3
     taker = Member(3, 0)
     while not world.at(taker).importing:
         what = plan(world.spec, world.view())
         assert isinstance(what, Steps)
         for step in what.actions:
-            world.take(step)
+            world.apply(step)
         world.settle()
-    world.become(three)
+    world.change_spec(three)
     seen = world.view()
     silent = Unreachable(
         seen.nodes[taker].endpoint, UnreachableReason.TIMEOUT, "silent", for_s=MISSING_MEMBER_TIMEOUT_S
@@ -78,7 +78,7 @@ def test_is_not_forgotten_while_slots_are_open_to_it() -> None:
 def test_one_that_owns_nothing_and_still_holds_keys_is_left_to_a_person() -> None:
     """To leave, it would be reset, and nobody else has them."""
     world = formed(THREE)
-    world.become(target(2, 1, THREE.layout))
+    world.change_spec(target(2, 1, THREE.layout))
     leaver = world.at(Member(2, 0))
     while leaver.slots:
         what = plan(world.spec, world.view())
@@ -124,8 +124,8 @@ def test_the_former_self_of_who_has_left_is_forgotten_also_without_its_name(fact
 def test_nobody_leaves_while_it_is_being_introduced(who: str) -> None:
     """A scale-out that was stopped just after it began, and reverted: who is met would be known again."""
     world = formed(THREE)
-    world.become(Spec("t", 4, 0, planned_layout(4)))
-    world.become(replace(THREE, leaving=()))
+    world.change_spec(Spec("t", 4, 0, planned_layout(4)))
+    world.change_spec(replace(THREE, leaving=()))
     leaver, stays = Member(3, 0), Member(0, 0)
     view = world.view()
     assert plan(world.spec, view) == Done()

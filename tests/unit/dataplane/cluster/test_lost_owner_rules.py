@@ -14,7 +14,7 @@ from valkeyctl.dataplane.steps import AssignSlots, ClusterReplicate, ForceFailov
 def test_nobody_is_forgotten_while_a_replica_may_take_over() -> None:
     world = formed()
     gone = world.at(S00).node_id
-    world.fresh(S00)
+    world.recreate(S00)
     world._notice_the_dead()
     view = world.view()
     assert not [step for step in views.actions(SPEC, view) if isinstance(step, Forget | AssignSlots)]
@@ -29,7 +29,7 @@ def test_nobody_is_forgotten_while_a_replica_may_take_over() -> None:
 
 def test_a_lost_owner_is_kept_while_an_absent_replica_may_have_its_data() -> None:
     world = formed()
-    world.fresh(S00)
+    world.recreate(S00)
     world._notice_the_dead()
     view = absent(world.view(), S01)
     assert not [step for step in views.actions(SPEC, view) if isinstance(step, Forget | AssignSlots)]
@@ -44,8 +44,8 @@ def test_a_replica_of_another_shards_lost_owner_is_not_taken_from_it() -> None:
     owner = world.at(S00).node_id
     world.at(S11).primary_id = owner
     world.settle()
-    world.fresh(S00)
-    world.fresh(S01)
+    world.recreate(S00)
+    world.recreate(S01)
     world._notice_the_dead()
     steps = views.actions(SPEC, world.view())
     assert not [step for step in steps if isinstance(step, ClusterReplicate | AssignSlots)]
@@ -55,17 +55,17 @@ def test_a_replica_of_another_shards_lost_owner_is_not_taken_from_it() -> None:
 def test_a_lost_owner_that_others_still_reach_is_not_replaced() -> None:
     world = formed(keys=False)
     world.at(S01).linked = False
-    world.fresh(S00)
+    world.recreate(S00)
     view = change(world.view(), S01, link=replace(DOWN, was_up=False))
     assert not [step for step in views.actions(SPEC, view) if isinstance(step, AssignSlots | Forget)]
 
 
 def test_asks_for_the_election_that_a_restarted_replica_does_not_ask_for() -> None:
     world = formed()
-    world.fresh(S00)
+    world.recreate(S00)
     world._notice_the_dead()
     for step in views.actions(SPEC, world.view()):
-        world.take(step)
+        world.apply(step)
     restarted = change(world.view(), S01, link=replace(DOWN, was_up=False))
     assert ForceFailover(S01) in views.actions(SPEC, restarted)
     linked_before = change(world.view(), S01, link=DOWN)
@@ -77,11 +77,11 @@ def test_asks_for_the_election_that_a_restarted_replica_does_not_ask_for() -> No
 
 def test_nobody_is_forgotten_while_an_election_is_due_in_another_shard() -> None:
     world = formed()
-    world.fresh(S21)
-    world.fresh(S00)
+    world.recreate(S21)
+    world.recreate(S00)
     world._notice_the_dead()
     for step in views.actions(SPEC, world.view()):
-        world.take(step)
+        world.apply(step)
     what = plan(SPEC, world.view())
     assert isinstance(what, Steps)
     assert any("s0-1 takes over from t-s0-0" in line for line in what.describe())

@@ -33,12 +33,12 @@ LEAVING = Member(3, 0)
 def drained(spec: Spec = FOUR) -> World:
     """A scale-in in which who leaves has given all its slots, and nothing else has been done."""
     world = formed(spec)
-    world.become(target(spec.shards - 1, spec.replicas, spec.layout))
+    world.change_spec(target(spec.shards - 1, spec.replicas, spec.layout))
     while any(world.at(member).slots for member in world.spec.leaving):
         what = plan(world.spec, world.view())
         assert isinstance(what, Steps)
         for step in what.actions:
-            world.take(step)
+            world.apply(step)
         world.settle()
     return world
 
@@ -64,10 +64,10 @@ def test_who_leaves_gets_a_new_id_before_anybody_forgets_the_former_one() -> Non
         for _ in range(taken):
             left = actions(world) if plan(world.spec, world.view()) != Done() else ()
             if left:
-                world.take(left[0])
+                world.apply(left[0])
         if taken:
             assert world.at(LEAVING).node_id != before
-        world.become(FOUR)
+        world.change_spec(FOUR)
         assert finish(world) == Done()
         world.check_served()
 
@@ -81,7 +81,7 @@ def test_an_empty_member_that_one_bans_takes_slots_under_a_new_id(settled: int) 
     for _ in range(settled):
         world.settle()
     world.new_run()
-    world.become(FOUR)
+    world.change_spec(FOUR)
     todo = actions(world)
     assert ResetNode(LEAVING) in todo
     assert not [step for step in todo if isinstance(step, Meet) and LEAVING in (step.member, step.to)]
@@ -93,9 +93,9 @@ def test_an_empty_member_that_one_bans_takes_slots_under_a_new_id(settled: int) 
 def test_one_that_is_banned_while_it_is_introduced_starts_anew_too() -> None:
     three = Spec("t", 3, 0, planned_layout(3), formed=True)
     world = formed(three)
-    world.become(target(4, 0, three.layout))
+    world.change_spec(target(4, 0, three.layout))
     for step in actions(world):
-        world.take(step)
+        world.apply(step)
     first = world.view().nodes[LEAVING]
     assert first.fresh
     banned_by_one(world, LEAVING)
@@ -104,7 +104,7 @@ def test_one_that_is_banned_while_it_is_introduced_starts_anew_too() -> None:
     assert ResetNode(LEAVING) in actions(world)
     while plan(world.spec, world.view()) != Done():
         for step in actions(world):
-            world.take(step)
+            world.apply(step)
         world.settle()
     assert world.at(LEAVING).node_id != first.node_id
     world.check_served()
@@ -115,13 +115,13 @@ def test_a_new_member_keeps_its_id_in_one_run_and_gets_another_in_the_next(repli
     three = Spec("t", 3, replicas, planned_layout(3), formed=True)
     four = target(4, replicas, three.layout)
     world = formed(three)
-    world.become(four)
+    world.change_spec(four)
     before = world.at(LEAVING).node_id
     taken: list[Action] = []
     while not any(isinstance(step, MigrateSlots) for step in actions(world)):
         for step in actions(world):
             taken.append(step)
-            world.take(step)
+            world.apply(step)
         world.settle()
     assert not any(isinstance(step, ResetNode) for step in taken)
     world.new_run()
@@ -137,7 +137,7 @@ def test_who_is_given_nothing_keeps_its_id() -> None:
     """What an agent may not move it makes nobody ready for."""
     three = Spec("t", 3, 0, planned_layout(3), formed=True)
     world = formed(three)
-    world.become(replace(target(4, 0, three.layout), allow_migration=False))
+    world.change_spec(replace(target(4, 0, three.layout), allow_migration=False))
     finish(world)
     before = world.at(LEAVING).node_id
     assert isinstance(finish(world), Blocked)
@@ -147,14 +147,14 @@ def test_who_is_given_nothing_keeps_its_id() -> None:
 def test_slots_that_were_begun_go_on_to_where_their_keys_are() -> None:
     three = Spec("t", 3, 0, planned_layout(3), formed=True)
     world = formed(three, since_9=False)
-    world.become(target(4, 0, three.layout))
+    world.change_spec(target(4, 0, three.layout))
     world.phases = lambda: 3
     while not any(isinstance(step, MigrateKeys) for step in actions(world)):
         for step in actions(world):
-            world.take(step)
+            world.apply(step)
         world.settle()
     for step in actions(world):
-        world.take(step)
+        world.apply(step)
     before = world.at(LEAVING).node_id
     world.phases = lambda: PHASES
     assert finish(world) == Done()
@@ -164,12 +164,12 @@ def test_slots_that_were_begun_go_on_to_where_their_keys_are() -> None:
 
 def test_slots_that_change_hands_while_all_are_asked_are_nobody_elses() -> None:
     world = formed(FOUR)
-    world.become(target(3, 0, FOUR.layout))
+    world.change_spec(target(3, 0, FOUR.layout))
     what = plan(world.spec, world.view())
     assert isinstance(what, Steps)
     moves = [step for step in what.actions if isinstance(step, MigrateSlots)]
     for step in moves:
-        world.take(step)
+        world.apply(step)
     early = world.view()
     world.settle()
     late = world.view()
@@ -219,7 +219,7 @@ def test_a_shard_that_is_empty_for_a_moment_while_it_exchanges_slots_keeps_its_i
     world = formed(three)
     world.new_run()
     before = {member: world.at(member).node_id for member in three.members}
-    world.become(replace(three, layout=(second, third, first), explicit=True))
+    world.change_spec(replace(three, layout=(second, third, first), explicit=True))
     assert finish(world) == Done()
     assert {member: world.at(member).node_id for member in three.members} == before
     world.check_served()

@@ -47,7 +47,7 @@ def specs(draw: st.DrawFn) -> Spec:
     return Spec("t", shards, replicas, planned_layout(shards))
 
 
-def some_of(data: st.DataObject, what: Steps[Action]) -> Steps[Action]:
+def random_subset(data: st.DataObject, what: Steps[Action]) -> Steps[Action]:
     """Any part of a plan, in its order: what a run that died left done."""
     picked = data.draw(st.lists(st.booleans(), min_size=len(what.actions), max_size=len(what.actions)))
     return Steps(tuple(step for step, take in zip(what.actions, picked, strict=True) if take))
@@ -55,7 +55,7 @@ def some_of(data: st.DataObject, what: Steps[Action]) -> Steps[Action]:
 
 def advance(world: World, what: Steps[Action]) -> None:
     for step in what.actions:
-        world.take(step)
+        world.apply(step)
         world.check()
 
 
@@ -93,17 +93,17 @@ def interfere(world: World, data: st.DataObject) -> None:
         case "part of a plan":
             what = plan(world.spec, world.view(for_s=data.draw(st.sampled_from([0.0, 60.0]))))
             if isinstance(what, Steps):
-                advance(world, some_of(data, what))
+                advance(world, random_subset(data, what))
         case "remove":
             world.remove(member)
         case "settle":
             world.settle()
-        case _ if member not in world.here:
-            world.fresh(member)
+        case _ if member not in world.current:
+            world.recreate(member)
         case "write":
             world.write(member)
         case "replace":
-            world.fresh(member)
+            world.recreate(member)
         case "wrong primary":
             mislead(world, member, data)
 
@@ -111,7 +111,7 @@ def interfere(world: World, data: st.DataObject) -> None:
 def mislead(world: World, member: Member, data: st.DataObject) -> None:
     """By hand: a replica in sync is made to follow a primary of another shard."""
     node = world.at(member)
-    others = [m for m in world.here if m.shard != member.shard and world.at(m).slots]
+    others = [m for m in world.current if m.shard != member.shard and world.at(m).slots]
     known = [m for m in others if world.at(m).node_id in node.known and node.known[world.at(m).node_id].slots]
     if known and node.role is Role.REPLICA and node.linked:
         node.primary_id = world.at(data.draw(st.sampled_from(known))).node_id
@@ -128,8 +128,8 @@ def test_reaches_the_goal_from_anywhere_by_safe_steps(data: st.DataObject) -> No
         interfere(world, data)
         world.check()
     for member in world.spec.members:
-        if member not in world.here:
-            world.fresh(member)
+        if member not in world.current:
+            world.recreate(member)
     end = finish(world)
     if isinstance(end, Blocked):
         assert MAJORITY_LOST in end.reason
@@ -147,7 +147,7 @@ def test_reaches_the_goal_through_any_parts_of_plans(data: st.DataObject) -> Non
         if not isinstance(what, Steps):
             break
         assert plan(world.spec, world.view()) == what, "the same view gives the same plan"
-        part = some_of(data, what)
+        part = random_subset(data, what)
         advance(world, part if part.steps else what)
         if data.draw(st.booleans()):
             world.settle()
@@ -168,7 +168,7 @@ def test_a_formed_instance_gives_no_lost_slot_away(data: st.DataObject) -> None:
     owning = [shard for shard, slots in enumerate(spec.layout) if slots]
     shard = data.draw(st.sampled_from(owning))
     for member in spec.shard_members(shard):
-        world.fresh(member)
+        world.recreate(member)
     world.settle()
     end = finish(world)
     if spec.shards == 1:
@@ -198,7 +198,7 @@ def test_keeps_every_copy_when_the_majority_is_lost_for_good(data: st.DataObject
     lost = data.draw(st.permutations(range(shards)))[: shards // 2 + data.draw(st.integers(0, shards - shards // 2))]
     lost = lost if 2 * len(lost) >= shards else [*range(shards)]
     for shard in lost:
-        world.fresh(Member(shard, 0))
+        world.recreate(Member(shard, 0))
     world.settle()
     end = finish(world)
     assert isinstance(end, Blocked)
@@ -223,18 +223,18 @@ def test_the_best_copies_take_over_where_that_was_declared(data: st.DataObject) 
     ]
     for member in lost:
         if data.draw(st.booleans()):
-            world.fresh(member)
+            world.recreate(member)
         else:
             world.remove(member)
     world.settle()
     for _ in range(data.draw(st.integers(0, 8))):
         what = plan(world.spec, world.view(for_s=60.0))
         if isinstance(what, Steps):
-            advance(world, some_of(data, what))
+            advance(world, random_subset(data, what))
         world.settle()
     for member in lost:
-        if member not in world.here:
-            world.fresh(member)
+        if member not in world.current:
+            world.recreate(member)
     assert finish(world) == Done()
     assert_at_the_goal(world)
 

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.unit.dataplane.cluster.test_properties import advance, finish, layouts, some_of
+from tests.unit.dataplane.cluster.test_properties import advance, finish, layouts, random_subset
 from tests.unit.dataplane.cluster.views import actions, change
 from tests.unit.dataplane.cluster.world import PHASES, World
 from valkeyctl.dataplane.cluster import rebalance
@@ -39,9 +39,9 @@ OFTEN = settings(max_examples=15)
 
 
 def part_of(data: st.DataObject, what: Steps[Action]) -> Steps[Action]:
-    """As `some_of`; of very many steps the first ones."""
+    """As `random_subset`; of very many steps the first ones."""
     if len(what.actions) < 50:
-        return some_of(data, what)
+        return random_subset(data, what)
     return Steps(what.actions[: data.draw(st.integers(0, len(what.actions)))])
 
 
@@ -103,11 +103,11 @@ def scalings(draw: st.DrawFn) -> tuple[World, Spec]:
 def test_moves_the_fewest_slots_and_each_once(scaling: tuple[World, Spec]) -> None:
     world, spec = scaling
     before = tuple(world.layout().values())
-    world.become(spec)
+    world.change_spec(spec)
     assert finish(world) == Done()
     assert_there(world)
     assert world.moved == slots_moved(before, spec.layout)
-    world.delete_the_left()
+    world.delete_leaving_pods()
     world.settle()
     assert finish(world) == Done()
 
@@ -122,7 +122,7 @@ def test_ends_where_it_should_however_it_was_interrupted(data: st.DataObject, sc
     former = world.spec
     world.phases = lambda: data.draw(st.integers(0, PHASES))
     world.fails = lambda: data.draw(st.booleans())
-    world.become(spec)
+    world.change_spec(spec)
     for _ in range(data.draw(st.integers(0, 14))):
         match data.draw(st.sampled_from(["plan", "plan", "settle", "write", "revert", "another run", "ban"])):
             case "plan":
@@ -141,7 +141,7 @@ def test_ends_where_it_should_however_it_was_interrupted(data: st.DataObject, sc
                 world.write(data.draw(st.sampled_from(world.spec.all_members)))
             case "revert":
                 other = former if world.spec.layout == spec.layout else spec
-                world.become(replace(other, migration=spec.migration))
+                world.change_spec(replace(other, migration=spec.migration))
         world.check()
     world.phases = lambda: PHASES
     world.fails = lambda: False
@@ -155,7 +155,7 @@ def test_an_agent_ends_what_was_begun_and_begins_nothing(data: st.DataObject, sc
     """Without leave to move: every open slot is closed or finished, and no other changes its owner."""
     world, spec = scaling
     world.phases = lambda: data.draw(st.integers(0, PHASES))
-    world.become(spec)
+    world.change_spec(spec)
     for _ in range(data.draw(st.integers(0, 6))):
         what = plan(world.spec, world.view())
         if isinstance(what, Steps):
@@ -174,7 +174,7 @@ def test_an_agent_ends_what_was_begun_and_begins_nothing(data: st.DataObject, sc
     assert not [node for node in world._alive() if node.migrating or node.importing]
     world.check()
     world.check_served()
-    world.become(declared)
+    world.change_spec(declared)
     assert finish(world) == Done()
     assert_there(world)
 
@@ -182,14 +182,14 @@ def test_an_agent_ends_what_was_begun_and_begins_nothing(data: st.DataObject, sc
 def test_a_scale_out_that_was_stopped_and_reverted_goes_back_to_where_it_was() -> None:
     before = planned_layout(3)
     world = formed(target(3, 1, before))
-    world.become(target(4, 1, before))
+    world.change_spec(target(4, 1, before))
     while not world.moved:
         what = plan(world.spec, world.view())
         assert isinstance(what, Steps)
         advance(world, Steps(what.actions[:1]))
         world.settle()
     half = world.moved
-    world.become(target(3, 1, before))
+    world.change_spec(target(3, 1, before))
     assert finish(world) == Done()
     assert_there(world)
     assert describe_layout(tuple(world.layout().values())[:3]) == describe_layout(before)
@@ -200,7 +200,7 @@ def test_slots_that_are_still_on_their_way_to_a_lost_server_are_not_begun_again(
     """Their giver would refuse it until it gives that move up."""
     before = planned_layout(3)
     world = formed(target(3, 0, before))
-    world.become(target(4, 0, before))
+    world.change_spec(target(4, 0, before))
     while not (moves := begun(world.spec, world.view())):
         what = plan(world.spec, world.view())
         assert isinstance(what, Steps)
@@ -223,7 +223,7 @@ def test_agents_leave_slots_open_whose_keys_are_at_a_shard_that_isnt_declared_an
     """They can't see it, and `up`, which took the scale-out back, was stopped."""
     before = planned_layout(3)
     world = formed(target(3, 0, before), since_9=False)
-    world.become(target(4, 0, before))
+    world.change_spec(target(4, 0, before))
     world.phases = lambda: 4  # all but that the slot changes hands
     while not world.at(Member(3, 0)).importing:
         what = plan(world.spec, world.view())
@@ -245,7 +245,7 @@ def test_shards_that_swap_their_slots_never_hold_what_two_have(*, since_9: bool)
     """One would run out of memory."""
     before = planned_layout(3)
     world = formed(Spec("t", 3, 0, before, explicit=True, formed=True), since_9=since_9)
-    world.become(Spec("t", 3, 0, (before[1], before[0], before[2]), explicit=True, formed=True))
+    world.change_spec(Spec("t", 3, 0, (before[1], before[0], before[2]), explicit=True, formed=True))
     most = 0
     while isinstance(what := plan(world.spec, world.view()), Steps):
         advance(world, what)
@@ -259,7 +259,7 @@ def test_shards_that_swap_their_slots_never_hold_what_two_have(*, since_9: bool)
 def test_no_more_shards_give_at_a_time_than_declared(*, since_9: bool) -> None:
     before = planned_layout(3)
     world = formed(target(3, 0, before), since_9=since_9)
-    world.become(target(4, 0, before, migration=Migration(max_parallel=1)))
+    world.change_spec(target(4, 0, before, migration=Migration(max_parallel=1)))
     sources: list[set[Member]] = []
     while isinstance(what := plan(world.spec, world.view()), Steps):
         sources.append({step.member for step in what.actions if isinstance(step, MigrateKeys | MigrateSlots)})
@@ -274,7 +274,7 @@ def test_a_large_cluster_grows_by_the_fewest_moves() -> None:
     """To more members than one introduces at a time. The most there may be would take this model ten seconds."""
     before = planned_layout(16)
     world = formed(target(16, 0, before), writes=0)
-    world.become(target(64, 0, before))
+    world.change_spec(target(64, 0, before))
     assert finish(world) == Done()
     assert_there(world)
     assert world.moved == slots_moved(before, world.spec.layout) == 16384 * 3 // 4
@@ -284,7 +284,7 @@ def test_a_shard_that_owns_nothing_gets_the_keys_of_one_slot_first() -> None:
     """A loss of its primary before it owns any concerns only these."""
     before = planned_layout(3)
     world = formed(target(3, 1, before), since_9=False)
-    world.become(target(4, 1, before))
+    world.change_spec(target(4, 1, before))
     sent: list[int] = []
     while isinstance(what := plan(world.spec, world.view()), Steps):
         sent += [len(step.slots) for step in what.actions if isinstance(step, MigrateKeys)]
@@ -299,7 +299,7 @@ def test_a_primary_that_is_lost_with_the_keys_of_its_first_slot_is_succeeded(*, 
     """Its shard owns nothing yet, and its replica alone has them."""
     before, new = planned_layout(3), Member(3, 0)
     world = formed(target(3, 1, before), since_9=False)
-    world.become(target(4, 1, before))
+    world.change_spec(target(4, 1, before))
     world.phases = lambda: 4  # all but that the slot changes hands
     for _ in range(20):
         what = plan(world.spec, world.view())
@@ -317,8 +317,8 @@ def test_a_primary_that_is_lost_with_the_keys_of_its_first_slot_is_succeeded(*, 
     assert not world.at(new).slots
     world.phases = lambda: PHASES
     if taken_back:
-        world.become(target(3, 1, before))
-    world.fresh(new)
+        world.change_spec(target(3, 1, before))
+    world.recreate(new)
     what = plan(world.spec, world.view())
     assert isinstance(what, Steps)
     assert any("s3-1 takes over from" in line for line in what.describe())

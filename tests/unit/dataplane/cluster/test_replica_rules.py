@@ -28,7 +28,7 @@ def test_a_primary_without_slots_that_holds_keys_is_left_to_a_person() -> None:
 def test_a_replica_with_keys_never_follows_an_empty_primary() -> None:
     """Its own primary is gone, and what owns the slots now holds nothing."""
     view = formed().view()
-    gone = views.stranger(5, host="t-s0-0.headless.test.svc", slots=SlotSet(), failed=True, linked=False)
+    gone = views.foreign_peer(5, host="t-s0-0.headless.test.svc", slots=SlotSet(), failed=True, linked=False)
     view = change(view, S00, keys=0)
     view = change(view, S01, primary_id=gone.node_id, link=DOWN, keys=4)
     view = views.add_peer(view, gone, [S01])

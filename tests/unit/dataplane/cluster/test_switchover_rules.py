@@ -42,10 +42,10 @@ def handovers(spec: Spec, view: View) -> list[ClusterSwitchover]:
 def test_a_role_moves_to_where_it_is_declared_one_shard_at_a_time() -> None:
     world = formed()
     assert handovers(WANTED, world.view()) == [ClusterSwitchover(S01, S00)]
-    world.take(ClusterSwitchover(S01, S00))
+    world.apply(ClusterSwitchover(S01, S00))
     world.settle()
     assert handovers(WANTED, world.view()) == [ClusterSwitchover(S21, S20)]
-    world.take(ClusterSwitchover(S21, S20))
+    world.apply(ClusterSwitchover(S21, S20))
     world.settle()
     assert plan_of(WANTED, world.view()) == Done()
     world.check()
@@ -130,7 +130,7 @@ def test_members_that_do_not_exist_cannot_be_named() -> None:
 
 def test_a_role_elsewhere_is_no_fault_where_nobody_declares_it() -> None:
     world = formed()
-    world.take(ClusterSwitchover(S01, S00))
+    world.apply(ClusterSwitchover(S01, S00))
     world.settle()
     assert report_of(replace(SPEC, formed=True), world.view()).phase is Phase.READY
 
@@ -146,7 +146,7 @@ def test_many_handovers_are_told_in_one_line() -> None:
 
 def test_roles_alone_do_not_ask_whether_the_former_primary_follows() -> None:
     world = formed()
-    world.take(ClusterSwitchover(S01, S00))
+    world.apply(ClusterSwitchover(S01, S00))
     world.settle()
     view = change(world.view(), S00, link=DOWN)
     assert plan_roles(replace(SPEC, primaries={0: 1}), view) == Done()
@@ -193,7 +193,7 @@ def test_before_members_go_nothing_is_formed_anew() -> None:
         what = plan_scale_in(WIDE, world.view(), keep=2)
         assert isinstance(what, Steps)
         for step in what.actions:
-            world.take(step)
+            world.apply(step)
         world.settle()
     assert not any(node.slots for node in world.view().nodes.values())
 
@@ -202,11 +202,11 @@ def test_a_shard_that_has_given_all_it_had_has_no_role_to_move() -> None:
     """Fewer shards, and then fewer replicas, where the `up` was killed before the shards that leave were deleted."""
     six = Spec("t", 6, 1, planned_layout(6), formed=True)
     world = formed(six)
-    world.become(Spec("t", 3, 1, planned_layout(3), formed=True))
+    world.change_spec(Spec("t", 3, 1, planned_layout(3), formed=True))
     assert isinstance(plan_scale_in(six, world.view(), keep=1), Done)
     while isinstance(what := plan_of(world.spec, world.view()), Steps):
         for step in what.actions:
-            world.take(step)
+            world.apply(step)
         world.settle()
     assert plan_scale_in(six, world.view(), keep=1) == Done()
     without = absent(world.view(), S00)

@@ -34,7 +34,7 @@ def cut_off(*members: Member, for_s: float = 60.0) -> View:
     """A formed cluster in which these members' Pods are gone, as the others see it."""
     world = formed()
     for member in members:
-        world.nodes[world.here.pop(member)].alive = False
+        world.nodes[world.current.pop(member)].alive = False
     world._notice_the_dead()
     return world.view(for_s=for_s)
 
@@ -73,13 +73,13 @@ def test_a_copy_that_its_server_calls_too_old_waits_for_a_person_who_is_told_so(
 def test_voters_that_came_back_empty_are_gone_and_not_waited_for() -> None:
     world = formed()
     for member in (S00, S10):
-        world.fresh(member)
+        world.recreate(member)
     world._notice_the_dead()
     view = world.view(for_s=0.0)
     assert TakeOver(S01) in views.actions(TAKEOVER, view)
     assert TakeOver(S11) in views.actions(TAKEOVER, view)
     for step in views.actions(SPEC, view):
-        world.take(step)
+        world.apply(step)
     reason = views.blocked(replace(SPEC, formed=True), world.view())
     assert "2 of 3 primaries are permanently gone" in reason.reason
     assert "takeover: {afterSeconds: " in reason.remedy
@@ -103,7 +103,7 @@ def test_who_still_loads_its_dataset_is_not_silent() -> None:
     spec = replace(TAKEOVER, replicas=2)
     world = formed(spec)
     for member in (S00, S10, Member(0, 2)):
-        world.nodes[world.here.pop(member)].alive = False
+        world.nodes[world.current.pop(member)].alive = False
     world._notice_the_dead()
     assert views.actions(spec, loading(world.view(), Member(0, 2))) == (TakeOver(S11),)
 
@@ -112,7 +112,7 @@ def test_a_member_that_may_have_a_better_copy_is_waited_for() -> None:
     spec = replace(TAKEOVER, replicas=2)
     world = formed(spec)
     for member in (S00, S10, Member(0, 2)):
-        world.nodes[world.here.pop(member)].alive = False
+        world.nodes[world.current.pop(member)].alive = False
     world._notice_the_dead()
     view = world.view()
     assert views.actions(spec, view) == (TakeOver(S01), TakeOver(S11))
@@ -124,7 +124,7 @@ def test_the_best_copy_has_the_highest_offset() -> None:
     spec = replace(TAKEOVER, replicas=2)
     world = formed(spec)
     for member in (S00, S10):
-        world.nodes[world.here.pop(member)].alive = False
+        world.nodes[world.current.pop(member)].alive = False
     world._notice_the_dead()
     view = change(change(world.view(), S01, offset=100, keys=9), Member(0, 2), offset=101, keys=1)
     assert TakeOver(Member(0, 2)) in views.actions(spec, view)
@@ -152,7 +152,7 @@ def test_on_volumes_that_all_came_back_empty_it_is_formed_anew_with_consent_only
     while steps := views.actions(spec, world.view()):
         assert not [step for step in steps if isinstance(step, AssignSlots)]
         for step in steps:
-            world.take(step)
+            world.apply(step)
         world.settle()
     what = views.blocked(spec, world.view())
     assert "all its volumes are empty" in what.reason
@@ -167,7 +167,7 @@ def test_on_volumes_a_member_that_has_not_answered_may_still_have_its_disk() -> 
     spec = replace(SPEC, formed=True, persistent=True)
     world = views.World(spec)
     for step in views.actions(spec, world.view()):
-        world.take(step)
+        world.apply(step)
     world.settle()
     told = views.waits(spec, absent(world.view(), S21))
     assert "s2-1: wait until it responds: the volumes of all other members are empty" in told

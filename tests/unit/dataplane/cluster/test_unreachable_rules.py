@@ -83,7 +83,7 @@ def test_a_refused_login_or_right_needs_a_person(why: UnreachableReason) -> None
 
 def test_a_loading_member_keeps_its_entry_and_a_former_one_of_its_place_goes() -> None:
     world = formed()
-    now, former = world.at(S21).node_id, views.stranger(7, host=world.endpoint(world.at(S21)).host, slots=SlotSet())
+    now, former = world.at(S21).node_id, views.foreign_peer(7, host=world.endpoint(world.at(S21)).host, slots=SlotSet())
     view = views.add_peer(world.view(), former, [S00])
     view = views.unreachable(view, S21, UnreachableReason.LOADING, node_id=now)
     assert views.actions(SPEC, view) == (Forget(S00, former.node_id, "s2-1"),)

@@ -23,7 +23,7 @@ def formed(spec: Spec = SPEC, *, keys: bool = True, version: str = "9.1.2") -> W
     world = World(spec, version)
     while isinstance(next_plan := plan(spec, world.view()), Steps):
         for step in next_plan.actions:
-            world.take(step)
+            world.apply(step)
         world.settle()
     for member in spec.members if keys else ():
         world.write(member)
@@ -82,7 +82,7 @@ def unreachable(
     return View({**view.outcomes, member: Unreachable(outcome.endpoint, why, detail, node_id, for_s)})
 
 
-def stranger(number: int, **facts: object) -> Peer:
+def foreign_peer(number: int, **facts: object) -> Peer:
     """Return a node table entry for a foreign node, i.e. one that belongs to no member."""
     other_cluster = formed(Spec("u", 1, 0, planned_layout(1)), keys=False)
     node = other_cluster.at(Member(0, 0))

@@ -70,7 +70,7 @@ class World:
         self.spec = spec
         self.version = version
         self.nodes: dict[str, Node] = {}
-        self.here: dict[Member, str] = {}
+        self.current: dict[Member, str] = {}
         self.data: set[Item] = set()
         self.moved = 0
         self.phases: Callable[[], int] = lambda: PHASES
@@ -79,7 +79,7 @@ class World:
         self._banned_return = False
         self.new_run()
         for member in spec.members:
-            self.fresh(member)
+            self.recreate(member)
 
     def new_run(self) -> None:
         """Simulate a new reconcile run that has no memory of earlier observations."""
@@ -87,19 +87,19 @@ class World:
 
     # --- External events ----------------------------------------------------------------------------------------------
 
-    def fresh(self, member: Member, version: str = "") -> Node:
+    def recreate(self, member: Member, version: str = "") -> Node:
         """Replace the node of `member` with an empty one. Keys that only the old node held are lost."""
         self.remove(member)
         number = next(self._ids)
         address = f"10.0.{number // 250}.{number % 250 + 1}"
         node = Node(member, f"{number:040x}", address, version or self.version)
         self.nodes[node.node_id] = node
-        self.here[member] = node.node_id
+        self.current[member] = node.node_id
         return node
 
     def remove(self, member: Member) -> None:
         """Remove the node of `member` permanently."""
-        gone = self.here.pop(member, None)
+        gone = self.current.pop(member, None)
         if gone is not None:
             self.nodes[gone].alive = False
             self.data &= self._held()
@@ -119,7 +119,7 @@ class World:
 
     def ban_an_empty_one(self) -> None:
         """Simulate a manual `CLUSTER FORGET` on the first node, of a node with no slots and no role in replication."""
-        first_node, *others = (self.at(member) for member in sorted(self.here))
+        first_node, *others = (self.at(member) for member in sorted(self.current))
         for node in others:
             busy = node.slots or node.importing or node.primary_id or any(n.primary_id == node.node_id for n in others)
             is_target = any(job.other_id == node.node_id and job.state is JobState.RUNNING for job in self._jobs())
@@ -128,14 +128,14 @@ class World:
                 first_node.banned.add(node.node_id)
                 return
 
-    def become(self, spec: Spec) -> None:
+    def change_spec(self, spec: Spec) -> None:
         """Change the spec. New members get empty nodes, and surplus members are marked as leaving."""
         for member in spec.members:
-            if member not in self.here:
-                self.fresh(member)
-        self.spec = replace(spec, leaving=tuple(sorted(set(self.here) - set(spec.members))))
+            if member not in self.current:
+                self.recreate(member)
+        self.spec = replace(spec, leaving=tuple(sorted(set(self.current) - set(spec.members))))
 
-    def delete_the_left(self) -> None:
+    def delete_leaving_pods(self) -> None:
         """Delete the Pods of the leaving members. Raises `Unsafe` if one has not left the cluster yet."""
         for member in self.spec.leaving:
             _ensure(not self.at(member).slots and not self.at(member).known, "only who has left is deleted")
@@ -144,7 +144,7 @@ class World:
 
     def at(self, member: Member) -> Node:
         """Return the current node of `member`."""
-        return self.nodes[self.here[member]]
+        return self.nodes[self.current[member]]
 
     def primary_of(self, shard: int) -> Member:
         """Return the member of `shard` that owns slots; if several do, the one with the most keys."""
@@ -157,7 +157,7 @@ class World:
         """Return the observed state. Members without a node have been absent for `for_s` seconds."""
         outcomes: dict[Member, Outcome] = {}
         for member in self.spec.all_members:
-            outcomes[member] = self._observe(self.at(member)) if member in self.here else Absent(member, for_s)
+            outcomes[member] = self._observe(self.at(member)) if member in self.current else Absent(member, for_s)
         return View(self.freshness.mark(outcomes))
 
     def _observe(self, node: Node) -> NodeView:
@@ -200,7 +200,7 @@ class World:
 
     # --- Steps --------------------------------------------------------------------------------------------------------
 
-    def take(self, step: Action) -> None:  # noqa: C901, PLR0912  (one case per step type)
+    def apply(self, step: Action) -> None:  # noqa: C901, PLR0912  (one case per step type)
         """Apply a step as a server would. Raises `Unsafe` if the step is unsafe or a server would reject it."""
         node = self.at(step.member)
         match step:
@@ -246,10 +246,10 @@ class World:
                 peers = [n for n in self._alive() if node.node_id in n.known and n.member not in self.spec.leaving]
                 _ensure(not any(n.known[node.node_id].slots for n in peers), "nobody sends clients to who leaves")
                 _ensure(not any(n.primary_id == node.node_id for n in peers), "nobody follows who leaves")
-                self.fresh(node.member, node.version)
+                self.recreate(node.member, node.version)
             case steps.ResetNode() | steps.LeaveForeignCluster():
                 _ensure(not node.slots and not node.data, "only an empty node starts anew")
-                self.fresh(node.member, node.version)
+                self.recreate(node.member, node.version)
             case steps.SetNodeTimeout():
                 raise Unsafe(f"nothing here calls for {step.describe()}")
 
@@ -541,7 +541,7 @@ class World:
         return [job for node in self._alive() for job in node.jobs]
 
     def _alive(self) -> list[Node]:
-        return [self.nodes[node_id] for node_id in self.here.values()]
+        return [self.nodes[node_id] for node_id in self.current.values()]
 
     def _owned(self) -> SlotSet:
         owned = EMPTY

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.unit.dataplane.sentinel.views import SPEC, STRANGER, monitoring, silent_sentinel, with_sentinel
+from tests.unit.dataplane.sentinel.views import SPEC, STRANGER, monitoring, unreachable_sentinel, with_sentinel
 from tests.unit.dataplane.sentinel.world import formed
 from valkeyctl.dataplane.replication.conditions import AGREE, PRESENT, QUORUM, report_sentinels
 from valkeyctl.dataplane.sentinel.model import SentinelsView, sentinel
@@ -15,7 +15,7 @@ def test_conditions() -> None:
     world = formed()
     view = world.view()
     assert [c.reason for c in report_sentinels(SPEC, view).conditions] == ["AllReachable", "AllAgree", "Reachable"]
-    missing = report_sentinels(SPEC, silent_sentinel(view, 2))
+    missing = report_sentinels(SPEC, unreachable_sentinel(view, 2))
     assert not missing.ready
     assert missing.condition(PRESENT).message == "sentinel-2: no answer"
     assert missing.condition(AGREE).status.value == "Unknown"

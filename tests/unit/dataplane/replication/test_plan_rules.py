@@ -44,7 +44,7 @@ def formed(spec: ReplicationSpec = SPEC, writes: int = 3) -> World:
         what = plan(world.spec, world.view())
         if isinstance(what, Steps):
             for step in what.actions:
-                world.take(step)
+                world.apply(step)
         world.settle()
     for _ in range(writes):
         world.write(A)
@@ -71,7 +71,7 @@ def gone(view: ReplicationView, member: Member, for_s: float = 60.0) -> Replicat
     return instead(view, member, Absent(member, for_s))
 
 
-def silent(
+def unreachable(
     view: ReplicationView, member: Member, why: UnreachableReason = UnreachableReason.TIMEOUT, for_s: float = 60.0
 ) -> ReplicationView:
     """The same view with a member that doesn't answer, and links to it as they were."""
@@ -132,18 +132,18 @@ def test_the_former_primary_is_given_a_while_to_come_back() -> None:
 
 
 def test_a_replica_that_did_not_answer_is_given_a_while_too() -> None:
-    view = silent(gone(formed().view(), A), C, for_s=1.0)
+    view = unreachable(gone(formed().view(), A), C, for_s=1.0)
     assert "s0-2: wait until it responds or times out" in waits(view)
-    assert actions(silent(gone(formed().view(), A), C)) == (Promote(B),)
+    assert actions(unreachable(gone(formed().view(), A), C)) == (Promote(B),)
 
 
 def test_nobody_is_promoted_while_others_reach_who_does_not_answer_us() -> None:
-    assert "it is running and may be the primary" in waits(silent(formed().view(), A))
+    assert "it is running and may be the primary" in waits(unreachable(formed().view(), A))
 
 
 @pytest.mark.parametrize("why", [UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION])
 def test_nobody_is_promoted_beside_a_server_that_does_not_let_us_in(why: UnreachableReason) -> None:
-    view = silent(formed().view(), A, why)
+    view = unreachable(formed().view(), A, why)
     for member in (B, C):
         view = change(view, member, link=DOWN, link_down_s=60)
     assert "a member that cannot be queried may be" in blocked(view).reason
@@ -177,7 +177,7 @@ def test_consent_to_go_on_without_who_is_lost_gives_up_nobody_who_still_loads() 
     """A hundred gigabytes take longer than a person waits who was told of `allowDataLoss`."""
     consent = replace(SPEC, persistent=True, accept_data_loss=True)
     view = gone(formed().view(), A, for_s=9999.0)
-    followed = silent(view, C, UnreachableReason.LOADING, for_s=9999.0)
+    followed = unreachable(view, C, UnreachableReason.LOADING, for_s=9999.0)
     from_disk = change(followed, B, link=NEVER, link_down_s=None)
     assert "s0-2: wait until it responds" in waits(from_disk, consent)
     assert "s0-0: wait until it responds" not in waits(from_disk, consent)
@@ -291,16 +291,16 @@ def test_where_sentinels_decide_nobody_is_promoted_and_no_role_is_handed_over() 
 # --- several primaries -----------------------------------------------------------------------------------------------
 
 
-def stray(world: World, member: Member) -> None:
+def promote_manually(world: World, member: Member) -> None:
     """By hand: a replica is made a primary."""
-    server = world.here[member]
+    server = world.current[member]
     world.cut_off(server)
     server.role, server.upstream, server.history = Role.PRIMARY, None, world._shifted(server.history)
 
 
 def test_a_stray_is_attached_again_and_what_it_took_is_told() -> None:
     world = formed()
-    stray(world, B)
+    promote_manually(world, B)
     assert actions(world.view()) == (Demote(B, A, name(A)),)
     assert "DROPPED" not in actions(world.view())[0].describe()
     world.write(B)
@@ -310,8 +310,8 @@ def test_a_stray_is_attached_again_and_what_it_took_is_told() -> None:
 
 def test_the_recorded_primary_stays_even_if_others_follow_the_stray() -> None:
     world = formed()
-    stray(world, B)
-    world.here[C].upstream = B
+    promote_manually(world, B)
+    world.current[C].upstream = B
     world.settle()
     world.write(A)
     world.write(B)
@@ -325,11 +325,11 @@ def test_the_recorded_primary_stays_even_if_others_follow_the_stray() -> None:
 def test_without_a_record_or_a_follower_a_person_decides_unless_one_has_it_all() -> None:
     spec = replace(SPEC, replicas=1)
     world = formed(spec)
-    stray(world, B)
+    promote_manually(world, B)
     world.write(B)
     assert actions(world.view(), spec) == (Demote(A, B, name(B)),), "B has all that A has"
     world.write(A)
-    world.here[A].log += (7, 8)
+    world.current[A].writes += (7, 8)
     error = blocked(world.view(), spec)
     assert "s0-0 and s0-1 are primaries" in error.reason
     assert actions(world.view(), replace(spec, accept_data_loss=True)) == (Demote(B, A, name(A)),)
@@ -341,22 +341,22 @@ def test_without_a_record_or_a_follower_a_person_decides_unless_one_has_it_all()
 def test_a_primary_that_came_back_from_an_old_disk_steps_back_before_another_is_promoted() -> None:
     """It took nothing since; whoever has more goes on. At no time are there two."""
     world = formed()
-    server = world.here[A]
+    server = world.current[A]
     old = History(server.history.replication_id, server.history.offset - 10)
     world.remove(A)
-    server = world.fresh(A)
-    server.log, server.announces = world.here[B].log[:2], True
+    server = world.recreate(A)
+    server.writes, server.announces = world.current[B].writes[:2], True
     server.history = History("9" * 40, old.offset, old.replication_id, old.offset)
     spec = replace(SPEC, last_primary=0)
     assert actions(world.view(), spec) == (Demote(A, B, name(B)),)
-    world.take(actions(world.view(), spec)[0])
+    world.apply(actions(world.view(), spec)[0])
     assert actions(world.view(), spec) == (Promote(B),)
 
 
 def test_other_data_on_a_second_primary_is_left_to_a_person() -> None:
     world = formed()
-    other = world.fresh(B)
-    other.announces, other.log = True, (1, 2)
+    other = world.recreate(B)
+    other.announces, other.writes = True, (1, 2)
     spec = replace(SPEC, last_primary=0)
     error = blocked(world.view(), spec)
     assert "s0-1 is a second primary with 2 keys" in error.reason
@@ -367,8 +367,8 @@ def test_other_data_on_a_second_primary_is_left_to_a_person() -> None:
 
 def test_nobody_is_taken_from_a_primary_that_only_we_cannot_reach() -> None:
     world = formed()
-    stray(world, B)
-    view = silent(world.view(), A)
+    promote_manually(world, B)
+    view = unreachable(world.view(), A)
     assert "it has connected replicas and may be the primary" in waits(view)
     assert Replicate(C, B, name(B)) in actions(view, replace(SPEC, last_primary=1))
 
@@ -377,13 +377,15 @@ def test_who_took_over_counts_once_the_recorded_primary_has_been_away_for_long()
     """It may come back as a second primary, and is the former one then, not the one that stays."""
     spec, world = replace(SPEC, last_primary=0), formed()
     assert settled_primary(ReplicationState(spec, world.view())) == A
-    stray(world, B)
-    world.here[C].upstream = B
+    promote_manually(world, B)
+    world.current[C].upstream = B
     world.settle()
     both = world.view()
     assert settled_primary(ReplicationState(spec, both)) == A
-    assert settled_primary(ReplicationState(spec, silent(both, A, for_s=1.0))) is None, "it may be back in a moment"
-    away = silent(both, A)
+    assert settled_primary(ReplicationState(spec, unreachable(both, A, for_s=1.0))) is None, (
+        "it may be back in a moment"
+    )
+    away = unreachable(both, A)
     assert settled_primary(ReplicationState(spec, away)) == B
     theirs = replace(spec, external_election=True)
     assert settled_primary(ReplicationState(theirs, away)) is None, "it isn't theirs yet who decide"
@@ -407,8 +409,8 @@ def test_servers_announce_their_names_first() -> None:
 def test_keys_are_not_copied_away_by_an_empty_primary() -> None:
     world = World(replace(SPEC, formed=False))
     for member in (B, C):
-        world.here[member].role = Role.REPLICA
-    world.here[B].log, world.here[A].followed = (1, 2), True
+        world.current[member].role = Role.REPLICA
+    world.current[B].writes, world.current[A].followed = (1, 2), True
     view = world.view()
     for member in world.spec.members:
         view = change(view, member, announced_host=f"t-{member}.headless.test.svc")
@@ -455,10 +457,10 @@ def test_a_leaving_primary_hands_over_first_and_leaving_members_are_left_alone()
     away = ReplicationSpec("t", 1, formed=True)
     kept = ReplicationView("t", {**world.view().outcomes})
     assert plan(replace(away, leaving=(C,)), kept) == Done()
-    world.take(Switchover(A, C, name(C)))
+    world.apply(Switchover(A, C, name(C)))
     world.settle()
     assert Replicate(B, C, name(C)) in actions(world.view(), replace(away, leaving=(C,)))
-    world.here[B].upstream = C
+    world.current[B].upstream = C
     world.settle()
     assert actions(world.view(), replace(away, leaving=(C,))) == (Switchover(C, A, name(A)),)
     found = report(replace(away, leaving=(C,)), world.view())
@@ -480,8 +482,8 @@ def test_a_primary_that_stepped_back_takes_its_role_again_only_if_the_other_has_
     assert actions(view) == (AbortSwitchover(A),)
     taken = change(view, B, role=Role.PRIMARY, upstream=None, link=None)
     assert "its switchover completes" in waits(taken)
-    assert "its switchover completes" in waits(silent(view, B, for_s=1.0))
-    assert actions(silent(view, B)) == (AbortSwitchover(A),)
+    assert "its switchover completes" in waits(unreachable(view, B, for_s=1.0))
+    assert actions(unreachable(view, B)) == (AbortSwitchover(A),)
     assert actions(gone(view, B)) == (AbortSwitchover(A),)
 
 

@@ -47,7 +47,7 @@ def advance(world: World, what: Steps[Action], taken: list[bool] | None = None) 
     assert sum(isinstance(step, Promote) for step in what.actions) <= 1
     for step, take in zip(what.actions, taken or [True] * len(what.actions), strict=True):
         if take:
-            world.take(step)
+            world.apply(step)
 
 
 def finish(world: World) -> Done | Blocked:
@@ -72,12 +72,12 @@ def happen(world: World, data: st.DataObject) -> None:
             advance(world, next_round, data.draw(st.lists(st.booleans(), min_size=count, max_size=count)))
     elif what == "settle":
         world.settle()
-    elif member not in world.here:
-        world.fresh(member, Role.REPLICA)
+    elif member not in world.current:
+        world.recreate(member, Role.REPLICA)
     elif what == "kill":
         world.remove(member)
     else:
-        _to_a_server(world, data, what, world.here[member].member)
+        _to_a_server(world, data, what, world.current[member].member)
 
 
 def _to_a_server(world: World, data: st.DataObject, what: str, member: object) -> None:
@@ -87,7 +87,7 @@ def _to_a_server(world: World, data: st.DataObject, what: str, member: object) -
             world.write(server.member)
         case "replace":
             world.remove(server.member)
-            world.fresh(server.member, Role.REPLICA)
+            world.recreate(server.member, Role.REPLICA)
         case "restart":
             world.restart(server.member)
         case "save":
@@ -118,8 +118,8 @@ def test_every_state_ends_at_the_goal_or_with_a_person(
     for server in world.all:
         server.silent = False
     for member in world.spec.members:
-        if member not in world.here:
-            world.fresh(member, Role.REPLICA)
+        if member not in world.current:
+            world.recreate(member, Role.REPLICA)
     if spec.replicas and data.draw(st.booleans()):
         last = world.spec.members[-1]
         wish = None if spec.primary == last.ordinal else spec.primary
@@ -128,7 +128,7 @@ def test_every_state_ends_at_the_goal_or_with_a_person(
             world.spec, replicas=spec.replicas - 1, primary=wish, leaving=(last,), last_primary=recorded
         )
     world.settle()
-    held = {item for server in world.all for item in server.log}
+    held = {item for server in world.all for item in server.writes}
     ended = finish(world)
     if isinstance(ended, Blocked):
         assert ended.reason
@@ -136,7 +136,7 @@ def test_every_state_ends_at_the_goal_or_with_a_person(
         world.spec = replace(world.spec, accept_data_loss=True)
         ended = finish(world)
     else:
-        assert bool(world.primaries[0].log) == bool(held), "where anybody had data, there is some"
+        assert bool(world.primaries[0].writes) == bool(held), "where anybody had data, there is some"
     assert ended == Done()
     assert_at_the_goal(world)
 
@@ -162,11 +162,11 @@ def test_what_every_copy_had_when_all_went_is_there_afterwards(
         world.restart(member)
     known = data.draw(st.booleans())
     world.spec = replace(world.spec, formed=True, persistent=True, last_primary=primary.ordinal if known else None)
-    newest = max((server.log for server in world.all), key=len)
+    newest = max((server.writes for server in world.all), key=len)
     ended = finish(world)
     if newest:
         assert ended == Done()
-        assert world.primaries[0].log == newest
+        assert world.primaries[0].writes == newest
         assert_at_the_goal(world)
     else:
         assert isinstance(ended, Blocked)
@@ -202,4 +202,4 @@ def assert_at_the_goal(world: World) -> None:
     for server in world.all:
         if server is not primary and server.member in world.spec.members:
             assert server.upstream == primary.member
-            assert server.log == primary.log
+            assert server.writes == primary.writes

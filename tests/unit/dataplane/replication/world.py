@@ -37,7 +37,7 @@ class Unsafe(AssertionError):  # noqa: N818  (describes the step)
 
 @dataclass
 class Server:
-    """A simulated server. `log` lists its writes in order; `disk` is the data that it would load from its RDB."""
+    """A simulated server. `writes` lists its writes in order; `disk` is the data that it would load from its RDB."""
 
     member: Member
     number: int
@@ -45,7 +45,7 @@ class Server:
     upstream: Member | None = None
     linked: bool = False
     was_linked: bool = False
-    log: tuple[int, ...] = ()
+    writes: tuple[int, ...] = ()
     history: History = NOWHERE
     disk: tuple[tuple[int, ...], History] = ((), NOWHERE)
     announces: bool = False
@@ -57,32 +57,32 @@ class Server:
 
 @dataclass
 class World:
-    """The servers of a replication group, by member in `here`. `has_log` means that AOF is enabled."""
+    """The servers of a replication group, by member in `current`. `has_log` means that AOF is enabled."""
 
     spec: ReplicationSpec
     has_log: bool = False
-    here: dict[Member, Server] = field(default_factory=dict[Member, Server])
+    current: dict[Member, Server] = field(default_factory=dict[Member, Server])
     numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
     promoted: int = 0
     now: int = 0
 
     def __post_init__(self) -> None:
         for member in self.spec.members:
-            self.fresh(member)
+            self.recreate(member)
 
     # --- External events ----------------------------------------------------------------------------------------------
 
-    def fresh(self, member: Member, role: Role = Role.PRIMARY) -> Server:
+    def recreate(self, member: Member, role: Role = Role.PRIMARY) -> Server:
         """Replace the server of `member` with an empty one."""
         number = next(self.numbers)
         server = Server(member, number, role, history=self._new_stream(), started_at=self.now)
-        self.here[member] = server
+        self.current[member] = server
         return server
 
     def remove(self, member: Member) -> None:
         """Remove the server of `member`, and break the links of its replicas."""
-        self.here.pop(member, None)
-        for other in self.here.values():
+        self.current.pop(member, None)
+        for other in self.current.values():
             if other.upstream == member:
                 self.cut_off(other)
 
@@ -93,43 +93,43 @@ class World:
 
     def save(self, member: Member) -> None:
         """Save an RDB snapshot."""
-        server = self.here[member]
-        server.disk = (server.log, server.history)
+        server = self.current[member]
+        server.disk = (server.writes, server.history)
 
     def restart(self, member: Member) -> None:
         """Restart a server from its disk. It always starts as a replica."""
-        old = self.here[member]
+        old = self.current[member]
         self.remove(member)
-        server = self.fresh(member, Role.REPLICA)
+        server = self.recreate(member, Role.REPLICA)
         server.announces, server.upstream = True, old.upstream
         if self.has_log:
-            server.log = old.log
+            server.writes = old.writes
         else:
-            server.log, server.history = old.disk[0], replace(old.disk[1], second_id="", second_end=0)
+            server.writes, server.history = old.disk[0], replace(old.disk[1], second_id="", second_end=0)
             server.disk = old.disk
-        if not server.log:
+        if not server.writes:
             server.history = self._new_stream()
 
     def write(self, member: Member) -> None:
         """Advance the clock by 60 s, then write to `member` if it is a primary."""
         self.now += 60
-        server = self.here[member]
+        server = self.current[member]
         if server.role is not Role.PRIMARY:
             return
-        server.log += (next(self.numbers),)
+        server.writes += (next(self.numbers),)
         if server.followed or server.history.offset:
             server.history = replace(server.history, offset=server.history.offset + WRITE_BYTES)
 
     def settle(self) -> None:
         """Bring links up and sync the replicas, repeating so that chained replicas catch up too."""
-        for _ in self.here:
+        for _ in self.current:
             for server in self.all:
                 self._sync(server)
 
     @property
     def all(self) -> list[Server]:
         """Return all existing servers."""
-        return list(self.here.values())
+        return list(self.current.values())
 
     @property
     def primaries(self) -> list[Server]:
@@ -148,7 +148,7 @@ class World:
         return Endpoint(member, pod, f"{pod}.headless.test.svc", f"10.0.0.{member.ordinal + 1}", PORT)
 
     def _observe(self, member: Member, for_s: float) -> Outcome:
-        server = self.here.get(member)
+        server = self.current.get(member)
         if server is None:
             return Absent(member, for_s)
         if server.silent:
@@ -159,7 +159,7 @@ class World:
             role=server.role,
             run_id=str(server.number),
             version="9.1.2",
-            keys=len(server.log),
+            keys=len(server.writes),
             history=server.history,
             upstream=self._upstream(server) if replica else None,
             link=ReplicaLink(server.linked, syncing=False, was_up=server.was_linked) if replica else None,
@@ -185,9 +185,9 @@ class World:
 
     # --- Steps --------------------------------------------------------------------------------------------------------
 
-    def take(self, step: Action) -> None:
+    def apply(self, step: Action) -> None:
         """Apply a step as a server would. Raises `Unsafe` if it violates an invariant."""
-        server = self.here[step.member]
+        server = self.current[step.member]
         match step:
             case plan.Announce():
                 server.announces = True
@@ -195,9 +195,9 @@ class World:
                 self._promote(server)
             case plan.Replicate(primary=primary, to=to) | plan.Demote(primary=primary, to=to):
                 _ensure(to == self.address(primary), "a member is told the name of another")
-                self._replicate(server, self.here[primary], told=isinstance(step, plan.Demote))
+                self._replicate(server, self.current[primary], told=isinstance(step, plan.Demote))
             case plan.Switchover(target=heir):
-                other = self.here[heir]
+                other = self.current[heir]
                 _ensure(server.role is Role.PRIMARY and other.linked and other.upstream == server.member, "in sync")
                 self._sync(other)
                 other.history = self._shifted(other.history)
@@ -214,26 +214,28 @@ class World:
         followed = {other.upstream for other in [*reachable, server] if other.linked}
         _ensure(not any(s.silent and s.member in followed for s in self.all), "nobody follows a primary that is alive")
         if not self.spec.accept_data_loss:
-            writes = set(server.log)
+            writes = set(server.writes)
             _ensure(
-                not any(set(other.log) > writes for other in reachable), "nobody who answers has all it has and more"
+                not any(set(other.writes) > writes for other in reachable), "nobody who answers has all it has and more"
             )
-            _ensure(bool(writes) or not any(other.log for other in reachable), "it isn't empty while others have data")
+            _ensure(
+                bool(writes) or not any(other.writes for other in reachable), "it isn't empty while others have data"
+            )
         server.role, server.upstream, server.linked = Role.PRIMARY, None, False
         server.history = self._shifted(server.history)
         self.promoted += 1
 
     def _replicate(self, server: Server, primary: Server, *, told: bool) -> None:
         _ensure(server is not primary, "nobody follows itself")
-        if server.role is Role.PRIMARY and server.log and not set(server.log) <= set(primary.log):
+        if server.role is Role.PRIMARY and server.writes and not set(server.writes) <= set(primary.writes):
             _ensure(told or self.spec.accept_data_loss, "what a primary has alone is dropped only after it was told")
         if primary.role is Role.REPLICA:
-            _ensure(set(server.log) <= set(primary.log), "only who has nothing of its own follows an heir")
+            _ensure(set(server.writes) <= set(primary.writes), "only who has nothing of its own follows an heir")
         self.cut_off(server)
         server.role, server.upstream = Role.REPLICA, primary.member
 
     def _sync(self, server: Server) -> None:
-        upstream = self.here.get(server.upstream) if server.upstream is not None else None
+        upstream = self.current.get(server.upstream) if server.upstream is not None else None
         if server.role is not Role.REPLICA or upstream is None or upstream is server:
             return
         if upstream.role is Role.REPLICA and not upstream.linked:
@@ -248,7 +250,7 @@ class World:
             second = (server.history.replication_id, server.history.offset)
         else:
             second = (server.history.second_id, server.history.second_end) if partial_sync else ("", 0)
-        server.log = upstream.log
+        server.writes = upstream.writes
         server.history = History(upstream.history.replication_id, upstream.history.offset, *second)
         server.linked = server.was_linked = True
 

@@ -10,7 +10,7 @@ from tests.unit.dataplane.sentinel.views import (
     actions,
     monitoring,
     remembering,
-    silent_sentinel,
+    unreachable_sentinel,
     with_server,
     without_server,
 )
@@ -59,7 +59,7 @@ def test_nobody_is_told_anew_while_most_are_silent() -> None:
     world = formed(spec_of(sentinels=5))
     view = monitoring(world.view(), 0, address=STRANGER)
     for ordinal in (2, 3, 4):
-        view = silent_sentinel(view, ordinal)
+        view = unreachable_sentinel(view, ordinal)
     what = plan(world.spec, view)
     assert isinstance(what, Steps)
     assert what.actions == ()
@@ -147,7 +147,7 @@ def test_a_stranger_that_all_monitor_is_dropped_and_then_the_primary_monitored()
         assert watch is not None
         watch.at, watch.epoch, watch.replicas = STRANGER, 3, {}
     assert [type(step) for step in actions(world)] == [steps.RemoveWrongPrimary] * 3
-    world.take(actions(world)[0])
+    world.apply(actions(world)[0])
     assert [type(step) for step in actions(world)] == [steps.RemoveWrongPrimary] * 2, (
         "not monitored while others would turn it round"
     )
@@ -166,6 +166,6 @@ def test_a_role_that_moved_is_followed_only_when_the_choice_is_sure() -> None:
     assert isinstance(what, Steps)
     assert {type(step) for step in what.actions} == {steps.SetPriority}, "they may forget at any moment"
     for step in actions(world):
-        world.take(step)
+        world.apply(step)
     world.settle()
     assert actions(world) == (steps.FollowPrimary(sentinel(0), NAME, member(2)),)

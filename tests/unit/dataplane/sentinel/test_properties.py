@@ -74,7 +74,7 @@ def test_any_part_of_any_plan_is_safe_and_the_goal_is_reached(world: World, data
         for step in what.actions:
             # A run that dies leaves any part undone; later ones are let through, so that there is an end.
             if round_ > 20 or data.draw(st.booleans()):
-                world.take(step)
+                world.apply(step)
         if round_ > 20 or data.draw(st.booleans()):
             world.settle()
     else:
@@ -107,7 +107,7 @@ def test_at_the_goal_there_is_nothing_to_do(world: World) -> None:
             break
         assert isinstance(what, Steps)
         for step in what.actions:
-            world.take(step)
+            world.apply(step)
         world.settle()
     world.settle()
     assert isinstance(plan(world.spec, world.view()), Done)

@@ -12,7 +12,7 @@ from tests.unit.dataplane.sentinel.views import (
     STRANGER,
     actions,
     monitoring,
-    silent_sentinel,
+    unreachable_sentinel,
     with_sentinel,
     with_server,
     without_server,
@@ -47,7 +47,7 @@ def test_one_sentinel_forgets_at_a_time() -> None:
     world = stale(formed(), 0, 2)
     (step,) = actions(world)
     assert step == steps.Reset(sentinel(0), NAME, ("Sentinel gone:26379", "replica lost:6379"))
-    world.take(step)
+    world.apply(step)
     assert actions(world) == (), "it has yet to find the others"
     world.settle()
     (step,) = actions(world)
@@ -55,7 +55,7 @@ def test_one_sentinel_forgets_at_a_time() -> None:
 
 
 UNWELL: list[tuple[str, Callable[[SentinelsView], SentinelsView]]] = [
-    ("a silent Sentinel", lambda v: silent_sentinel(v, 1)),
+    ("a silent Sentinel", lambda v: unreachable_sentinel(v, 1)),
     ("an absent server", lambda v: without_server(v, 2)),
     ("a primary that one calls down", lambda v: monitoring(v, 1, down=True)),
     ("a primary that most call down", lambda v: monitoring(v, 1, down=True, objectively_down=True)),
@@ -91,7 +91,7 @@ def test_who_is_gone_is_forgotten_also_where_they_are_too_many_for_a_quorum() ->
 def test_who_leaves_and_monitors_another_server_is_stopped_at_once() -> None:
     world = formed(spec_of(sentinels=5))
     world.spec = spec_of(sentinels=3, leaving=(sentinel(3), sentinel(4)))
-    what = plan(world.spec, silent_sentinel(monitoring(world.view(), 4, address=STRANGER), 1))
+    what = plan(world.spec, unreachable_sentinel(monitoring(world.view(), 4, address=STRANGER), 1))
     assert isinstance(what, Steps)
     assert what.actions == (steps.RemoveWrongPrimary(sentinel(4), NAME),)
 
@@ -117,7 +117,7 @@ def test_sentinels_that_leave_stop_first_and_are_forgotten_then() -> None:
     done: list[str] = []
     while isinstance(what := plan(world.spec, world.view()), Steps):
         for step in what.actions:
-            world.take(step)
+            world.apply(step)
             done.append(f"{type(step).__name__} {step.member}")
         world.settle()
     assert done == [

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.unit.dataplane.sentinel.views import SPEC, STRANGER, monitoring, silent_sentinel, with_sentinel
+from tests.unit.dataplane.sentinel.views import SPEC, STRANGER, monitoring, unreachable_sentinel, with_sentinel
 from tests.unit.dataplane.sentinel.world import address, formed, member
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, primary_reported_by
@@ -32,7 +32,7 @@ def test_those_who_monitor_nothing_decide_nothing() -> None:
 def test_a_few_who_monitor_nothing_are_not_all() -> None:
     view = formed().view()
     view = with_sentinel(view, 0, lambda told: told.__class__(told.endpoint, told.sentinel_id, told.version))
-    view = silent_sentinel(silent_sentinel(view, 1), 2)
+    view = unreachable_sentinel(unreachable_sentinel(view, 1), 2)
     assert primary_reported_by(SPEC, view.outcomes) == ReportedPrimary(authoritative=True, primary=None, uncertain=True)
 
 
@@ -44,7 +44,7 @@ def test_while_one_fails_over_the_word_is_open() -> None:
 
 
 def test_one_of_three_may_not_have_heard_of_a_newer_configuration() -> None:
-    view = silent_sentinel(silent_sentinel(formed().view(), 1), 2)
+    view = unreachable_sentinel(unreachable_sentinel(formed().view(), 1), 2)
     assert primary_reported_by(SPEC, view.outcomes) == ReportedPrimary(
         authoritative=True, primary=member(0), uncertain=True
     )
@@ -53,7 +53,7 @@ def test_one_of_three_may_not_have_heard_of_a_newer_configuration() -> None:
 def test_those_who_are_silent_may_decide_without_being_heard() -> None:
     view = formed().view()
     for ordinal in range(3):
-        view = silent_sentinel(view, ordinal)
+        view = unreachable_sentinel(view, ordinal)
     assert primary_reported_by(SPEC, view.outcomes) == ReportedPrimary(authoritative=True, primary=None, uncertain=True)
 
 

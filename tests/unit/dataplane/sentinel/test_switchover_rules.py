@@ -63,12 +63,12 @@ def test_a_handover_makes_its_choice_sure_before(version: str, kind: type[steps.
     assert first[0] == steps.SetPriority(member(1), 101), "the primary is no candidate"
     assert first[1:] == tuple(steps.SetInfoPeriod(sentinel(one), 1000) for one in range(3)), "they hear of it soon"
     for one in first:
-        world.take(one)
+        world.apply(one)
     assert actions(world) == (), "the Sentinels have yet to hear of it"
     world.settle()
     (step,) = actions(world)
     assert isinstance(step, kind)
-    world.take(step)
+    world.apply(step)
     world.settle()
     assert [s.describe() for s in actions(world)] == [
         "s0-1: set replica-priority 100",

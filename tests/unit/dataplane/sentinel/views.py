@@ -65,7 +65,7 @@ def without_server(view: SentinelsView, ordinal: int) -> SentinelsView:
     return SentinelsView(view.outcomes, {**view.servers, member(ordinal): Absent(member(ordinal))})
 
 
-def silent_sentinel(view: SentinelsView, ordinal: int) -> SentinelsView:
+def unreachable_sentinel(view: SentinelsView, ordinal: int) -> SentinelsView:
     """Return `view` with one Sentinel unreachable."""
     target = sentinel(ordinal)
     outcome = Unreachable(

@@ -111,7 +111,7 @@ class World:
                             self._switch(watch, peer.at)
                             watch.epoch = peer.epoch
 
-    def take(self, step: steps.Action) -> None:  # noqa: C901, PLR0912  (one case per step type)
+    def apply(self, step: steps.Action) -> None:  # noqa: C901, PLR0912  (one case per step type)
         """Apply a step, and assert that it is safe."""
         assert step.describe().startswith(f"{step.member}: ")
         primary_address = address(self.primary)
