@@ -217,7 +217,7 @@ def test_a_pod_that_lost_a_label_gets_it_back(scene: Scene) -> None:
     assert SlotAssignmentProvider().diff("valkey/sessions", outs, scene.props()).changes is True
     healed = SlotAssignmentProvider().update("valkey/sessions", outs, scene.props()).outs or {}
     assert healed["phase"] == "Ready"
-    assert "sessions-s1-1: has app.kubernetes.io/name=valkey again" in scene.status["done"]
+    assert "restored selector labels of Pod sessions-s1-1: app.kubernetes.io/name=valkey" in scene.status["done"]
 
 
 def test_a_preview_tells_what_the_slots_hold_that_will_move(scene: Scene, capsys: pytest.CaptureFixture[str]) -> None:

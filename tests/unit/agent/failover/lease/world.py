@@ -198,7 +198,7 @@ class Pod:
             wake=lambda: None,
             sleep=lambda _seconds: world.pass_time(TICK_S, frozen=self.member),
         )
-        self.watch.look_again(0)
+        self.watch.refresh(0)
 
     @property
     def awake(self) -> bool:
@@ -225,7 +225,7 @@ class Pod:
         if server is None or not server.alive:
             self._restart()
         if world.now - self.looked_at >= (POLL_TIMEOUT_S if self.watch.state.serving else TICK_S):
-            self.watch.look_again(0)
+            self.watch.refresh(0)
             self.looked_at = world.now
         self.busy = True
         try:
@@ -574,7 +574,7 @@ class World:
         if server.alive and server.frozen:
             server.frozen = False
             server.late_ticks = self.random.choice((0, 1, 3, 6))
-            self.pods[member].watch.look_again(0)
+            self.pods[member].watch.refresh(0)
             self.check()
 
     def freeze_agent(self, member: Member, seconds: float) -> None:
