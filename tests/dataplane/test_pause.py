@@ -13,8 +13,8 @@ from tests.dataplane import scenes
 from tests.dataplane.killing import Killer
 from tests.dataplane.test_scale import fill
 from tests.dataplane.writer import Writer
-from tests.integration.operations.test_pause import prepare, scale, takes_writes, told_agents
-from tests.integration.providers.test_slots import REPLICAS, SHARDS, Scene, running
+from tests.integration.operations.test_pause import run_preflight, scale, stored_desired_state, takes_writes
+from tests.integration.providers.test_slots import REPLICAS, SHARDS, ClusterEnv, running
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
 from valkeyctl.operations import pause, update
@@ -31,13 +31,13 @@ WRITES = {
 class Stack:
     """A persistent instance and its outputs in the Pulumi state. A killed `pulumi up` leaves the outputs unchanged."""
 
-    scene: Scene
+    scene: ClusterEnv
     killer: Killer
     outs: dict[str, Any]
 
     def up(self, *, paused: bool) -> None:
         """Simulate `pulumi up` in dependency order: `Preflight`, StatefulSets that change size, `SlotAssignment`."""
-        prepare(self.scene, paused=paused)
+        run_preflight(self.scene, paused=paused)
         for shard in range(SHARDS):
             if (Member(shard, 0) in self.scene.fleet.directory()) == paused:
                 scale(self.scene, 0 if paused else 1 + REPLICAS, shard)
@@ -48,8 +48,8 @@ class Stack:
     def assert_is(self, *, paused: bool) -> None:
         """Assert that the Pulumi outputs, the agents' desired state and client writes all match `paused`."""
         assert self.outs["phase"] == self.scene.status["phase"] == ("Paused" if paused else "Ready")
-        assert told_agents(self.scene).paused is paused
-        assert not prepare(self.scene, paused=paused), "another `up` has nothing to do"
+        assert stored_desired_state(self.scene).paused is paused
+        assert not run_preflight(self.scene, paused=paused), "another `up` has nothing to do"
         if not paused:
             assert all(takes_writes(self.scene, self.scene.primary(self.outs, shard)) for shard in range(SHARDS))
 

@@ -11,7 +11,7 @@ from tests.dataplane import scenes
 from tests.dataplane.killing import Killer
 from tests.dataplane.test_scale import fill
 from tests.dataplane.writer import Writer
-from tests.integration.operations.test_rollout import Stage, prepared, stages
+from tests.integration.operations.test_rollout import RolloutEnv, preflight_inputs, rollout_envs
 from tests.integration.operations.test_upgrade_and_scale import NEW, declare_newer, lines
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.steps import CompletedStep
@@ -21,9 +21,9 @@ from valkeyctl.providers.preflight import PreflightProvider
 SHARDS, MOST_KILLS = 3, 100
 
 
-def may_be_taken_back(stage: Stage, *, volumes: bool) -> bool:
+def may_be_taken_back(stage: RolloutEnv, *, volumes: bool) -> bool:
     """Return whether the preflight check allows a downgrade to 8.1."""
-    olds, news = (prepared(stage, version=version, persistent=volumes) for version in ("9.1.2", "8.1.8"))
+    olds, news = (preflight_inputs(stage, version=version, persistent=volumes) for version in ("9.1.2", "8.1.8"))
     return PreflightProvider().check(olds, news).failures == []
 
 
@@ -39,7 +39,7 @@ def test_an_upgrade_that_is_killed_after_each_step_is_finished_and_loses_nothing
         if steps:
             killer.step(steps[0].message)
 
-    for stage in stages(fake, SHARDS, 1, "8.1", volumes=volumes):
+    for stage in rollout_envs(fake, SHARDS, 1, "8.1", volumes=volumes):
         keys, layout = fill(stage.fleet), stage.outs["layout"]
         monkeypatch.setattr(ProgressReporter, "record_steps", keep_as_a_step)
         declare_newer(stage, SHARDS)

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from tests.integration.providers.replication_stage import FIRST, PASSWORD, SECOND, SLICES, THIRD, Stage, staged
-from tests.integration.providers.test_failover_sentinel import Sentinels, sentinel, watched
+from tests.integration.providers.replication_env import FIRST, PASSWORD, SECOND, SLICES, THIRD, GroupEnv, group_env
+from tests.integration.providers.test_failover_sentinel import Sentinels, monitored_by_sentinels, sentinel
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, Object, waiting
 from valkeyctl.cli.collect import Overview, find_instances, overview
@@ -18,24 +18,24 @@ from valkeyctl.kube.client import connect
 
 
 @pytest.fixture
-def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
-    with staged(fake, monkeypatch, 2) as made:
+def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[GroupEnv]:
+    with group_env(fake, monkeypatch, 2) as made:
         yield made
 
 
 @pytest.fixture
-def sentinels(fake: FakeApi, stage: Stage, tmp_path: Path) -> Iterator[Sentinels]:
-    with watched(fake, stage, tmp_path) as made:
+def sentinels(fake: FakeApi, stage: GroupEnv, tmp_path: Path) -> Iterator[Sentinels]:
+    with monitored_by_sentinels(fake, stage, tmp_path) as made:
         yield made
 
 
-def seen(stage: Stage) -> Overview:
+def seen(stage: GroupEnv) -> Overview:
     api = connect(stage.fake.kubeconfig, None)
     (found,) = find_instances(api, "valkey", "sessions")
     return overview(api, found, "direct")
 
 
-def shown(stage: Stage, tmp_path: Path) -> str:
+def shown(stage: GroupEnv, tmp_path: Path) -> str:
     file = tmp_path / "kubeconfig"
     file.write_text(stage.fake.kubeconfig)
     return (
@@ -44,7 +44,7 @@ def shown(stage: Stage, tmp_path: Path) -> str:
 
 
 @pytest.mark.core
-def test_a_dataset_is_asked_and_shown(stage: Stage, tmp_path: Path) -> None:
+def test_a_dataset_is_asked_and_shown(stage: GroupEnv, tmp_path: Path) -> None:
     stage.create()
     told = seen(stage)
     assert (told.phase, told.architecture, told.problem, told.failure) == ("Ready", "replica", "", "")
@@ -62,7 +62,7 @@ def test_a_dataset_is_asked_and_shown(stage: Stage, tmp_path: Path) -> None:
     assert PASSWORD not in printed
 
 
-def test_what_is_wrong_is_told_with_what_to_do(stage: Stage) -> None:
+def test_what_is_wrong_is_told_with_what_to_do(stage: GroupEnv) -> None:
     stage.create()
     stage.dataset.ask(THIRD, "REPLICAOF", "NO", "ONE")
     stage.dataset.kill(SECOND)
@@ -77,7 +77,7 @@ def test_what_is_wrong_is_told_with_what_to_do(stage: Stage) -> None:
 
 
 @pytest.mark.core
-def test_sentinels_are_shown_with_whom_they_watch(stage: Stage, sentinels: Sentinels, tmp_path: Path) -> None:
+def test_sentinels_are_shown_with_whom_they_watch(stage: GroupEnv, sentinels: Sentinels, tmp_path: Path) -> None:
     stage.create()
     sentinels.servers[2].kill()
     told = seen(stage)
@@ -114,7 +114,7 @@ def break_pods(fake: FakeApi) -> None:
 
 
 def test_the_pods_of_sentinels_are_told_of_as_those_of_servers(
-    stage: Stage, sentinels: Sentinels, tmp_path: Path
+    stage: GroupEnv, sentinels: Sentinels, tmp_path: Path
 ) -> None:
     stage.create()
     break_pods(stage.fake)
@@ -140,7 +140,7 @@ def test_the_pods_of_sentinels_are_told_of_as_those_of_servers(
 
 
 def test_sentinels_of_a_former_template_are_told_where_this_instance_replaces_them(
-    stage: Stage, sentinels: Sentinels
+    stage: GroupEnv, sentinels: Sentinels
 ) -> None:
     stage.create()
     stage.fake.objects[f"{SETS}/sessions-sentinel"]["status"]["updateRevision"] = "r2"
@@ -153,7 +153,7 @@ def test_sentinels_of_a_former_template_are_told_where_this_instance_replaces_th
     assert condition(seen(stage), "PodsOutdated") == ("AllCurrent", "")
 
 
-def test_a_sentinel_that_has_no_pod_is_told_with_the_reason(stage: Stage, sentinels: Sentinels) -> None:
+def test_a_sentinel_that_has_no_pod_is_told_with_the_reason(stage: GroupEnv, sentinels: Sentinels) -> None:
     stage.create()
     sentinels.declare(2)
     told = seen(stage)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.dataplane.test_weigh import fill
-from tests.integration.operations.test_rollout import STATUS, Stage, stages
+from tests.integration.operations.test_rollout import STATUS, RolloutEnv, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster import capacity
 from valkeyctl.dataplane.errors import BlockedError
@@ -29,9 +29,9 @@ MOST_TO_ONE = {"0": "0-16000", "1": "16001-16200", "2": "16201-16383"}
 
 
 @pytest.fixture
-def stage(fake: FakeApi) -> Iterator[Stage]:
+def env(fake: FakeApi) -> Iterator[RolloutEnv]:
     """Three shards, each with more than half of its `maxmemory` in use."""
-    for one in stages(fake, 3, 1):
+    for one in rollout_envs(fake, 3, 1):
         for shard, slots in enumerate(one.fleet.spec.layout):
             fill(one.fleet, shard, slots, 500)
         for member in one.fleet.spec.members:
@@ -41,47 +41,47 @@ def stage(fake: FakeApi) -> Iterator[Stage]:
 
 
 def test_it_is_told_by_the_preview_refused_by_up_and_can_be_taken_back(
-    stage: Stage, capsys: pytest.CaptureFixture[str]
+    env: RolloutEnv, capsys: pytest.CaptureFixture[str]
 ) -> None:
     little = {"live": {"maxmemory": LITTLE}}
-    before = stage.outs
+    before = env.outs
     capsys.readouterr()
-    news = stage.inputs(slots=MOST_TO_ONE, settings=little)
-    assert SlotAssignmentProvider().diff("id", stage.outs, news).changes
+    news = env.inputs(slots=MOST_TO_ONE, settings=little)
+    assert SlotAssignmentProvider().diff("id", env.outs, news).changes
     why = r"shard 0 would need about 2\d of 18 MB of `maxmemory`, and `noeviction` would reject writes"
     assert re.search(f"will not migrate any slots: .*{why}", capsys.readouterr().err)
-    told = stage.fake.objects[DECLARED]
+    told = env.fake.objects[DECLARED]
     with pytest.raises(UpdateFailedError, match=why):
-        stage.update(slots=MOST_TO_ONE, settings=little)
-    assert stage.fake.objects[DECLARED] == told, "the agents keep the instance as it was"
-    status = read_status(connect(stage.fake.kubeconfig, None), "valkey", "sessions")
+        env.update(slots=MOST_TO_ONE, settings=little)
+    assert env.fake.objects[DECLARED] == told, "the agents keep the instance as it was"
+    status = read_status(connect(env.fake.kubeconfig, None), "valkey", "sessions")
     assert status is not None
     assert status.desired is not None
     assert describe_layout(status.desired.layout) == before["layout"], "and so does who is asked later what it is"
-    assert stage.update(settings=little)["layout"] == before["layout"]
-    assert not any("migrate" in line for line in stage.done())
+    assert env.update(settings=little)["layout"] == before["layout"]
+    assert not any("migrate" in line for line in env.applied_steps())
 
 
 @pytest.mark.core
-def test_fewer_shards_are_refused_before_anything_is_written(stage: Stage) -> None:
+def test_fewer_shards_are_refused_before_anything_is_written(env: RolloutEnv) -> None:
     """Pulumi had narrowed by then what the agents may touch: a shard that stayed had nobody to heal it."""
-    objects = dict(stage.fake.objects)
-    olds = {**stage.inputs(), "objects": [], "settings": {"maxmemory": LITTLE}}
+    objects = dict(env.fake.objects)
+    olds = {**env.inputs(), "objects": [], "settings": {"maxmemory": LITTLE}}
     with pytest.raises(BlockedError, match=r"no shard was removed: the slots do not fit .* shard 0 would need"):
         PreflightProvider().update("id", olds, {**olds, "shards": 1.0})
-    assert stage.fake.objects == objects
+    assert env.fake.objects == objects
     PreflightProvider().update("id", olds, {**olds, "shards": 1.0, "settings": {"maxmemory": MUCH}})
     # Back to as many as there were before an `up` that didn't get there, they may always go.
-    stage.fake.objects[STATUS]["data"]["shards"] = "1"
+    env.fake.objects[STATUS]["data"]["shards"] = "1"
     PreflightProvider().update("id", olds, {**olds, "shards": 1.0})
     # A recreated status does not record the previous shard count.
-    del stage.fake.objects[STATUS]["data"]["shards"]
+    del env.fake.objects[STATUS]["data"]["shards"]
     PreflightProvider().update("id", olds, {**olds, "shards": 1.0})
 
 
 @pytest.mark.parametrize(("slots", "pods_first"), [(MOST_TO_ONE, True), (FEW_TO_ONE, False)])
 def test_slots_that_need_the_memory_of_new_pods_wait_for_these_and_others_make_room_first(
-    stage: Stage,
+    env: RolloutEnv,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
     slots: dict[str, str],
@@ -90,22 +90,22 @@ def test_slots_that_need_the_memory_of_new_pods_wait_for_these_and_others_make_r
 ) -> None:
     # Who has the memory already waits for nobody to get more: that comes with the new Pods.
     monkeypatch.setattr(capacity, "SETTINGS_TIMEOUT_S", float("inf"))
-    stage.sets.declare("r2")
-    stage.fleet.options = {"maxmemory": MUCH}
+    env.sets.declare("r2")
+    env.fleet.options = {"maxmemory": MUCH}
     more = {"workload_revision": "r2", "slots": slots, "settings": {"live": {"maxmemory": MUCH}}}
     capsys.readouterr()
-    SlotAssignmentProvider().diff("id", stage.outs, stage.inputs(**more))
+    SlotAssignmentProvider().diff("id", env.outs, env.inputs(**more))
     assert "would need" not in capsys.readouterr().err
-    outs = stage.update(**more)
+    outs = env.update(**more)
     assert outs["phase"] == "Ready"
     assert outs["layout"] == {f"s{shard}": own for shard, own in slots.items()}
-    done = stage.done()
+    done = env.applied_steps()
     moved = [number for number, line in enumerate(done) if "slots" in line and " to s0" in line]
     replaced = [number for number, line in enumerate(done) if "replaced Pod" in line]
     assert len(replaced) == 6
     assert moved
     assert max(replaced) < min(moved) if pods_first else max(moved) < min(replaced)
-    assert sum(int(str(stage.fleet.ask(Member(shard, 1), "DBSIZE"))) for shard in range(3)) == 1500
+    assert sum(int(str(env.fleet.ask(Member(shard, 1), "DBSIZE"))) for shard in range(3)) == 1500
 
 
 @pytest.mark.core

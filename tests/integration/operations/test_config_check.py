@@ -31,7 +31,7 @@ DECLARED = {"hz": "10", "maxmemory-policy": "noeviction", "notify-keyspace-event
 EVENTS = "/api/v1/namespaces/valkey/events"
 
 
-class Scene:
+class UpdateEnv:
     """Two servers and the session of an `up`."""
 
     def __init__(self, fake: FakeApi, fleet: Fleet) -> None:
@@ -84,40 +84,40 @@ def fleet() -> Iterator[Fleet]:
 
 
 @pytest.fixture
-def scene(fake: FakeApi, fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
+def env(fake: FakeApi, fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> Iterator[UpdateEnv]:
     monkeypatch.setattr(config_check, "VERIFY_TIMEOUT_S", 1.0)
-    made = Scene(fake, fleet)
+    made = UpdateEnv(fake, fleet)
     yield made
     for member in SPEC.members:
         made.tell(member, hz="10", **{"maxmemory-policy": "noeviction"})
 
 
-def test_members_that_have_them_are_not_waited_for(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_members_that_have_them_are_not_waited_for(env: UpdateEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config_check, "VERIFY_TIMEOUT_S", LONG_WAIT_S)
     before = time.monotonic()
-    assert scene.check() == []
-    assert scene.lines == []
+    assert env.check() == []
+    assert env.lines == []
     assert time.monotonic() - before < TIMEOUT_S
 
 
-def test_an_agent_that_is_about_to_apply_them_is_waited_for(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_agent_that_is_about_to_apply_them_is_waited_for(env: UpdateEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config_check, "VERIFY_TIMEOUT_S", 20.0)
-    scene.tell(SECOND, hz="50")
-    threading.Timer(0.5, lambda: scene.tell(SECOND, hz="10")).start()
-    assert scene.check() == []
-    assert "hz on s0-1 is '50', expected '10'" in scene.lines[0]
+    env.tell(SECOND, hz="50")
+    threading.Timer(0.5, lambda: env.tell(SECOND, hz="10")).start()
+    assert env.check() == []
+    assert "hz on s0-1 is '50', expected '10'" in env.lines[0]
 
 
-def test_one_that_stays_different_is_named_with_the_servers_words(scene: Scene) -> None:
-    scene.tell(SECOND, **{"maxmemory-policy": "allkeys-lru"})
+def test_one_that_stays_different_is_named_with_the_servers_words(env: UpdateEnv) -> None:
+    env.tell(SECOND, **{"maxmemory-policy": "allkeys-lru"})
     for number, (name, text) in enumerate(
         (("sessions-s0-1", "said before"), ("sessions-s0-1", "argument must be one of"), ("other-s0-1", "no concern"))
     ):
         about = {"kind": "Pod", "name": name, "namespace": "valkey"}
         body = {"reason": "ConfigRejected", "message": text, "involvedObject": about}
-        scene.fake.put(f"{EVENTS}/e{number}", {**body, "lastTimestamp": f"2026-01-01T00:00:0{number}Z"})
+        env.fake.put(f"{EVENTS}/e{number}", {**body, "lastTimestamp": f"2026-01-01T00:00:0{number}Z"})
     with pytest.raises(ConfigMismatchError) as raised:
-        scene.check()
+        env.check()
     told = str(raised.value)
     assert "maxmemory-policy on s0-1 is 'allkeys-lru', expected 'noeviction'" in told
     assert "argument must be one of" in told
@@ -126,32 +126,32 @@ def test_one_that_stays_different_is_named_with_the_servers_words(scene: Scene) 
     assert "no concern" not in told
 
 
-def test_without_a_word_of_an_agent_its_log_is_pointed_to(scene: Scene) -> None:
-    scene.tell(FIRST, hz="99")
+def test_without_a_word_of_an_agent_its_log_is_pointed_to(env: UpdateEnv) -> None:
+    env.tell(FIRST, hz="99")
     with pytest.raises(ConfigMismatchError, match="-c agent"):
-        scene.check()
+        env.check()
 
 
-def test_a_setting_that_the_server_does_not_have_differs(scene: Scene) -> None:
-    declaration = replace(scene.session.desired, settings={"live": {**DECLARED, "new-thing": "1"}})
-    scene.session = replace(scene.session, desired=declaration)
+def test_a_setting_that_the_server_does_not_have_differs(env: UpdateEnv) -> None:
+    declaration = replace(env.session.desired, settings={"live": {**DECLARED, "new-thing": "1"}})
+    env.session = replace(env.session, desired=declaration)
     with pytest.raises(ConfigMismatchError, match="new-thing on s0-0 is not reported"):
-        scene.check()
+        env.check()
 
 
-def test_a_pod_of_the_former_template_is_only_warned_of(scene: Scene) -> None:
-    scene.tell(SECOND, hz="50")
-    scene.outdate(SECOND)
-    (warning,) = scene.check()
+def test_a_pod_of_the_former_template_is_only_warned_of(env: UpdateEnv) -> None:
+    env.tell(SECOND, hz="50")
+    env.outdate(SECOND)
+    (warning,) = env.check()
     assert "hz on s0-1 is '50'" in warning
     assert "replaced" in warning
-    scene.tell(FIRST, hz="50")
+    env.tell(FIRST, hz="50")
     with pytest.raises(ConfigMismatchError) as raised:
-        scene.check()
+        env.check()
     assert "s0-1" not in str(raised.value)
 
 
-def test_what_is_declared_by_nobody_is_not_asked(scene: Scene) -> None:
-    scene.session = replace(scene.session, desired=replace(scene.session.desired, settings={"live": {}}))
-    scene.fake.close()
-    assert scene.check() == []
+def test_what_is_declared_by_nobody_is_not_asked(env: UpdateEnv) -> None:
+    env.session = replace(env.session, desired=replace(env.session.desired, settings={"live": {}}))
+    env.fake.close()
+    assert env.check() == []

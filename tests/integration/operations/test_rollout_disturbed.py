@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.dataplane import scenes
-from tests.integration.operations.test_rollout import Stage, prepared, stages
+from tests.integration.operations.test_rollout import RolloutEnv, preflight_inputs, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
@@ -22,44 +22,44 @@ REFUSAL = "The disruption budget sessions needs 5 healthy pods and has 5 current
 
 
 @pytest.fixture
-def stage(fake: FakeApi) -> Iterator[Stage]:
-    yield from stages(fake, 3, 1)
+def env(fake: FakeApi) -> Iterator[RolloutEnv]:
+    yield from rollout_envs(fake, 3, 1)
 
 
 @pytest.fixture
-def wide(fake: FakeApi) -> Iterator[Stage]:
-    yield from stages(fake, 3, 2)
+def wide(fake: FakeApi) -> Iterator[RolloutEnv]:
+    yield from rollout_envs(fake, 3, 2)
 
 
-def come_back_empty(stage: Stage, *members: Member) -> None:
+def come_back_empty(env: RolloutEnv, *members: Member) -> None:
     """Somebody deletes these Pods, which have no volumes; returns when all are there again."""
-    before = len(stage.sets.made)
+    before = len(env.sets.made)
     for member in members:
-        stage.fake.remove(f"{PODS}/sessions-{member}")
-    while not set(members) <= {*stage.sets.made[before:]}:
+        env.fake.remove(f"{PODS}/sessions-{member}")
+    while not set(members) <= {*env.sets.made[before:]}:
         time.sleep(0.02)
 
 
-def test_the_last_copy_is_not_evicted_where_the_primary_is_lost_while_a_budget_refuses(stage: Stage) -> None:
-    written = scenes.write(stage.fleet, Member(1, 0), stage.fleet.spec.layout[1])
+def test_the_last_copy_is_not_evicted_where_the_primary_is_lost_while_a_budget_refuses(env: RolloutEnv) -> None:
+    written = scenes.write(env.fleet, Member(1, 0), env.fleet.spec.layout[1])
     lost: list[str] = []
 
     def budget(path: str) -> str:
         if lost or not path.endswith("s1-1"):
             return ""
         lost.append(path)
-        stage.fleet.servers[Member(1, 0)].kill()  # Its node is gone, and the Pod still counts as Ready.
+        env.fleet.servers[Member(1, 0)].kill()  # Its node is gone, and the Pod still counts as Ready.
         return REFUSAL
 
-    stage.fake.budget = budget
-    stage.sets.declare("r2")
-    assert stage.update(workload_revision="r2")["phase"] == "Ready"
+    env.fake.budget = budget
+    env.sets.declare("r2")
+    assert env.update(workload_revision="r2")["phase"] == "Ready"
     assert lost
-    assert scenes.read(stage.fleet, list(written)) == written
+    assert scenes.read(env.fleet, list(written)) == written
 
 
 def test_who_came_back_empty_is_attached_while_a_budget_waits_for_it(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+    env: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(rollout, "EVICTION_TIMEOUT_S", 15.0)
     empty, lost, healed = Member(2, 1), list[str](), list[str]()
@@ -67,40 +67,40 @@ def test_who_came_back_empty_is_attached_while_a_budget_waits_for_it(
     def budget(path: str) -> str:
         if not lost:
             lost.append(path)
-            stage.fake.remove(f"{PODS}/sessions-{empty}")
-        elif healed or (empty in stage.sets.made and "known_nodes:6" in str(stage.fleet.ask(empty, "CLUSTER", "INFO"))):
+            env.fake.remove(f"{PODS}/sessions-{empty}")
+        elif healed or (empty in env.sets.made and "known_nodes:6" in str(env.fleet.ask(empty, "CLUSTER", "INFO"))):
             healed.append(path)
             return ""
         return REFUSAL
 
-    stage.fake.budget = budget
-    stage.sets.declare("r2")
-    assert stage.update(workload_revision="r2")["phase"] == "Ready"
+    env.fake.budget = budget
+    env.sets.declare("r2")
+    assert env.update(workload_revision="r2")["phase"] == "Ready"
 
 
-def test_who_comes_back_empty_while_a_role_moves_is_healed(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_who_comes_back_empty_while_a_role_moves_is_healed(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rollout, "SWITCHOVER_TIMEOUT_S", 15.0)
     lost: list[Member] = []
 
     def planned(spec: Spec, view: View) -> ClusterPlan:
         if not lost:
             lost.append(Member(2, 1))
-            come_back_empty(stage, *lost)
+            come_back_empty(env, *lost)
         return plan_roles(spec, view)
 
     monkeypatch.setattr(rollout, "plan_roles", planned)
-    stage.sets.declare("r2")
-    assert stage.update(workload_revision="r2")["phase"] == "Ready"
+    env.sets.declare("r2")
+    assert env.update(workload_revision="r2")["phase"] == "Ready"
     assert lost
 
 
 def test_members_that_stay_and_came_back_empty_are_healed_before_others_go(
-    wide: Stage, monkeypatch: pytest.MonkeyPatch
+    wide: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 20.0)
     wide.update(primary_ordinals={"1": 2.0})
     written = scenes.write(wide.fleet, Member(1, 2), wide.fleet.spec.layout[1])
     come_back_empty(wide, Member(1, 0), Member(1, 1))
-    PreflightProvider().update("id", prepared(wide, replicas=2.0), prepared(wide, replicas=1.0))
+    PreflightProvider().update("id", preflight_inputs(wide, replicas=2.0), preflight_inputs(wide, replicas=1.0))
     assert "role:slave" in str(wide.fleet.ask(Member(1, 2), "INFO", "replication"))
     assert scenes.read(wide.fleet, list(written)) == written

@@ -9,7 +9,7 @@ import pytest
 
 from tests.dataplane import scenes
 from tests.dataplane.writer import Writer
-from tests.integration.operations.test_rollout import GOOD, STATUS, Stage, prepared, stages
+from tests.integration.operations.test_rollout import GOOD, STATUS, RolloutEnv, preflight_inputs, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
@@ -25,47 +25,47 @@ NEW = "r2"
 
 
 @pytest.fixture
-def older(fake: FakeApi) -> Iterator[Stage]:
+def older(fake: FakeApi) -> Iterator[RolloutEnv]:
     """Two shards of Valkey 8.1."""
-    yield from stages(fake, 2, 1, "8.1")
+    yield from rollout_envs(fake, 2, 1, "8.1")
 
 
-def declare_newer(stage: Stage, shards: int) -> Spec:
+def declare_newer(env: RolloutEnv, shards: int) -> Spec:
     """What Pulumi writes before the topology's turn: templates of 9.1, by which new shards start."""
-    fleet = stage.fleet
+    fleet = env.fleet
     fleet.line = "9.1"
     spec = Spec("sessions", shards, 1, planned_layout(shards, fleet.spec.layout), formed=True)
     new = [member for member in spec.members if member not in fleet.servers]
     if new:
         fleet.start(*new)
     for member in new:
-        stage.sets.publish(member, NEW)
+        env.sets.publish(member, NEW)
     fleet.spec = spec
-    stage.sets.declare(NEW)
+    env.sets.declare(NEW)
     return spec
 
 
-def lines(stage: Stage) -> set[str]:
+def lines(env: RolloutEnv) -> set[str]:
     """The lines that the declared members run."""
-    view = scenes.look(stage.fleet)
-    return {view.nodes[member].version[:4] for member in stage.fleet.spec.members}
+    view = scenes.look(env.fleet)
+    return {view.nodes[member].version[:4] for member in env.fleet.spec.members}
 
 
 @pytest.mark.core
-def test_all_are_upgraded_before_a_new_shard_takes_slots(older: Stage) -> None:
+def test_all_are_upgraded_before_a_new_shard_takes_slots(older: RolloutEnv) -> None:
     declare_newer(older, 3)
     with Writer(older.fleet) as writer:
         outs = older.update(workload_revision=NEW, version="9.1.2")
     assert outs["phase"] == "Ready"
     assert lines(older) == {"9.1."}
     assert writer.lost() == []
-    done = older.done()
+    done = older.applied_steps()
     last_replaced = max(i for i, line in enumerate(done) if "replaced Pod" in line)
     first_moved = min(i for i, line in enumerate(done) if "migrate slots" in line)
     assert last_replaced < first_moved, done
 
 
-def test_a_preview_lists_pods_before_slots_where_up_does(older: Stage, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_preview_lists_pods_before_slots_where_up_does(older: RolloutEnv, capsys: pytest.CaptureFixture[str]) -> None:
     for version, first in (("9.1.2", "replace Pods"), ("8.1.8", "scale out ")):
         capsys.readouterr()
         SlotAssignmentProvider().diff(
@@ -77,21 +77,21 @@ def test_a_preview_lists_pods_before_slots_where_up_does(older: Stage, capsys: p
         assert sum("replace Pods" in line for line in told) == 2, told
 
 
-def moved_first(stage: Stage) -> dict[str, str]:
+def moved_first(env: RolloutEnv) -> dict[str, str]:
     """The state that an `up` of an earlier revision left when it was killed: the new shard has slots, and nobody else
     is upgraded. Returns keys, some of which it has.
     """
-    before = stage.fleet.spec.layout
-    spec = declare_newer(stage, 3)
-    keys = scenes.write(stage.fleet, Member(0, 0), spec.layout[2] & before[0])
+    before = env.fleet.spec.layout
+    spec = declare_newer(env, 3)
+    keys = scenes.write(env.fleet, Member(0, 0), spec.layout[2] & before[0])
 
     def until_it_has_some(spec: Spec, view: View) -> ClusterPlan:
         return Done() if view.nodes[Member(2, 0)].slots else plan(spec, view)
 
     reconcile_cluster(
         spec,
-        stage.fleet.directory,
-        stage.fleet.dialer,
+        env.fleet.directory,
+        env.fleet.dialer,
         deadline_s=scenes.DEADLINE_S,
         progress=scenes.Told(),
         check_interrupted=lambda: None,
@@ -101,7 +101,7 @@ def moved_first(stage: Stage) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("shards", [2, 3], ids=["reverted", "resumed"])
-def test_a_newer_shard_that_has_slots_keeps_nobody_from_being_upgraded(older: Stage, shards: int) -> None:
+def test_a_newer_shard_that_has_slots_keeps_nobody_from_being_upgraded(older: RolloutEnv, shards: int) -> None:
     keys = moved_first(older)
     older.fleet.spec = Spec("sessions", shards, 1, planned_layout(shards), formed=True)
     outs = older.update(workload_revision=NEW, version="9.1.2")
@@ -111,10 +111,10 @@ def test_a_newer_shard_that_has_slots_keeps_nobody_from_being_upgraded(older: St
     assert scenes.read(older.fleet, list(keys)) == keys
 
 
-def test_all_of_it_can_be_taken_back_until_somebody_else_is_upgraded(older: Stage) -> None:
+def test_all_of_it_can_be_taken_back_until_somebody_else_is_upgraded(older: RolloutEnv) -> None:
     scenes.run(older.fleet, replace(declare_newer(older, 3), keep_slots=True))
     older.fake.objects[STATUS]["data"]["serverVersion"] = "8.1.8, 9.1.2"
-    wanted = prepared(older, version="8.1.8", shards=2.0)
+    wanted = preflight_inputs(older, version="8.1.8", shards=2.0)
     assert PreflightProvider().check({}, wanted).failures == []
     refused = PreflightProvider().check({}, {**wanted, "shards": 3.0}).failures
     assert 'Set `version: "9.1"`' in refused[0].reason
@@ -124,7 +124,7 @@ def test_all_of_it_can_be_taken_back_until_somebody_else_is_upgraded(older: Stag
     assert lines(older) == {"8.1."}
 
 
-def test_where_the_older_version_is_declared_the_way_out_is_named(older: Stage) -> None:
+def test_where_the_older_version_is_declared_the_way_out_is_named(older: RolloutEnv) -> None:
     moved_first(older)
     older.fleet.spec = Spec("sessions", 2, 1, planned_layout(2), formed=True)
     older.sets.declare(GOOD)

@@ -17,8 +17,8 @@ import pytest
 from tests.dataplane.datasets import Writer
 from tests.dataplane.sentinels import HURRY, OPERATOR, SENTINEL_PORT, SentinelServer, fixed_id
 from tests.dataplane.servers import PORT, READY_S, new_address
-from tests.integration.operations.test_group_pause_and_scale_in import declared as prepared
-from tests.integration.providers.replication_stage import FIRST, SECOND, STATUS, THIRD, Stage, staged
+from tests.integration.operations.test_group_pause_and_scale_in import preflight_inputs
+from tests.integration.providers.replication_env import FIRST, SECOND, STATUS, THIRD, GroupEnv, group_env
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS
 from valkeyctl.dataplane.errors import DeadlineExceededError
@@ -138,38 +138,38 @@ def keep_passwords(fake: FakeApi, operator: str) -> None:
 
 
 @contextmanager
-def watched(fake: FakeApi, stage: Stage, root: Path, line: str = "9.1") -> Iterator[Sentinels]:
+def monitored_by_sentinels(fake: FakeApi, env: GroupEnv, root: Path, line: str = "9.1") -> Iterator[Sentinels]:
     keep_passwords(fake, str(OPERATOR.password))
     sentinels = Sentinels(fake, root, line)
     try:
         sentinels.declare(3)
-        stage.more |= {"architecture": "failover", "sentinel": sentinel()}
+        env.more |= {"architecture": "failover", "sentinel": sentinel()}
         yield sentinels
     finally:
         sentinels.close()
 
 
 @pytest.fixture
-def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
-    with staged(fake, monkeypatch, 2) as made:
+def env(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[GroupEnv]:
+    with group_env(fake, monkeypatch, 2) as made:
         yield made
 
 
 @pytest.fixture
-def sentinels(fake: FakeApi, stage: Stage, tmp_path: Path) -> Iterator[Sentinels]:
-    with watched(fake, stage, tmp_path) as made:
+def sentinels(fake: FakeApi, env: GroupEnv, tmp_path: Path) -> Iterator[Sentinels]:
+    with monitored_by_sentinels(fake, env, tmp_path) as made:
         yield made
 
 
-def host(stage: Stage, member: Member) -> str:
-    return stage.dataset.servers[member].host
+def host(env: GroupEnv, member: Member) -> str:
+    return env.dataset.servers[member].host
 
 
-def test_servers_are_formed_and_all_sentinels_monitor_them(stage: Stage, sentinels: Sentinels) -> None:
-    outs = stage.create()
+def test_servers_are_formed_and_all_sentinels_monitor_them(env: GroupEnv, sentinels: Sentinels) -> None:
+    outs = env.create()
     assert outs["phase"] == "Ready"
     assert outs["primary"] == "sessions-s0-0"
-    assert sentinels.named() == {host(stage, FIRST)}
+    assert sentinels.named() == {host(env, FIRST)}
     assert outs["endpoints"]["primaryName"] == NAME
     assert outs["endpoints"]["sentinels"][0].startswith("sessions-sentinel-0.")
     assert {one["type"]: one["status"] for one in outs["conditions"]} == {
@@ -177,176 +177,176 @@ def test_servers_are_formed_and_all_sentinels_monitor_them(stage: Stage, sentine
         **dict.fromkeys(("SentinelsPresent", "SentinelsAgree", "Quorum", "PodsScheduled", "PodsStarted"), "True"),
         "PodsOutdated": "False",
     }
-    assert stage.changes() is False
-    assert str(OPERATOR.password) not in json.dumps(stage.fake.objects[STATUS])
+    assert env.changes() is False
+    assert str(OPERATOR.password) not in json.dumps(env.fake.objects[STATUS])
 
 
 @pytest.mark.core
-def test_a_roll_hands_over_with_the_sentinels_and_loses_no_write(stage: Stage, sentinels: Sentinels) -> None:
-    stage.create()
-    stage.sets.declare("r2")
-    with Writer(stage.dataset) as writer:
+def test_a_roll_hands_over_with_the_sentinels_and_loses_no_write(env: GroupEnv, sentinels: Sentinels) -> None:
+    env.create()
+    env.sets.declare("r2")
+    with Writer(env.dataset) as writer:
         writer.await_more()
-        outs = stage.update(workload_revision="r2")
+        outs = env.update(workload_revision="r2")
         writer.await_more()
     assert outs["phase"] == "Ready"
-    assert {stage.sets.revisions()[f"sessions-s0-{ordinal}"] for ordinal in range(3)} == {"r2"}
-    assert [line for line in stage.done() if "replaced Pod" in line] == [
+    assert {env.sets.revisions()[f"sessions-s0-{ordinal}"] for ordinal in range(3)} == {"r2"}
+    assert [line for line in env.applied_steps() if "replaced Pod" in line] == [
         f"s0-{ordinal}: replaced Pod" for ordinal in (2, 1, 0)
     ]
     assert outs["primary"] == "sessions-s0-1"
-    assert sentinels.named() == {host(stage, SECOND)}
-    assert stage.behind("rw") == ("sessions-s0-1",)
+    assert sentinels.named() == {host(env, SECOND)}
+    assert env.endpoint_pods("rw") == ("sessions-s0-1",)
     assert writer.lost(SECOND) == []
-    assert stage.changes(workload_revision="r2") is False
+    assert env.changes(workload_revision="r2") is False
 
 
-def test_the_role_goes_to_where_it_is_declared(stage: Stage, sentinels: Sentinels) -> None:
-    stage.create()
-    assert stage.update(primary_ordinal=2.0)["primary"] == "sessions-s0-2"
-    assert sentinels.named() == {host(stage, THIRD)}
-    assert stage.behind("rw") == ("sessions-s0-2",)
-    assert stage.changes(primary_ordinal=2.0) is False
+def test_the_role_goes_to_where_it_is_declared(env: GroupEnv, sentinels: Sentinels) -> None:
+    env.create()
+    assert env.update(primary_ordinal=2.0)["primary"] == "sessions-s0-2"
+    assert sentinels.named() == {host(env, THIRD)}
+    assert env.endpoint_pods("rw") == ("sessions-s0-2",)
+    assert env.changes(primary_ordinal=2.0) is False
 
 
-def test_a_failover_of_theirs_is_followed(stage: Stage, sentinels: Sentinels) -> None:
-    stage.create()
-    stage.dataset.write(FIRST, "before")
-    stage.dataset.kill(FIRST)
+def test_a_failover_of_theirs_is_followed(env: GroupEnv, sentinels: Sentinels) -> None:
+    env.create()
+    env.dataset.write(FIRST, "before")
+    env.dataset.kill(FIRST)
     deadline = time.monotonic() + READY_S
-    while sentinels.named() & {host(stage, FIRST), ""}:
+    while sentinels.named() & {host(env, FIRST), ""}:
         assert time.monotonic() < deadline
         time.sleep(0.1)
-    stage.dataset.start(FIRST)
-    outs = stage.update()
+    env.dataset.start(FIRST)
+    outs = env.update()
     assert outs["phase"] == "Ready"
     assert outs["primary"] in ("sessions-s0-1", "sessions-s0-2")
     now = Member(0, int(outs["primary"][-1]))
-    assert stage.behind("rw") == (outs["primary"],)
-    assert stage.dataset.ask(now, "DBSIZE") == 20
+    assert env.endpoint_pods("rw") == (outs["primary"],)
+    assert env.dataset.ask(now, "DBSIZE") == 20
 
 
-def test_what_the_sentinels_can_not_decide_any_more_is_decided(stage: Stage, sentinels: Sentinels) -> None:
+def test_what_the_sentinels_can_not_decide_any_more_is_decided(env: GroupEnv, sentinels: Sentinels) -> None:
     """Two don't know the name, the third would wait for long, no server is the primary, and none could be chosen."""
-    stage.create()
-    stage.dataset.write(FIRST, "kept")
+    env.create()
+    env.dataset.write(FIRST, "kept")
     for member in (SECOND, THIRD):
-        stage.dataset.ask(member, "CONFIG", "SET", "replica-priority", 0)
+        env.dataset.ask(member, "CONFIG", "SET", "replica-priority", 0)
     for ordinal in (0, 1):
         sentinels.tell(ordinal, "SENTINEL", "REMOVE", NAME)
     sentinels.tell(2, "SENTINEL", "SET", NAME, "quorum", 1, "down-after-milliseconds", 600_000)
-    stage.dataset.ask(FIRST, "REPLICAOF", "127.0.0.9", 7)
-    outs = stage.update()
+    env.dataset.ask(FIRST, "REPLICAOF", "127.0.0.9", 7)
+    outs = env.update()
     assert outs["phase"] == "Ready"
     now = Member(0, int(outs["primary"][-1]))
-    assert sentinels.named() == {host(stage, now)}
-    assert stage.dataset.ask(now, "DBSIZE") == 20
-    assert stage.changes() is False
+    assert sentinels.named() == {host(env, now)}
+    assert env.dataset.ask(now, "DBSIZE") == 20
+    assert env.changes() is False
 
 
-def test_sentinels_come_and_go_and_are_forgotten(stage: Stage, sentinels: Sentinels) -> None:
-    stage.create()
+def test_sentinels_come_and_go_and_are_forgotten(env: GroupEnv, sentinels: Sentinels) -> None:
+    env.create()
     sentinels.declare(5)
-    outs = stage.update(sentinel=sentinel(5))
+    outs = env.update(sentinel=sentinel(5))
     assert outs["phase"] == "Ready"
     assert len(sentinels.servers) == 5
-    assert sentinels.named() == {host(stage, FIRST)}
+    assert sentinels.named() == {host(env, FIRST)}
     sentinels.declare(3)
-    outs = stage.update(sentinel=sentinel(3))
+    outs = env.update(sentinel=sentinel(3))
     assert outs["phase"] == "Ready"
-    assert stage.changes(sentinel=sentinel(3)) is False
+    assert env.changes(sentinel=sentinel(3)) is False
 
 
 @pytest.mark.core
-def test_it_moves_to_replica_and_back_in_place(stage: Stage, sentinels: Sentinels) -> None:
-    stage.create()
-    stage.dataset.write(FIRST, "kept")
-    found = PrimaryAssignmentProvider().diff("id", stage.outs, stage.inputs(**TO_REPLICA))
+def test_it_moves_to_replica_and_back_in_place(env: GroupEnv, sentinels: Sentinels) -> None:
+    env.create()
+    env.dataset.write(FIRST, "kept")
+    found = PrimaryAssignmentProvider().diff("id", env.outs, env.inputs(**TO_REPLICA))
     assert (found.changes, found.replaces) == (True, [])
-    outs = stage.update(**TO_REPLICA)
+    outs = env.update(**TO_REPLICA)
     assert outs["phase"] == "Ready"
     assert sentinels.named() == {""}, "they forgot it"
-    outs = stage.update()
+    outs = env.update()
     assert outs["phase"] == "Ready"
-    assert sentinels.named() == {host(stage, FIRST)}
-    assert stage.dataset.ask(FIRST, "DBSIZE") == 20
+    assert sentinels.named() == {host(env, FIRST)}
+    assert env.dataset.ask(FIRST, "DBSIZE") == 20
 
 
 def test_sentinels_that_stay_and_can_not_be_told_end_an_up_as_any_failure_does(
-    stage: Stage, sentinels: Sentinels
+    env: GroupEnv, sentinels: Sentinels
 ) -> None:
     """They belong to others too, and would fail the dataset over still."""
     referred = {**sentinel(), "own": False}
-    stage.create(sentinel=referred)
+    env.create(sentinel=referred)
     sentinels.servers[0].kill()
     with pytest.raises(UpdateFailedError, match=f"SENTINEL REMOVE {NAME} failed on sentinel-0") as raised:
-        stage.update(**TO_REPLICA)
+        env.update(**TO_REPLICA)
     assert "all Sentinels are running" in str(raised.value)
-    status = json.loads(json.dumps(stage.fake.objects[STATUS]["data"]))
+    status = json.loads(json.dumps(env.fake.objects[STATUS]["data"]))
     assert "SENTINEL REMOVE" in status["failure"]
 
 
-def test_what_sentinels_know_of_an_earlier_time_counts_no_more(stage: Stage, sentinels: Sentinels) -> None:
+def test_what_sentinels_know_of_an_earlier_time_counts_no_more(env: GroupEnv, sentinels: Sentinels) -> None:
     """They weren't there when the dataset left them, and name the primary of that time."""
-    stage.create()
-    away = {path: stage.fake.objects[path] for path in list(stage.fake.objects) if "/pods/sessions-sentinel-" in path}
+    env.create()
+    away = {path: env.fake.objects[path] for path in list(env.fake.objects) if "/pods/sessions-sentinel-" in path}
     for path in away:
-        stage.fake.remove(path)
-    assert stage.update(**TO_REPLICA, primary_ordinal=1.0)["primary"] == "sessions-s0-1"
+        env.fake.remove(path)
+    assert env.update(**TO_REPLICA, primary_ordinal=1.0)["primary"] == "sessions-s0-1"
     for path, pod in away.items():
-        stage.fake.put(path, pod)
-    outs = stage.update()
+        env.fake.put(path, pod)
+    outs = env.update()
     assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-1")
-    assert [line for line in stage.done() if "(SENTINEL REMOVE)" in line] == [
+    assert [line for line in env.applied_steps() if "(SENTINEL REMOVE)" in line] == [
         f"sentinel-0, sentinel-1, sentinel-2: stop monitoring {NAME} (SENTINEL REMOVE)"
     ]
-    assert sentinels.named() == {host(stage, SECOND)}
+    assert sentinels.named() == {host(env, SECOND)}
 
 
-def test_sentinels_that_were_deleted_with_their_secret_need_not_be_told(stage: Stage, sentinels: Sentinels) -> None:
-    stage.create()
-    for path in [path for path in stage.fake.objects if "/sessions-sentinel" in path]:
-        stage.fake.remove(path)
-    assert stage.update(**TO_REPLICA)["phase"] == "Ready"
+def test_sentinels_that_were_deleted_with_their_secret_need_not_be_told(env: GroupEnv, sentinels: Sentinels) -> None:
+    env.create()
+    for path in [path for path in env.fake.objects if "/sessions-sentinel" in path]:
+        env.fake.remove(path)
+    assert env.update(**TO_REPLICA)["phase"] == "Ready"
 
 
-def test_who_watched_it_is_known_as_long_as_it_is_paused(stage: Stage, sentinels: Sentinels) -> None:
+def test_who_watched_it_is_known_as_long_as_it_is_paused(env: GroupEnv, sentinels: Sentinels) -> None:
     """They are told when its Pods come back."""
-    stage.create(persistent=True)
-    stage.sets.scale(0)
-    stage.update(**TO_REPLICA, persistent=True, paused=True)
-    stage.sets.scale(3)
-    assert stage.update(**TO_REPLICA, persistent=True)["phase"] == "Ready"
+    env.create(persistent=True)
+    env.sets.scale(0)
+    env.update(**TO_REPLICA, persistent=True, paused=True)
+    env.sets.scale(3)
+    assert env.update(**TO_REPLICA, persistent=True)["phase"] == "Ready"
     assert sentinels.named() == {""}
 
 
-def test_sentinels_that_stay_forget_it_as_long_as_it_is_paused(stage: Stage, sentinels: Sentinels) -> None:
+def test_sentinels_that_stay_forget_it_as_long_as_it_is_paused(env: GroupEnv, sentinels: Sentinels) -> None:
     """Another instance that they watch may get its addresses, and they would fail that one over."""
     shared: dict[str, Any] = {"sentinel": {**sentinel(), "own": False}, "persistent": True}
-    stage.create(**shared, primary_ordinal=1.0)
-    stage.sets.scale(0)
-    stage.update(**shared, paused=True)
+    env.create(**shared, primary_ordinal=1.0)
+    env.sets.scale(0)
+    env.update(**shared, paused=True)
     assert sentinels.named() == {""}
-    stage.sets.scale(3)
-    outs = stage.update(**shared)
+    env.sets.scale(3)
+    outs = env.update(**shared)
     assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-1")
-    assert sentinels.named() == {host(stage, SECOND)}
+    assert sentinels.named() == {host(env, SECOND)}
 
 
-def test_a_single_member_is_watched_and_gets_replicas(stage: Stage, sentinels: Sentinels) -> None:
-    stage.sets.scale(1)
-    assert stage.create(replicas=0.0)["phase"] == "Ready"
-    assert sentinels.named() == {host(stage, FIRST)}
-    assert stage.behind("ro") == ("sessions-s0-0",)
-    assert stage.changes(replicas=0.0) is False
-    stage.sets.scale(3)
-    assert stage.update(replicas=2.0)["phase"] == "Ready"
-    assert stage.behind("ro") == ("sessions-s0-1", "sessions-s0-2")
+def test_a_single_member_is_watched_and_gets_replicas(env: GroupEnv, sentinels: Sentinels) -> None:
+    env.sets.scale(1)
+    assert env.create(replicas=0.0)["phase"] == "Ready"
+    assert sentinels.named() == {host(env, FIRST)}
+    assert env.endpoint_pods("ro") == ("sessions-s0-0",)
+    assert env.changes(replicas=0.0) is False
+    env.sets.scale(3)
+    assert env.update(replicas=2.0)["phase"] == "Ready"
+    assert env.endpoint_pods("ro") == ("sessions-s0-1", "sessions-s0-2")
 
 
-def set_declared(stage: Stage) -> dict[str, Any]:
+def set_declared(env: GroupEnv) -> dict[str, Any]:
     return {
-        **{key: stage.inputs()[key] for key in ("kubeconfig", "transport", "owner", "namespace")},
+        **{key: env.inputs()[key] for key in ("kubeconfig", "transport", "owner", "namespace")},
         "set_name": "sessions-sentinel",
         "replicas": 3.0,
         "port": float(SENTINEL_PORT),
@@ -357,10 +357,10 @@ def set_declared(stage: Stage) -> dict[str, Any]:
 
 
 def test_no_sentinel_is_evicted_where_another_is_lost_while_a_budget_refuses(
-    stage: Stage, sentinels: Sentinels
+    env: GroupEnv, sentinels: Sentinels
 ) -> None:
-    stage.create()
-    stage.fake.objects[f"{SETS}/sessions-sentinel"]["status"]["updateRevision"] = "r2"
+    env.create()
+    env.fake.objects[f"{SETS}/sessions-sentinel"]["status"]["updateRevision"] = "r2"
     refused: list[str] = []
 
     def budget(path: str) -> str:
@@ -370,18 +370,18 @@ def test_no_sentinel_is_evicted_where_another_is_lost_while_a_budget_refuses(
         sentinels.servers[0].kill()
         return "The disruption budget sessions-sentinel needs 2 healthy pods and has 2 currently"
 
-    stage.fake.budget = budget
+    env.fake.budget = budget
     with pytest.raises(DeadlineExceededError, match="waiting for sentinel-0 to respond"):
-        SentinelMonitorProvider().create({**set_declared(stage), "workload_revision": "r2", "timeout_s": 3.0})
+        SentinelMonitorProvider().create({**set_declared(env), "workload_revision": "r2", "timeout_s": 3.0})
     assert refused == [f"{PODS}/sessions-sentinel-2"]
-    assert refused[0] in stage.fake.objects
+    assert refused[0] in env.fake.objects
 
 
 def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_password(
-    stage: Stage, sentinels: Sentinels, capsys: pytest.CaptureFixture[str]
+    env: GroupEnv, sentinels: Sentinels, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    stage.create()
-    declared = set_declared(stage)
+    env.create()
+    declared = set_declared(env)
     made = SentinelMonitorProvider().create(declared)
     assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is False
 
@@ -389,8 +389,8 @@ def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_pass
     assert SentinelMonitorProvider().diff("id", made.outs or {}, newer).changes is True
     assert "replace Sentinels: sentinel-2, then sentinel-1, then sentinel-0\n" in capsys.readouterr().err
     # An `up` was killed when it had written the new template and replaced one. It is run again, or taken back.
-    workload = stage.fake.objects[f"{SETS}/sessions-sentinel"]
-    replaced = stage.fake.objects[f"{PODS}/sessions-sentinel-2"]["metadata"]
+    workload = env.fake.objects[f"{SETS}/sessions-sentinel"]
+    replaced = env.fake.objects[f"{PODS}/sessions-sentinel-2"]["metadata"]
     for revision in ("r2", "r1"):
         workload["spec"]["template"]["metadata"]["annotations"][REVISION_ANNOTATION] = revision
         workload["status"]["updateRevision"] = revision
@@ -401,7 +401,7 @@ def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_pass
                 assert f"replace Sentinels: {left}\n" in capsys.readouterr().err
     replaced["annotations"][REVISION_ANNOTATION] = replaced["labels"]["controller-revision-hash"] = "r1"
 
-    del stage.fake.objects[f"{PODS}/sessions-sentinel-1"]["metadata"]["labels"]["app.kubernetes.io/instance"]
+    del env.fake.objects[f"{PODS}/sessions-sentinel-1"]["metadata"]["labels"]["app.kubernetes.io/instance"]
     assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is True
     assert (
         "restore selector labels of Pod sessions-sentinel-1: app.kubernetes.io/instance=sessions"
@@ -409,7 +409,7 @@ def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_pass
     )
     SentinelMonitorProvider().update("id", made.outs or {}, declared)
     assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is False
-    keep_passwords(stage.fake, "changed by hand")
+    keep_passwords(env.fake, "changed by hand")
     assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is True
     line = "restart Sentinels to load the changed password: sentinel-2, then sentinel-1, then sentinel-0"
     assert line in capsys.readouterr().err
@@ -417,32 +417,32 @@ def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_pass
     monitored_servers = {"volumes": [{"name": "sentinel", "secret": {"secretName": "sessions-sentinel"}}]}
     ports = {"containers": [{"name": "server", "ports": [{"name": "valkey", "containerPort": PORT}]}]}
     for member in (FIRST, SECOND, THIRD):
-        stage.fake.objects[f"{PODS}/sessions-{member}"]["spec"] |= {**monitored_servers, **ports}
-    stage.dataset.ask(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
+        env.fake.objects[f"{PODS}/sessions-{member}"]["spec"] |= {**monitored_servers, **ports}
+    env.dataset.ask(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
     with sentinel_set_of(declared).connect() as connections:
         assert connections.servers_rejecting_password() == ["sessions-s0-1", "sessions-s0-2"]
 
 
-def test_sentinels_alone_keep_an_instance_from_another_language(stage: Stage, sentinels: Sentinels) -> None:
+def test_sentinels_alone_keep_an_instance_from_another_language(env: GroupEnv, sentinels: Sentinels) -> None:
     """The first `up` came as far as these, and then the config got `tls`: no `up` could speak with them any more."""
     for member in (FIRST, SECOND, THIRD):
-        stage.fake.objects[f"{PODS}/sessions-{member}"]["status"]["phase"] = "Pending"
+        env.fake.objects[f"{PODS}/sessions-{member}"]["status"]["phase"] = "Pending"
     assert len(sentinels.servers) == 3
     tls = {"secretName": "certificates", "members": [], "services": []}
-    inputs = prepared(stage, architecture="failover", sentinels=sentinel(), tls=tls)
+    inputs = preflight_inputs(env, architecture="failover", sentinels=sentinel(), tls=tls)
     (failure,) = PreflightProvider().check({}, inputs).failures
     assert "tls: cannot enable TLS while the instance's Sentinels" in failure.reason
     assert PreflightProvider().check({}, {**inputs, "tls": None}).failures == []
 
 
 def test_sentinels_that_an_interrupted_up_brought_in_forget_it_before_anything_moves(
-    stage: Stage, sentinels: Sentinels
+    env: GroupEnv, sentinels: Sentinels
 ) -> None:
     """Pulumi's state knows nothing of them; they would make another one the primary as soon as the role leaves them."""
-    stage.create(**TO_REPLICA)
-    known = stage.outs
-    stage.update()
-    assert sentinels.named() == {host(stage, FIRST)}
-    stage.outs = known
-    stage.update(**TO_REPLICA)
+    env.create(**TO_REPLICA)
+    known = env.outs
+    env.update()
+    assert sentinels.named() == {host(env, FIRST)}
+    env.outs = known
+    env.update(**TO_REPLICA)
     assert sentinels.named() == {""}

@@ -31,7 +31,7 @@ FIRST, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
 
 
 @dataclass
-class Stage:
+class GroupEnv:
     """A replication group with its Pods, the resource's outputs, and a simulated StatefulSet controller."""
 
     fake: FakeApi
@@ -73,16 +73,16 @@ class Stage:
     def changes(self, **more: Any) -> bool | None:
         return PrimaryAssignmentProvider().diff("valkey/sessions", self.outs, self.inputs(**more)).changes
 
-    def told(self, capsys: pytest.CaptureFixture[str], **more: Any) -> list[str]:
+    def preview(self, capsys: pytest.CaptureFixture[str], **more: Any) -> list[str]:
         """Run `diff`, and return the planned steps that the preview prints."""
         capsys.readouterr()
         self.changes(**more)
         return [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do:")]
 
-    def done(self) -> list[str]:
+    def applied_steps(self) -> list[str]:
         return json.loads(self.fake.objects[STATUS]["data"]["done"])
 
-    def behind(self, service: str) -> tuple[str, ...]:
+    def endpoint_pods(self, service: str) -> tuple[str, ...]:
         """Return the Pods that are the endpoints of a Service."""
         return endpointslices.pods_in(self.fake.objects[f"{SLICES}/sessions-{service}"])
 
@@ -103,7 +103,7 @@ def named_by_address(monkeypatch: pytest.MonkeyPatch, dataset: Dataset) -> None:
 
 
 @contextmanager
-def staged(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, replicas: int, line: str = "9.1") -> Iterator[Stage]:
+def group_env(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, replicas: int, line: str = "9.1") -> Iterator[GroupEnv]:
     fake.put(SECRET, {"data": {"password": base64.b64encode(PASSWORD.encode()).decode()}})
     with Dataset(spec_of(replicas), line, password=PASSWORD) as dataset:
         named_by_address(monkeypatch, dataset)
@@ -114,4 +114,4 @@ def staged(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, replicas: int, line: 
             sets.publish(member, "r1")
         # The controller thread must outlive the test: the servers that it starts are killed when the thread exits.
         with sets:
-            yield Stage(fake, dataset, sets)
+            yield GroupEnv(fake, dataset, sets)
