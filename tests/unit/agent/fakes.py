@@ -53,7 +53,7 @@ def primary_tale(**changed: object) -> MemberStatus:
         "slots": SLOTS,
         "config_epoch": 1,
         "current_epoch": 1,
-        "followers": (ShardReplica(OTHER_ID, OTHER, ONE_ID),),
+        "shard_replicas": (ShardReplica(OTHER_ID, OTHER, ONE_ID),),
     }
     return MemberStatus(**{**fields, **changed})  # type: ignore[arg-type]
 

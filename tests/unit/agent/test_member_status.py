@@ -39,7 +39,7 @@ _tales = st.builds(
     ),
     synced=st.none() | st.booleans(),
     owners=st.lists(st.builds(SlotOwner, _ids, st.none() | _members, _epochs, _slots), max_size=3).map(tuple),
-    followers=st.lists(st.builds(ShardReplica, _ids, st.none() | _members, _ids), max_size=3).map(tuple),
+    shard_replicas=st.lists(st.builds(ShardReplica, _ids, st.none() | _members, _ids), max_size=3).map(tuple),
 )
 
 
@@ -92,7 +92,7 @@ def test_claims_are_its_own_and_those_it_knows() -> None:
         '{"member": "s0-0", "synced": 0}',
         '{"member": "s0-0", "owners": {}}',
         '{"member": "s0-0", "owners": [7]}',
-        '{"member": "s0-0", "followers": [{"member": "x"}]}',
+        '{"member": "s0-0", "shard_replicas": [{"member": "x"}]}',
     ],
 )
 def test_nonsense_is_refused(text: str) -> None:

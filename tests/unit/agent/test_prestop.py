@@ -47,7 +47,7 @@ def test_a_replication_group_tries_each_member_once_and_skips_foreign_replicas()
     offsets = {"one": 80, "two": 90, "foreign": 100}
     entries = (f"slave{at}:ip={host},port=6379,state=online,offset={offsets[host]}" for at, host in enumerate(offsets))
     watch, reconcile = Mock(), Mock()
-    watch.look_again.return_value = state(*entries)
+    watch.refresh.return_value = state(*entries)
     switchover = SentinelSwitchover(
         watch, members.get, Log(to=io.StringIO()), reconcile=reconcile, reported_primary=lambda: None
     )

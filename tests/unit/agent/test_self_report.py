@@ -235,13 +235,13 @@ def test_a_look_from_before_the_question_can_not_say_that_somebody_is_not_known(
 
 def test_a_server_that_ends_while_it_is_asked_has_not_said_that_it_knows_nobody(member: Member0) -> None:
     member.serves()
-    look = member.watch.look_again
+    look = member.watch.refresh
 
     def look_and_end(timeout_s: float) -> ServerState:
         seen = look(timeout_s)
         member.watch.turn(ServerPhase.DOWN)
         return seen
 
-    member.watch.look_again = look_and_end  # type: ignore[method-assign]
+    member.watch.refresh = look_and_end  # type: ignore[method-assign]
     told = member.telling.poll_for(MemberStatus(OTHER, node_id=OTHER_ID))
     assert (told.server, told.knows_requester) == (ProcessState.UP, True)

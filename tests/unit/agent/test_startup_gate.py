@@ -67,7 +67,7 @@ class Held:
         self.gate = StartupGate(self.environment, self.watch, self.policy, log)  # type: ignore[arg-type]
         return self.gate
 
-    def judge(self, table: str) -> None:
+    def check_before_start(self, table: str) -> None:
         """In the place of Upstream."""
         self.tables.append(table)
 
@@ -484,7 +484,7 @@ def test_a_primary_that_can_not_load_its_data_waits_for_any_copy(tmp_path: Path)
 
 
 def test_the_only_data_is_tried_again_and_again(tmp_path: Path) -> None:
-    held = Held(tmp_path, primary_tale(data=DataState(DataKind.COMPLETE_AOF, written_at=2.0), followers=()))
+    held = Held(tmp_path, primary_tale(data=DataState(DataKind.COMPLETE_AOF, written_at=2.0), shard_replicas=()))
     with held.running():
         fail(held, 2 * MAX_FAILED_STARTS)
     assert not (held.environment.run / SET_ASIDE).exists()

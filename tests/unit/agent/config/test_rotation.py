@@ -65,7 +65,7 @@ def test_the_new_one_is_shown_to_others_when_all_take_it_and_the_old_one_goes_la
     assert scene.after(115) == Passwords(NEW, (OLD,), NEW)
     assert scene.after(5) == Passwords(NEW, (), NEW)
     assert not scene.rotation.in_progress
-    assert not any("never seen" in note for note in scene.notes)
+    assert not any("never confirmed" in note for note in scene.notes)
 
 
 def test_a_member_that_is_never_heard_of_holds_up_nothing_for_ever_and_is_named() -> None:

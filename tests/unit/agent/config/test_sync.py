@@ -27,7 +27,7 @@ def test_a_rotation_does_not_wait_for_removed_members(
     monkeypatch.setattr(sync, "connect_authenticated", Mock(side_effect=ConnectionRefusedError))
     runtime, api = Mock(environment=place(tmp_path)), Mock()
     runtime.peers.addresses.return_value = {OTHER: "127.9.0.2"}
-    api.hasty.return_value.find.side_effect = [pod]
+    api.with_timeout.return_value.find.side_effect = [pod]
     part = sync.ConfigSync(runtime, variables={})
     part._api = api
     assert list(part._members_without(b"new")) == ([str(OTHER)] if awaited else [])

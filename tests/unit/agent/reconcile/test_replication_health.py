@@ -114,8 +114,8 @@ def test_turns_are_by_ordinals_and_pass_over_who_is_gone() -> None:
     [
         (primary(), ""),
         (replica(1), ""),
-        (replica(1, "down"), "without its primary"),
-        (replica(None, "down"), "without its primary"),
+        (replica(1, "down"), "link to its primary is down"),
+        (replica(None, "down"), "link to its primary is down"),
         (replica(1, syncing="1"), "not yet in sync"),
     ],
 )

@@ -104,7 +104,7 @@ class Scene:
         log = Log(to=io.StringIO())
         runtime = SimpleNamespace(environment=PLACE, log=log, server=self, peers=self, stopping=threading.Event())
         stub = cast(Any, self)
-        return ClientRouter(cast(Any, runtime), self.known, stub, lambda: self.api, decider, connect=stub)
+        return ClientRouter(cast(Any, runtime), self.desired, stub, lambda: self.api, decider, connect=stub)
 
     @property
     def desired(self) -> DesiredStateCache:
@@ -116,7 +116,7 @@ class Scene:
         )
         return SentinelMode(cast("Any", parts), lambda _deadline: "")
 
-    def points_to(self, member: Member) -> None:
+    def route_to(self, member: Member) -> None:
         """Somebody else writes the endpoints."""
         write_endpoints(self.api, "n", "t", desired_endpoints(at(member), []))
 
@@ -138,7 +138,7 @@ def scene(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
     made = Scene(fake, looked("master", OTHER))
     monkeypatch.setattr(sentinel_client, "query", made.council)
     ensure_endpoints(made.api, "n", "t", "acme", architecture="failover", family="IPv4")
-    made.lead_to(ME)
+    made.route_to(ME)
     yield made
     fake.close()
 
@@ -147,7 +147,7 @@ def replaced(scene: Scene) -> None:
     """The other one was promoted, and its agent has led clients there."""
     scene.named, scene.epoch = OTHER, scene.epoch + 1
     scene.told = {OTHER: primary(OTHER)}
-    scene.lead_to(OTHER)
+    scene.route_to(OTHER)
 
 
 def test_who_was_replaced_while_it_was_frozen_does_not_lead_clients_back(scene: Scene) -> None:
@@ -183,7 +183,7 @@ def test_nor_who_has_given_the_role_away_since_its_server_was_looked_at(scene: S
     clients = scene.clients(decider)
     clients.update(scene.seen, 0.0)
     scene.role = "slave"
-    scene.lead_to(OTHER)
+    scene.route_to(OTHER)
     clients.update(scene.seen, ENDPOINTS_CHECK_S)
     assert scene.rw() == (at(OTHER).pod,)
 
@@ -209,7 +209,7 @@ def test_nor_whose_lease_ran_out_while_it_asked_where_its_replicas_are(scene: Sc
     def is_late(method: str, path: str) -> None:
         if method == "GET" and path.startswith(PODS) and decider.holds:
             decider.holds = False
-            scene.lead_to(OTHER)
+            scene.route_to(OTHER)
 
     scene.fake.fault = is_late
     clients.update(scene.seen, 0.0)
@@ -219,7 +219,7 @@ def test_nor_whose_lease_ran_out_while_it_asked_where_its_replicas_are(scene: Sc
 
 def test_a_successor_is_led_to_without_another_question_to_the_sentinels(scene: Scene) -> None:
     """One of them may be lost with the former primary: then each question takes a second."""
-    scene.lead_to(OTHER)
+    scene.route_to(OTHER)
     scene.named = OTHER
     decider = scene.by_sentinels()
     decider.query()
@@ -250,7 +250,7 @@ def test_without_a_decider_only_who_is_led_to_already_writes(scene: Scene) -> No
     clients = scene.clients(ManualMode(lambda: None, lambda: False, lambda _deadline: ""))
     clients.update(scene.seen, 0.0)
     assert clients.problems == ()
-    scene.lead_to(OTHER)
+    scene.route_to(OTHER)
     clients.update(scene.seen, ENDPOINTS_CHECK_S)
     assert scene.rw() == (at(OTHER).pod,)
     assert clients.problems != ()
