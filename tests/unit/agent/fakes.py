@@ -21,7 +21,7 @@ ONE_ID, OTHER_ID = "1" * 40, "2" * 40
 SLOTS = SlotSet.span(0, 16383)
 
 
-def place(folder: Path, member: Member = ONE) -> Environment:
+def make_environment(folder: Path, member: Member = ONE) -> Environment:
     """Return an `Environment` whose mounts are directories in `folder`, and write its configuration and password."""
     for name in ("config", "data", "run", "run-kept"):
         (folder / name).mkdir(exist_ok=True)
@@ -43,7 +43,7 @@ def place(folder: Path, member: Member = ONE) -> Environment:
     )
 
 
-def primary_tale(**changed: object) -> MemberStatus:
+def primary_status(**overrides: object) -> MemberStatus:
     """Return the status of `ONE`: a primary of `OTHER` that is down, held at the startup gate, and has no data."""
     fields: dict[str, object] = {
         "member": ONE,
@@ -55,10 +55,10 @@ def primary_tale(**changed: object) -> MemberStatus:
         "current_epoch": 1,
         "shard_replicas": (ShardReplica(OTHER_ID, OTHER, ONE_ID),),
     }
-    return MemberStatus(**{**fields, **changed})  # type: ignore[arg-type]
+    return MemberStatus(**{**fields, **overrides})  # type: ignore[arg-type]
 
 
-def replica_tale(**changed: object) -> MemberStatus:
+def replica_status(**overrides: object) -> MemberStatus:
     """Return the status of `OTHER`: a running replica that is in sync with `ONE`."""
     fields: dict[str, object] = {
         "member": OTHER,
@@ -71,26 +71,26 @@ def replica_tale(**changed: object) -> MemberStatus:
         "synced": True,
         "owners": (SlotOwner(ONE_ID, ONE, 1, SLOTS),),
     }
-    return MemberStatus(**{**fields, **changed})  # type: ignore[arg-type]
+    return MemberStatus(**{**fields, **overrides})  # type: ignore[arg-type]
 
 
-def promoted_tale() -> MemberStatus:
+def promoted_status() -> MemberStatus:
     """Return the status of `OTHER` after its promotion."""
-    return replica_tale(role=Role.PRIMARY, primary_id="", slots=SLOTS, config_epoch=2, current_epoch=2, owners=())
+    return replica_status(role=Role.PRIMARY, primary_id="", slots=SLOTS, config_epoch=2, current_epoch=2, owners=())
 
 
 @dataclass
-class PlayedWatch:
+class FakeMonitor:
     """A fake server monitor whose state the test sets."""
 
     state: ServerState = field(
         default_factory=lambda: ServerState(0, ServerPhase.DOWN, time.monotonic(), time.monotonic())
     )
-    pokes: int = 0
+    poll_requests: int = 0
     late: bool = False
 
     def request_poll(self) -> None:
-        self.pokes += 1
+        self.poll_requests += 1
 
     def wait(self, _after: int, _timeout_s: float) -> ServerState:
         return self.state
@@ -101,7 +101,7 @@ class PlayedWatch:
             self.state = replace(self.state, at=time.monotonic())
         return self.state
 
-    def turn(self, phase: ServerPhase, *, info: bytes = b"") -> ServerState:
+    def set_phase(self, phase: ServerPhase, *, info: bytes = b"") -> ServerState:
         """Switch to a new state in `phase`, and return it."""
         now = time.monotonic()
         self.state = ServerState(self.state.number + 1, phase, now, now, info=info)
@@ -109,35 +109,39 @@ class PlayedWatch:
 
 
 @dataclass
-class PlayedTelling:
-    """A fake `MemberStatus` provider that returns `tale`, or raises it if it is an exception."""
+class FakeReporter:
+    """A fake `MemberStatus` provider that returns `status`, or raises it if it is an exception."""
 
-    tale: MemberStatus | Exception
-    missed: int = 0
+    status: MemberStatus | Exception
+    out_of_sync_calls: int = 0
 
     def current(self) -> MemberStatus:
-        if isinstance(self.tale, Exception):
-            raise self.tale
-        return self.tale
+        if isinstance(self.status, Exception):
+            raise self.status
+        return self.status
 
     def current_or_placeholder(self) -> MemberStatus:
-        return self.tale if isinstance(self.tale, MemberStatus) else MemberStatus(ONE, data=DataState(DataKind.UNKNOWN))
+        return (
+            self.status
+            if isinstance(self.status, MemberStatus)
+            else MemberStatus(ONE, data=DataState(DataKind.UNKNOWN))
+        )
 
     def mark_out_of_sync(self) -> None:
-        self.missed += 1
+        self.out_of_sync_calls += 1
 
 
 @dataclass
-class PlayedPeers:
-    """A fake peer API that returns the statuses from `tales` and records the members queried."""
+class FakePeers:
+    """A fake peer API that returns the statuses from `statuses` and records the members queried."""
 
-    tales: Callable[[], Mapping[Member, MemberStatus]]
-    asked: list[frozenset[Member]] = field(default_factory=list[frozenset[Member]])
+    statuses: Callable[[], Mapping[Member, MemberStatus]]
+    queries: list[frozenset[Member]] = field(default_factory=list[frozenset[Member]])
 
     def query(self, members: Iterable[Member], _timeout_s: float) -> Mapping[Member, MemberStatus]:
         wanted = frozenset(members)
-        self.asked.append(wanted)
-        return {member: status for member, status in self.tales().items() if member in wanted}
+        self.queries.append(wanted)
+        return {member: status for member, status in self.statuses().items() if member in wanted}
 
 
 class Running:
@@ -165,9 +169,9 @@ class Running:
         assert self._failure is None, self._failure
 
 
-def eventually(holds: Callable[[], object], within_s: float = 10.0) -> None:
-    """Poll until `holds` returns a true value. Fails after `within_s` seconds."""
+def eventually(condition: Callable[[], object], within_s: float = 10.0) -> None:
+    """Poll until `condition` returns a true value. Fails after `within_s` seconds."""
     deadline = time.monotonic() + within_s
-    while not holds():
-        assert time.monotonic() < deadline, "never came true"
+    while not condition():
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
         time.sleep(0.01)

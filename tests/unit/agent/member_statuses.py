@@ -16,19 +16,19 @@ LAYOUT = equal_layout(3)
 P0, R0, R0B, P1, P2 = Member(0, 0), Member(0, 1), Member(0, 2), Member(1, 0), Member(2, 0)
 
 
-def snapshot(offset: int | None = 400, *, place: str = "", written_at: float = 500.0) -> DataState:
-    """Return the metadata of an RDB. `place` is its replication ID, by default that of shard 0."""
-    return DataState(DataKind.RDB, place or stream(0), offset, written_at)
+def rdb(offset: int | None = 400, *, replication_id: str = "", written_at: float = 500.0) -> DataState:
+    """Return the metadata of an RDB. `replication_id` defaults to that of shard 0."""
+    return DataState(DataKind.RDB, replication_id or stream(0), offset, written_at)
 
 
-def log(written_at: float = 1000.0, *, full: bool = False) -> DataState:
+def aof(written_at: float = 1000.0, *, full: bool = False) -> DataState:
     """Return the metadata of an AOF last modified at `written_at`. `full` means `appendfsync always`."""
     return DataState(DataKind.COMPLETE_AOF if full else DataKind.AOF, written_at=written_at)
 
 
-def placed_log(offset: int) -> DataState:
+def aof_with_offset(offset: int) -> DataState:
     """Return the metadata of the AOF of shard 0's primary, with the offset that its in-sync replicas reached."""
-    return replace(log(), replication_id=stream(0), offset=offset)
+    return replace(aof(), replication_id=stream(0), offset=offset)
 
 
 def live(offset: int = 970) -> DataState:
@@ -36,13 +36,13 @@ def live(offset: int = 970) -> DataState:
     return DataState(DataKind.IN_MEMORY, stream(0), offset)
 
 
-def _owners(but: Member) -> tuple[SlotOwner, ...]:
+def _owners(excluded: Member) -> tuple[SlotOwner, ...]:
     members = [Member(shard, 0) for shard in range(3)]
-    return tuple(SlotOwner(node_id(m), m, m.shard + 1, LAYOUT[m.shard]) for m in members if m != but)
+    return tuple(SlotOwner(node_id(m), m, m.shard + 1, LAYOUT[m.shard]) for m in members if m != excluded)
 
 
-def _followers(shard: int, replicas: Iterable[Member], but: Member) -> tuple[ShardReplica, ...]:
-    return tuple(ShardReplica(node_id(m), m, node_id(Member(shard, 0))) for m in replicas if m != but)
+def _shard_replicas(shard: int, replicas: Iterable[Member], excluded: Member) -> tuple[ShardReplica, ...]:
+    return tuple(ShardReplica(node_id(m), m, node_id(Member(shard, 0))) for m in replicas if m != excluded)
 
 
 def primary(
@@ -63,7 +63,7 @@ def primary(
         current_epoch=3,
         data=data,
         owners=_owners(member),
-        shard_replicas=_followers(member.shard, replicas, member),
+        shard_replicas=_shard_replicas(member.shard, replicas, member),
     )
 
 
@@ -87,23 +87,23 @@ def replica(
         data=data,
         synced=synced,
         owners=_owners(member),
-        shard_replicas=_followers(member.shard, replicas, member),
+        shard_replicas=_shard_replicas(member.shard, replicas, member),
     )
 
 
-def promoted(tale: MemberStatus, *, epoch: int = 9) -> MemberStatus:
-    """Return the status of the replica `tale` after its promotion at `epoch`."""
+def promoted(status: MemberStatus, *, epoch: int = 9) -> MemberStatus:
+    """Return the status of the replica `status` after its promotion at `epoch`."""
     return replace(
-        tale,
+        status,
         role=Role.PRIMARY,
         primary_id="",
-        slots=LAYOUT[tale.member.shard],
+        slots=LAYOUT[status.member.shard],
         config_epoch=epoch,
         current_epoch=epoch,
-        owners=tuple(owner for owner in tale.owners if owner.node_id != tale.primary_id),
+        owners=tuple(owner for owner in status.owners if owner.node_id != status.primary_id),
     )
 
 
-def told(*tales: MemberStatus) -> dict[Member, MemberStatus]:
+def by_member(*statuses: MemberStatus) -> dict[Member, MemberStatus]:
     """Index statuses by member."""
-    return {status.member: status for status in tales}
+    return {status.member: status for status in statuses}

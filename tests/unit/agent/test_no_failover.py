@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from tests.unit.agent.fakes import PlayedWatch, eventually
+from tests.unit.agent.fakes import FakeMonitor, eventually
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.env import Log
@@ -31,8 +31,8 @@ def test_what_the_server_says(answer: bytes, told: bool) -> None:  # noqa: FBT00
 def test_a_stopping_primary_hands_over_to_whom_it_may(answer: bytes, asked: bool) -> None:  # noqa: FBT001
     replica = Scripted(lambda data: answer if b"CONFIG" in data else b"-ERR not now\r\n")
     log = io.StringIO()
-    watch = PlayedWatch()
-    watch.turn(
+    watch = FakeMonitor()
+    watch.set_phase(
         ServerPhase.SERVING,
         info=b"role:master\r\nslave0:ip=127.0.0.1,port=%d,state=online,offset=1,lag=0\r\n" % replica.port,
     )

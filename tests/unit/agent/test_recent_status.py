@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.unit.agent.fakes import ONE, OTHER, primary_tale, replica_tale
+from tests.unit.agent.fakes import ONE, OTHER, primary_status, replica_status
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.peers import STATUS_CACHE_S, RecentStatusCache, is_server_loading
 
@@ -12,7 +12,7 @@ from valkeyctl.agent.peers import STATUS_CACHE_S, RecentStatusCache, is_server_l
 def test_only_who_was_loading_is_remembered_and_not_for_long() -> None:
     now = 0.0
     lately = RecentStatusCache[MemberStatus](is_server_loading, lambda: now)
-    loading, up = replica_tale(server=ProcessState.LOADING), primary_tale(server=ProcessState.UP, held=False)
+    loading, up = replica_status(server=ProcessState.LOADING), primary_status(server=ProcessState.UP, held=False)
     assert lately.with_cached({ONE: up, OTHER: loading}) == {ONE: up, OTHER: loading}
     now = STATUS_CACHE_S
     assert lately.with_cached({}) == {OTHER: loading}
@@ -22,5 +22,5 @@ def test_only_who_was_loading_is_remembered_and_not_for_long() -> None:
     assert lately.with_cached({}) == {OTHER: newer}, "counted from its last word"
     now = 2 * STATUS_CACHE_S + 0.1
     assert lately.with_cached({}) == {}
-    assert lately.with_cached({OTHER: replica_tale()}) == {OTHER: replica_tale()}
+    assert lately.with_cached({OTHER: replica_status()}) == {OTHER: replica_status()}
     assert lately.with_cached({}) == {}, "what is told of a server that serves is soon over"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.agent.fakes import ONE, ONE_ID, OTHER, OTHER_ID, PlayedWatch, place
+from tests.unit.agent.fakes import ONE, ONE_ID, OTHER, OTHER_ID, FakeMonitor, make_environment
 from valkeyctl.agent.datadir import NodeTableError
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.monitor import ServerPhase, ServerState
@@ -34,12 +34,12 @@ class Member0:
     """A telling of ONE, whose server and disk a test plays."""
 
     def __init__(self, folder: Path) -> None:
-        self.watch = PlayedWatch()
+        self.watch = FakeMonitor()
         self.disk: MemberStatus | Exception = MemberStatus(
             ONE, node_id=ONE_ID, role=Role.REPLICA, primary_id=OTHER_ID, data=LOADED
         )
         self.held = True
-        self.telling = ClusterStatusReporter(place(folder), self.watch, self._read, lambda: self.held)  # type: ignore[arg-type]
+        self.telling = ClusterStatusReporter(make_environment(folder), self.watch, self._read, lambda: self.held)  # type: ignore[arg-type]
 
     def _read(self) -> MemberStatus:
         if isinstance(self.disk, Exception):
@@ -239,7 +239,7 @@ def test_a_server_that_ends_while_it_is_asked_has_not_said_that_it_knows_nobody(
 
     def look_and_end(timeout_s: float) -> ServerState:
         seen = look(timeout_s)
-        member.watch.turn(ServerPhase.DOWN)
+        member.watch.set_phase(ServerPhase.DOWN)
         return seen
 
     member.watch.refresh = look_and_end  # type: ignore[method-assign]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.agent.fakes import PlayedWatch, place
+from tests.unit.agent.fakes import FakeMonitor, make_environment
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase, ServerState
 from valkeyctl.agent.self_report import ReplicationStatusReporter
@@ -26,11 +26,11 @@ class Member0:
     """A telling whose server a test plays, and whose disk is empty."""
 
     def __init__(self, folder: Path) -> None:
-        self.watch = PlayedWatch()
+        self.watch = FakeMonitor()
         self.held = False
         self.disk: DataState | OSError = DataState()
         self.telling = ReplicationStatusReporter(
-            place(folder),
+            make_environment(folder),
             self.watch,  # type: ignore[arg-type]
             self._read,
             held=lambda: self.held,

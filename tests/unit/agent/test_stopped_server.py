@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.agent.fakes import place
+from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
 from valkeyctl.agent.self_report import ServerFiles
@@ -21,7 +21,7 @@ def with_log(folder: Path) -> None:
 
 
 def test_a_log_is_found_by_the_settings_that_the_server_is_started_with(tmp_path: Path) -> None:
-    environment = place(tmp_path)
+    environment = make_environment(tmp_path)
     with_log(tmp_path)
     assert ServerFiles(environment).status_on_disk().data.kind is DataKind.NONE
     (environment.config / "valkey.conf").write_text("appendonly yes\ncluster-node-timeout 15000\n")
@@ -41,7 +41,7 @@ def test_a_log_is_found_by_the_settings_that_the_server_is_started_with(tmp_path
 def test_a_failed_snapshot_counts_where_writes_are_refused_for_it(
     tmp_path: Path, settings: str, *, refuses: bool
 ) -> None:
-    environment = place(tmp_path)
+    environment = make_environment(tmp_path)
     (environment.config / "live.conf").write_text(settings)
     assert ServerFiles(environment).stops_writes_on_save_error() is refuses
 
@@ -49,7 +49,7 @@ def test_a_failed_snapshot_counts_where_writes_are_refused_for_it(
 @pytest.mark.parametrize("missing", ["valkey.conf", "live.conf"])
 def test_settings_that_can_not_be_read_do_not_make_a_disk_empty(tmp_path: Path, missing: str) -> None:
     """A mount that is being swapped: its log would be told to be nothing, and a replica take over with less."""
-    environment = place(tmp_path)
+    environment = make_environment(tmp_path)
     with_log(tmp_path)
     (environment.config / missing).unlink()
     with pytest.raises(OSError, match=missing):
@@ -58,7 +58,7 @@ def test_settings_that_can_not_be_read_do_not_make_a_disk_empty(tmp_path: Path, 
 
 
 def test_a_new_pod_begins_with_settings_of_one_moment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    environment = place(tmp_path)
+    environment = make_environment(tmp_path)
     read, swaps = Path.read_bytes, [1]
 
     def read_and_swap(path: Path) -> bytes:
@@ -79,7 +79,7 @@ def test_a_new_pod_begins_with_settings_of_one_moment(tmp_path: Path, monkeypatc
 
 def test_a_password_that_the_server_was_never_told_is_known_too(tmp_path: Path) -> None:
     """It is down, and the Secret has changed: by now the other members know no other."""
-    environment = place(tmp_path)
+    environment = make_environment(tmp_path)
     AppliedConfig(environment.run).initialize(environment.config, environment.secret)
     (former,) = ServerFiles(environment).passwords()
     environment.secret.write_bytes(b"the new one")

@@ -92,9 +92,9 @@ class FakeApi:
                 status, answer = api.serve(self.command, self.path, body)
                 if "as=PartialObjectMetadataList" in self.headers.get("Accept", "") and "items" in answer:
                     answer = {**answer, "items": [{"metadata": item["metadata"]} for item in answer["items"]]}
-                self.tell(status, answer)
+                self.send_json(status, answer)
 
-            def tell(self, status: int, answer: Object) -> None:
+            def send_json(self, status: int, answer: Object) -> None:
                 data = json.dumps(answer).encode()
                 self.send_response(status)
                 self.send_header("Content-Type", "application/json")
@@ -107,7 +107,7 @@ class FakeApi:
                 query = {key: values[0] for key, values in parse_qs(parts.query).items()}
                 injected = api.fault(self.command, self.path)
                 if isinstance(injected, int):
-                    self.tell(*api._status(injected, "played"))
+                    self.send_json(*api._status(injected, "played"))
                     return
                 self.send_response(200)
                 self.send_header("Content-Type", "application/json")

@@ -56,10 +56,10 @@ def pod(shard: int, ordinal: int = 0, *, revision: str = "r1", **status: Any) ->
     }
 
 
-def let_go(made: Object, changed: Mapping[str, str | None] = {INSTANCE_LABEL: None}) -> Object:
-    """Return the Pod `made` orphaned from its StatefulSet by the label changes in `changed`. None removes a label."""
-    labels = {name: value for name, value in (made["metadata"]["labels"] | changed).items() if value is not None}
-    return {**made, "metadata": {**made["metadata"], "labels": labels, "ownerReferences": []}}
+def without_owner(manifest: Object, changed: Mapping[str, str | None] = {INSTANCE_LABEL: None}) -> Object:
+    """Return the Pod `manifest` without ownerReferences, and with the labels in `changed`. None removes a label."""
+    labels = {name: value for name, value in (manifest["metadata"]["labels"] | changed).items() if value is not None}
+    return {**manifest, "metadata": {**manifest["metadata"], "labels": labels, "ownerReferences": []}}
 
 
 def waiting(reason: str, message: str = "", **more: Any) -> list[Object]:

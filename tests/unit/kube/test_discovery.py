@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import PODS, SETS, let_go, pod, unschedulable, waiting, workload
+from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, without_owner, workload
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Status
 from valkeyctl.kube.client import Api
@@ -418,7 +418,7 @@ def test_a_pod_that_lost_a_label_is_told_with_the_command_that_puts_it_back(
     directory: MemberDiscovery, fake: FakeApi, changed: dict[str, str | None], lacks: str
 ) -> None:
     fake.put(f"{SETS}/sessions-s1", workload(1))
-    put(fake, pod(1, 0), let_go(pod(1, 1), changed))
+    put(fake, pod(1, 0), without_owner(pod(1, 1), changed))
     facts = read_pod_states(directory, MEMBERS[2:])
     assert describe_pod_problems(facts) == [
         f"sessions-s1-1: NotSelected (the Pod lacks its StatefulSet's selector labels {lacks})"
@@ -430,7 +430,7 @@ def test_a_pod_that_lost_a_label_is_told_with_the_command_that_puts_it_back(
 def test_pods_that_lost_the_same_label_take_one_command(directory: MemberDiscovery, fake: FakeApi) -> None:
     for shard in range(2):
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard))
-        put(fake, pod(shard, 0), let_go(pod(shard, 1)))
+        put(fake, pod(shard, 0), without_owner(pod(shard, 1)))
     (todo,) = suggest_fixes(read_pod_states(directory, MEMBERS))
     assert "pod sessions-s0-1 sessions-s1-1 app.kubernetes.io/instance=sessions`" in todo
 
@@ -439,7 +439,7 @@ def test_pods_whose_statefulset_was_deleted_around_them_are_not_told_to_be_gone(
     directory: MemberDiscovery, fake: FakeApi
 ) -> None:
     """`kubectl delete statefulset --cascade=orphan`: they run on, with their data."""
-    put(fake, let_go(pod(1, 0), {}), let_go(pod(1, 1), {}))
+    put(fake, without_owner(pod(1, 0), {}), without_owner(pod(1, 1), {}))
     facts = mark_orphans(directory.api, "valkey", "sessions", read_pod_states(directory, MEMBERS[2:]))
     why = "StatefulSet sessions-s1 does not exist; the Pod is orphaned and is not queried"
     assert describe_pod_problems(facts) == [f"sessions-s1-0, sessions-s1-1: NoStatefulSet ({why})"]
@@ -453,18 +453,18 @@ def test_pods_whose_statefulset_was_deleted_around_them_are_not_told_to_be_gone(
 
 
 def _made_by_hand() -> dict[str, Any]:
-    made = let_go(pod(0, 1))
+    made = without_owner(pod(0, 1))
     del made["metadata"]["generateName"]
     return made
 
 
 def _on_its_way_out() -> dict[str, Any]:
-    made = let_go(pod(0, 1))
+    made = without_owner(pod(0, 1))
     made["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     return made
 
 
-@pytest.mark.parametrize("made", [let_go(pod(0, 1), {}), _made_by_hand(), _on_its_way_out()])
+@pytest.mark.parametrize("made", [without_owner(pod(0, 1), {}), _made_by_hand(), _on_its_way_out()])
 def test_no_label_is_missed_where_it_would_help_nothing(
     directory: MemberDiscovery, fake: FakeApi, made: dict[str, Any]
 ) -> None:
@@ -478,7 +478,7 @@ def test_who_may_not_read_a_pod_by_its_name_is_told_that_it_is_absent(
     directory: MemberDiscovery, fake: FakeApi
 ) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
-    put(fake, let_go(pod(0, 1)))
+    put(fake, without_owner(pod(0, 1)))
     fake.fault = lambda _method, path: 403 if path.endswith("/sessions-s0-1") else None
     (fact,) = read_pod_states(directory, [Member(0, 1)])
     assert (fact.phase, fact.reason) == ("Absent", "")

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import PODS, SETS, let_go, pod, workload
+from tests.unit.kube.pod_builders import PODS, SETS, pod, without_owner, workload
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OWNER, STATUS, props
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SENTINEL_NAME
@@ -23,7 +23,7 @@ def declared(fake: FakeApi, shards: int = 2, *, sentinels: int = 0, **more: Any)
 
 def orphan_shard(fake: FakeApi) -> None:
     for ordinal in range(2):
-        fake.put(f"{PODS}/sessions-s1-{ordinal}", let_go(pod(1, ordinal), {}))
+        fake.put(f"{PODS}/sessions-s1-{ordinal}", without_owner(pod(1, ordinal), {}))
 
 
 def orphan_sentinels(fake: FakeApi) -> None:
@@ -78,7 +78,7 @@ def test_others_are_no_orphans(fake: FakeApi) -> None:
     """Who lost a label, who is being deleted, who was made by hand, and Sentinels that never were this instance's."""
     fake.put(f"{SETS}/sessions-s1", owned(OWNER, spec=workload(1)["spec"]))
     orphan_shard(fake)
-    going, by_hand = let_go(pod(2, 0), {}), let_go(pod(2, 1), {})
+    going, by_hand = without_owner(pod(2, 0), {}), without_owner(pod(2, 1), {})
     going["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     del by_hand["metadata"]["generateName"]
     for one in (going, by_hand, pod(3, 0)):

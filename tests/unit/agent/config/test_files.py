@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.agent.fakes import place
+from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import render
 from valkeyctl.agent.ipc import IpcChannel
 
@@ -28,7 +28,7 @@ def token(tmp_path: Path) -> Path:
 
 @pytest.mark.parametrize("name", ["run-kept/base.conf", "run-kept/live.conf", "run/password", "run/password.primary"])
 def test_a_link_in_the_place_of_a_kept_file_is_not_followed(tmp_path: Path, token: Path, name: str) -> None:
-    environment = place(tmp_path)
+    environment = make_environment(tmp_path)
     render.write(environment)
     (tmp_path / name).unlink()
     (tmp_path / name).symlink_to(token)
@@ -50,7 +50,7 @@ def test_nor_is_one_in_the_place_of_a_request(tmp_path: Path, token: Path) -> No
 def test_after_a_restart_of_its_node_a_pod_has_its_own_settings_and_not_those_of_the_next_version(
     tmp_path: Path,
 ) -> None:
-    environment = place(tmp_path)
+    environment = make_environment(tmp_path)
     render.write(environment)
     for file in environment.run.iterdir():  # it is in memory
         file.unlink()
@@ -65,7 +65,7 @@ def test_after_a_restart_of_its_node_a_pod_has_its_own_settings_and_not_those_of
 
 
 def test_a_symlink_at_the_temporary_path_is_not_followed(tmp_path: Path, token: Path) -> None:
-    environment = place(tmp_path)
+    environment = make_environment(tmp_path)
     (environment.run / ".valkey.conf.new").symlink_to(token)
     render.write(environment)
     assert token.read_text() == TOKEN

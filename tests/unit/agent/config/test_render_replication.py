@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.agent.fakes import place
+from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import render
 from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.model import Address
@@ -17,7 +17,7 @@ from valkeyctl.dataplane.model import Address
 @pytest.fixture
 def here(tmp_path: Path) -> Environment:
     (tmp_path / "sentinel").write_bytes(b"between us")
-    return replace(place(tmp_path), architecture="replica", sentinel_secret=tmp_path / "sentinel")
+    return replace(make_environment(tmp_path), architecture="replica", sentinel_secret=tmp_path / "sentinel")
 
 
 def text(here: Environment) -> str:

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import pytest
 
-from tests.unit.agent.fakes import place
+from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.config.acl import SentinelUserSync
 from valkeyctl.agent.config.files import AppliedConfig
@@ -36,7 +36,7 @@ class Server:
 @pytest.fixture
 def here(tmp_path: Path) -> Environment:
     (tmp_path / "sentinel").write_bytes(b"one")
-    environment = replace(place(tmp_path), architecture="failover", sentinel_secret=tmp_path / "sentinel")
+    environment = replace(make_environment(tmp_path), architecture="failover", sentinel_secret=tmp_path / "sentinel")
     AppliedConfig(environment.run).initialize(environment.config, environment.secret)
     return environment
 

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.agent.fakes import OTHER, place
+from tests.unit.agent.fakes import OTHER, make_environment
 from valkeyctl.agent.config import sync
 from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError
 
@@ -25,7 +25,7 @@ def test_a_rotation_does_not_wait_for_removed_members(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pod: object, *, awaited: bool
 ) -> None:
     monkeypatch.setattr(sync, "connect_authenticated", Mock(side_effect=ConnectionRefusedError))
-    runtime, api = Mock(environment=place(tmp_path)), Mock()
+    runtime, api = Mock(environment=make_environment(tmp_path)), Mock()
     runtime.peers.addresses.return_value = {OTHER: "127.9.0.2"}
     api.with_timeout.return_value.find.side_effect = [pod]
     part = sync.ConfigSync(runtime, variables={})

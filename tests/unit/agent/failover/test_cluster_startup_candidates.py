@@ -18,21 +18,21 @@ from tests.unit.agent.member_statuses import (
     P2,
     R0,
     R0B,
+    aof,
+    by_member,
     live,
-    log,
     primary,
     promoted,
+    rdb,
     replica,
-    snapshot,
-    told,
 )
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Hold, Start, decide
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
 
-MINE = snapshot(400)
-HEIR = promoted(replica(snapshot(900)))
+MINE = rdb(400)
+HEIR = promoted(replica(rdb(900)))
 UNKNOWN = DataState(DataKind.UNKNOWN)
 
 
@@ -85,7 +85,7 @@ def others(known: Known, heir: Heir, *, voters: ProcessState) -> dict[Member, Me
         tales[0] = replace(tales[0], server=server, owners=(knows, *tales[0].owners[1:]))
     if heir is not Heir.SILENT:
         tales.append(replace(HEIR, server=ProcessState[heir.name], held=heir is Heir.DOWN))
-    return told(*tales)
+    return by_member(*tales)
 
 
 def after(me: MemberStatus, heard: Mapping[Member, MemberStatus], holds_s: float) -> Start:
@@ -131,26 +131,26 @@ def test_what_it_waits_for_is_told(heir: Heir, reason: str) -> None:
     assert "will be lost" in str(late)
 
 
-@pytest.mark.parametrize("data", [DataState(), log(), log(full=True)], ids=str)
+@pytest.mark.parametrize("data", [DataState(), aof(), aof(full=True)], ids=str)
 def test_no_data_of_its_own_make_up_for_a_newer_owner(data: DataState) -> None:
     """What the heir took since is in none of it, not even in a log that is complete."""
     assert isinstance(decide(primary(data), others(Known.THE_HEIR, Heir.DOWN, voters=ProcessState.UP), 0.0), Hold)
 
 
 def test_an_heir_of_some_slots_that_is_away_is_waited_for_as_well() -> None:
-    taker = replace(primary(snapshot(), P1), slots=LAYOUT[1] | LAYOUT[0].lowest(10), config_epoch=9)
-    verdict = decide(primary(MINE), told(taker, replica(DataState())), 0.0)
+    taker = replace(primary(rdb(), P1), slots=LAYOUT[1] | LAYOUT[0].lowest(10), config_epoch=9)
+    verdict = decide(primary(MINE), by_member(taker, replica(DataState())), 0.0)
     assert isinstance(verdict, Hold)
     assert "s1-0 owns some of its slots with a newer epoch" in verdict.reason
     assert isinstance(
-        decide(primary(MINE), told(replace(taker, server=ProcessState.UP), replica(DataState())), 0.0), Start
+        decide(primary(MINE), by_member(replace(taker, server=ProcessState.UP), replica(DataState())), 0.0), Start
     )
 
 
 def test_one_who_has_both_a_newer_owner_and_a_copy_ahead_waits_for_either() -> None:
     heir = replace(HEIR, server=ProcessState.DOWN)
-    ahead = replica(snapshot(500), R0B, server=ProcessState.LOADING)
-    verdict = decide(primary(MINE), told(heir, ahead), 0.0)
+    ahead = replica(rdb(500), R0B, server=ProcessState.LOADING)
+    verdict = decide(primary(MINE), by_member(heir, ahead), 0.0)
     assert isinstance(verdict, Hold)
     assert verdict.until_s == DEFAULT_TIMEOUTS.loading_s
     assert "s0-1 owns some of its slots" in verdict.reason
@@ -171,11 +171,11 @@ AHEAD_S: Mapping[tuple[ProcessState, DataKind], float] = {
 
 
 @pytest.mark.parametrize("case", AHEAD_S, ids=lambda case: f"{case[0]}-{case[1]}")
-@pytest.mark.parametrize("mine", [DataState(), MINE, log()], ids=lambda data: data.kind)
+@pytest.mark.parametrize("mine", [DataState(), MINE, aof()], ids=lambda data: data.kind)
 def test_a_copy_is_or_may_be_ahead(case: tuple[ProcessState, DataKind], mine: DataState) -> None:
     server, kind = case
-    data = {DataKind.IN_MEMORY: live(), DataKind.RDB: snapshot(900), DataKind.UNKNOWN: UNKNOWN}[kind]
-    heard = told(replica(data, server=server))
+    data = {DataKind.IN_MEMORY: live(), DataKind.RDB: rdb(900), DataKind.UNKNOWN: UNKNOWN}[kind]
+    heard = by_member(replica(data, server=server))
     if mine.kind is DataKind.AOF and kind is DataKind.RDB:
         assert after(primary(mine), heard, AT_ONCE).warning is False, "a log has more than any snapshot"
         return
@@ -183,9 +183,12 @@ def test_a_copy_is_or_may_be_ahead(case: tuple[ProcessState, DataKind], mine: Da
 
 
 def test_nobody_can_be_ahead_of_a_full_log() -> None:
-    assert after(primary(log(full=True)), told(replica(UNKNOWN, server=ProcessState.LOADING)), AT_ONCE).warning is False
+    assert (
+        after(primary(aof(full=True)), by_member(replica(UNKNOWN, server=ProcessState.LOADING)), AT_ONCE).warning
+        is False
+    )
 
 
 def test_a_copy_that_does_not_tell_is_named() -> None:
-    verdict = decide(primary(DataState()), told(replica(UNKNOWN, server=ProcessState.LOADING)), 0.0)
+    verdict = decide(primary(DataState()), by_member(replica(UNKNOWN, server=ProcessState.LOADING)), 0.0)
     assert "s0-1 (server loading) has unknown data, which may be newer than the local data (no data)" in str(verdict)

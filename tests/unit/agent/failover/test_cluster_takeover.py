@@ -12,13 +12,13 @@ from tests.unit.agent.fakes import (
     ONE,
     ONE_ID,
     OTHER,
-    PlayedPeers,
-    PlayedTelling,
-    PlayedWatch,
+    FakeMonitor,
+    FakePeers,
+    FakeReporter,
     Running,
     eventually,
-    primary_tale,
-    replica_tale,
+    primary_status,
+    replica_status,
 )
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.client import ServerConnection
@@ -38,10 +38,10 @@ class Replica:
     """A promotion, and the replica's server that it commands."""
 
     def __init__(self) -> None:
-        self.watch = PlayedWatch()
-        self.telling = PlayedTelling(replica_tale())
+        self.watch = FakeMonitor()
+        self.telling = FakeReporter(replica_status())
         self.tales: Mapping[Member, MemberStatus] = {}
-        self.peers = PlayedPeers(lambda: self.tales)
+        self.peers = FakePeers(lambda: self.tales)
         self.server = Scripted(lambda _: self.answer)
         self.answer = b"+OK\r\n"
         self.log = io.StringIO()
@@ -58,7 +58,7 @@ class Replica:
         return Running(lambda stopping: self.promotion.run(stopping, lambda: None))
 
     def link(self, info: bytes) -> None:
-        self.promotion.on_poll(self.watch.turn(ServerPhase.SERVING, info=info))
+        self.promotion.on_poll(self.watch.set_phase(ServerPhase.SERVING, info=info))
 
     @property
     def told(self) -> bytes:
@@ -76,9 +76,9 @@ def test_an_election_first_then_without_votes(replica: Replica) -> None:
         SlotOwner("4" * 40, Member(2, 0), 3, SlotSet.span(6, 7)),
     )
     mine = SlotSet.span(0, 5)
-    replica.telling.tale = replica_tale(owners=(SlotOwner(ONE_ID, ONE, 1, mine), *others))
+    replica.telling.status = replica_status(owners=(SlotOwner(ONE_ID, ONE, 1, mine), *others))
     replica.link(LINKED)
-    replica.tales = {ONE: primary_tale(slots=mine)}
+    replica.tales = {ONE: primary_status(slots=mine)}
     # Nothing is told of the other primaries: they may vote, and don't.
     with replica.running():
         replica.link(BROKEN)
@@ -90,7 +90,7 @@ def test_an_election_first_then_without_votes(replica: Replica) -> None:
 
 def test_no_election_where_nobody_can_vote(replica: Replica) -> None:
     replica.link(LINKED)
-    replica.tales = {ONE: primary_tale()}
+    replica.tales = {ONE: primary_status()}
     with replica.running():
         replica.link(BROKEN)
         eventually(lambda: replica.told)
@@ -100,19 +100,19 @@ def test_no_election_where_nobody_can_vote(replica: Replica) -> None:
 
 def test_a_running_primary_is_left_to_the_servers(replica: Replica) -> None:
     replica.link(LINKED)
-    replica.tales = {ONE: primary_tale(server=ProcessState.UP, held=False)}
+    replica.tales = {ONE: primary_status(server=ProcessState.UP, held=False)}
     with replica.running():
         replica.link(BROKEN)
-        eventually(lambda: replica.telling.missed)
+        eventually(lambda: replica.telling.out_of_sync_calls)
     assert replica.told == b""
 
 
 def test_without_a_promise_nothing_is_done(replica: Replica) -> None:
     replica.link(LINKED)
-    replica.tales = {ONE: primary_tale(held=False)}
+    replica.tales = {ONE: primary_status(held=False)}
     with replica.running():
         replica.link(BROKEN)
-        eventually(lambda: len(replica.peers.asked) > 3)
+        eventually(lambda: len(replica.peers.queries) > 3)
     assert replica.told == b""
     assert replica.log.getvalue().count("may start at any moment") == 1, "told once"
 
@@ -121,16 +121,16 @@ def test_a_primary_that_tells_nothing_is_left_to_the_servers(replica: Replica) -
     replica.link(LINKED)
     with replica.running():
         replica.link(BROKEN)
-        eventually(lambda: len(replica.peers.asked) > 3)
+        eventually(lambda: len(replica.peers.queries) > 3)
     assert replica.told == b""
 
 
 def test_a_link_that_stands_asks_nobody(replica: Replica) -> None:
     replica.link(LINKED)
     with replica.running():
-        replica.promotion.on_peer_status(primary_tale())
+        replica.promotion.on_peer_status(primary_status())
         eventually(lambda: not replica.promotion._hint.is_set())
-    assert replica.peers.asked == []
+    assert replica.peers.queries == []
 
 
 def test_a_hint_has_it_asked_at_once_and_is_not_believed_by_itself(
@@ -138,11 +138,11 @@ def test_a_hint_has_it_asked_at_once_and_is_not_believed_by_itself(
 ) -> None:
     """The letter may be an old one, sent again by somebody."""
     monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.IDLE_INTERVAL_S", 3.0)
-    replica.watch.turn(ServerPhase.SERVING, info=BROKEN)
-    replica.tales = {ONE: primary_tale(server=ProcessState.UP, held=False)}
+    replica.watch.set_phase(ServerPhase.SERVING, info=BROKEN)
+    replica.tales = {ONE: primary_status(server=ProcessState.UP, held=False)}
     with replica.running():
-        replica.promotion.on_peer_status(primary_tale())
-        eventually(lambda: replica.peers.asked, within_s=2.5)
+        replica.promotion.on_peer_status(primary_status())
+        eventually(lambda: replica.peers.queries, within_s=2.5)
     assert replica.told == b""
 
 
@@ -150,7 +150,7 @@ def test_a_server_that_is_told_to_take_over_from_nobody_is_not_asked_to(replica:
     """All members of an instance that is being paused are, and stop at about the same time."""
     replica.answer = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$3\r\nyes\r\n"
     replica.link(LINKED)
-    replica.tales = {ONE: primary_tale()}
+    replica.tales = {ONE: primary_status()}
     with replica.running():
         replica.link(BROKEN)
         eventually(lambda: "not failing over: cluster-replica-no-failover" in replica.log.getvalue())
@@ -162,7 +162,7 @@ def test_a_server_that_is_told_to_take_over_from_nobody_is_not_asked_to(replica:
 def test_a_refusal_of_the_own_server_is_told(replica: Replica) -> None:
     replica.answer = b"-ERR no\r\n"
     replica.link(LINKED)
-    replica.tales = {ONE: primary_tale()}
+    replica.tales = {ONE: primary_status()}
     with replica.running():
         replica.link(BROKEN)
         eventually(lambda: "rejected CLUSTER FAILOVER: ERR no" in replica.log.getvalue())
@@ -172,9 +172,9 @@ def test_everybody_who_may_know_is_asked(replica: Replica) -> None:
     replica.link(LINKED)
     with replica.running():
         replica.link(BROKEN)
-        eventually(lambda: replica.peers.asked)
-    assert replica.peers.asked[0] == {ONE}
-    assert OTHER not in replica.peers.asked[0]
+        eventually(lambda: replica.peers.queries)
+    assert replica.peers.queries[0] == {ONE}
+    assert OTHER not in replica.peers.queries[0]
 
 
 def test_a_server_that_is_slow_to_be_told_is_not_told_what_may_be_over(
@@ -187,14 +187,14 @@ def test_a_server_that_is_slow_to_be_told_is_not_told_what_may_be_over(
     def must_not(_link: ServerConnection) -> bool:
         if slow:
             slow.pop()
-            replica.tales = {ONE: primary_tale(server=ProcessState.LOADING, held=False)}
+            replica.tales = {ONE: primary_status(server=ProcessState.LOADING, held=False)}
             time.sleep(0.3)
         return False
 
     monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.failover_disabled", must_not)
     replica.link(LINKED)
-    replica.tales = {ONE: primary_tale()}
+    replica.tales = {ONE: primary_status()}
     with replica.running():
         replica.link(BROKEN)
-        eventually(lambda: replica.telling.missed)
+        eventually(lambda: replica.telling.out_of_sync_calls)
     assert replica.told == b""

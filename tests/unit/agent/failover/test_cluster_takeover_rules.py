@@ -14,14 +14,14 @@ from tests.unit.agent.member_statuses import (
     P2,
     R0,
     R0B,
+    aof,
+    aof_with_offset,
+    by_member,
     live,
-    log,
-    placed_log,
     primary,
     promoted,
+    rdb,
     replica,
-    snapshot,
-    told,
 )
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
 from valkeyctl.agent.failover.cluster_takeover import FailoverOption, Promote, Stay, decide_takeover
@@ -39,7 +39,7 @@ DOWN = primary(NOTHING)
 def verdict(
     me: MemberStatus, *others: MemberStatus, down_s: float = 0.0, forced_s: float | None = None
 ) -> Promote | Stay:
-    return decide_takeover(me, told(*others), down_s, forced_s=forced_s)
+    return decide_takeover(me, by_member(*others), down_s, forced_s=forced_s)
 
 
 def how(found: Promote | Stay) -> FailoverOption | None:
@@ -51,24 +51,24 @@ def why(found: Promote | Stay) -> str:
     return found.why
 
 
-@pytest.mark.parametrize("left", [NOTHING, snapshot(400), log()], ids=str)
+@pytest.mark.parametrize("left", [NOTHING, rdb(400), aof()], ids=str)
 def test_it_stands_in_at_once_by_an_election(left: DataState) -> None:
     assert how(verdict(ME, primary(left), *VOTERS)) is FailoverOption.FORCE
 
 
 def test_one_that_fell_behind_while_its_link_stood_leaves_it_to_its_primary_s_log() -> None:
-    assert "restart from its disk (AOF)" in why(verdict(replica(live(969)), primary(placed_log(970)), *VOTERS))
-    assert how(verdict(replica(live(970)), primary(placed_log(970)), *VOTERS)) is FailoverOption.FORCE
+    assert "restart from its disk (AOF)" in why(verdict(replica(live(969)), primary(aof_with_offset(970)), *VOTERS))
+    assert how(verdict(replica(live(970)), primary(aof_with_offset(970)), *VOTERS)) is FailoverOption.FORCE
 
 
 @pytest.mark.parametrize(
     ("primary_tale", "reason"),
     [
         (primary(live(), server=ProcessState.UP), "server is up"),
-        (primary(snapshot(), server=ProcessState.LOADING), "server is loading"),
+        (primary(rdb(), server=ProcessState.LOADING), "server is loading"),
         (replace(DOWN, held=False), "may start at any moment"),
-        (primary(log(full=True)), "restart from its disk (fsynced AOF)"),
-        (primary(snapshot(970)), "restart from its disk (RDB)"),
+        (primary(aof(full=True)), "restart from its disk (fsynced AOF)"),
+        (primary(rdb(970)), "restart from its disk (RDB)"),
         (replace(DOWN, role=Role.REPLICA, primary_id=node_id(R0B)), "no longer owns slots"),
     ],
 )
@@ -151,7 +151,7 @@ def test_with_an_old_picture_of_the_slots_only_votes_count(others: tuple[MemberS
 def test_a_primary_that_came_back_as_another_node_is_stood_in_for_whatever_that_is() -> None:
     for server in ProcessState:
         assert how(verdict(ME, MemberStatus(P0, server=server, node_id="x" * 40), *VOTERS)) is FailoverOption.FORCE
-    assert how(verdict(replica(snapshot(1), synced=None), MemberStatus(P0), *VOTERS)) is FailoverOption.FORCE
+    assert how(verdict(replica(rdb(1), synced=None), MemberStatus(P0), *VOTERS)) is FailoverOption.FORCE
 
 
 BOTH = (R0, R0B)
@@ -169,8 +169,8 @@ def pair(first: MemberStatus, second: MemberStatus) -> tuple[Promote | Stay, Pro
         (replica(live(970), replicas=BOTH), replica(live(970), R0B, replicas=BOTH)),
         (replica(live(971), replicas=BOTH), replica(live(970), R0B, replicas=BOTH)),
         (replica(live(970), replicas=BOTH), replica(live(5000), R0B, synced=False, replicas=BOTH)),
-        (replica(live(970), replicas=BOTH), replica(log(), R0B, replicas=BOTH)),
-        (replica(snapshot(5), synced=None, replicas=BOTH), replica(NOTHING, R0B, replicas=BOTH)),
+        (replica(live(970), replicas=BOTH), replica(aof(), R0B, replicas=BOTH)),
+        (replica(rdb(5), synced=None, replicas=BOTH), replica(NOTHING, R0B, replicas=BOTH)),
     ],
     ids=["equal", "higher offset", "in sync", "living", "never in sync"],
 )
@@ -184,9 +184,9 @@ def test_of_several_replicas_the_best_stands_in_and_only_that(first: MemberStatu
 
 
 def test_a_better_copy_whose_server_is_down_is_waited_for() -> None:
-    me = replica(snapshot(500), synced=None, replicas=BOTH)
+    me = replica(rdb(500), synced=None, replicas=BOTH)
     left = primary(NOTHING, replicas=BOTH)
-    better = replica(snapshot(501), R0B, synced=None, server=ProcessState.DOWN, replicas=BOTH)
+    better = replica(rdb(501), R0B, synced=None, server=ProcessState.DOWN, replicas=BOTH)
     assert "s0-2 is a better candidate" in why(
         verdict(me, left, better, *VOTERS, down_s=DEFAULT_TIMEOUTS.stuck_s - 0.1)
     )
@@ -198,10 +198,10 @@ def test_a_better_copy_whose_server_is_down_is_waited_for() -> None:
 
 def test_a_better_copy_that_is_not_ahead_of_the_primary_is_no_rival() -> None:
     # The lagging copy has a place, the log has none; but only the log is newer than the primary's snapshot.
-    left = primary(snapshot(800), replicas=BOTH)
+    left = primary(rdb(800), replicas=BOTH)
     lagging = replica(live(700), R0B, synced=False, replicas=BOTH)
     assert (
-        how(verdict(replica(log(1000.0), synced=None, replicas=BOTH), left, lagging, *VOTERS)) is FailoverOption.FORCE
+        how(verdict(replica(aof(1000.0), synced=None, replicas=BOTH), left, lagging, *VOTERS)) is FailoverOption.FORCE
     )
 
 

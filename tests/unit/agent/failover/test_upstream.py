@@ -8,7 +8,7 @@ from typing import Self
 
 import pytest
 
-from tests.unit.agent.fakes import PlayedWatch, place
+from tests.unit.agent.fakes import FakeMonitor, make_environment
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_takeover import UpstreamVerifier
@@ -73,11 +73,11 @@ def test_it_copies_nobody_until_its_primary_is_seen(
             raise ConnectionRefusedError
         return Server(there)
 
-    environment = place(tmp_path)
+    environment = make_environment(tmp_path)
     kept = AppliedConfig(environment.run)
     kept.initialize(environment.config, environment.secret)
     kept.set_isolated(isolated=not apart)
-    upstream = UpstreamVerifier(kept, PlayedWatch(), connect, lambda: connect("", 0), Log(to=io.StringIO()))  # type: ignore[arg-type]
+    upstream = UpstreamVerifier(kept, FakeMonitor(), connect, lambda: connect("", 0), Log(to=io.StringIO()))  # type: ignore[arg-type]
     upstream.check_before_start(table)
     assert kept.is_isolated == apart
     assert (kept.primary_auth == b"secret") is not apart
@@ -107,13 +107,13 @@ def test_one_that_runs_copies_nobody_once_its_primary_is_lost(
             raise ConnectionRefusedError
         return Server(found["there"])
 
-    environment = place(tmp_path)
+    environment = make_environment(tmp_path)
     kept = AppliedConfig(environment.run)
     kept.initialize(environment.config, environment.secret)
     own = Server(ME)
     info = f"role:slave\r\nmaster_host:10.0.0.2\r\nmaster_port:6379\r\nmaster_link_status:{link}\r\n"
     nodes = AS_REPLICA.replace("two master", f"two {flags}")
-    watch = PlayedWatch(ServerState(1, ServerPhase.SERVING, 0.0, 0.0, nodes=nodes.encode(), info=info.encode()))
+    watch = FakeMonitor(ServerState(1, ServerPhase.SERVING, 0.0, 0.0, nodes=nodes.encode(), info=info.encode()))
     room = iter([own])  # for one connection: clients whose primary is lost take the rest
 
     def own_server() -> Server:

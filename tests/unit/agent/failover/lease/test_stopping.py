@@ -11,7 +11,7 @@ import pytest
 
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.failover.lease.servers import Server
-from tests.unit.agent.fakes import ONE, PlayedWatch, place
+from tests.unit.agent.fakes import ONE, FakeMonitor, make_environment
 from valkeyctl.agent.client import Command, Reply
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, boot_time
@@ -28,8 +28,8 @@ class Busy:
 
     def __init__(self) -> None:
         self.server = Server(ONE, "r", replica=False)
-        self.watch = PlayedWatch()
-        self.watch.turn(ServerPhase.UNRESPONSIVE)
+        self.watch = FakeMonitor()
+        self.watch.set_phase(ServerPhase.UNRESPONSIVE)
         self._answers = False
 
     def execute(self, *commands: Command) -> list[Reply]:
@@ -42,12 +42,12 @@ class Busy:
 
     def thaw(self) -> None:
         self._answers = True
-        self.watch.turn(ServerPhase.SERVING, info=b"role:master\n")
+        self.watch.set_phase(ServerPhase.SERVING, info=b"role:master\n")
 
 
 def primacy_of(folder: Path, busy: Busy, fence: str) -> LeaseFailover:
     """Of an agent that has just begun, and finds `fence` written."""
-    here = place(folder)
+    here = make_environment(folder)
     (here.run / FENCE_FILE).write_text(fence)
     return LeaseFailover(
         here,
