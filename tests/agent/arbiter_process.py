@@ -112,7 +112,7 @@ def main() -> None:
         api=api,
         on_change=lambda: log.info("test", f"primary: {failover.primary}"),
     )
-    watch.listeners += [gate.listen, failover.on_poll]
+    watch.listeners += [gate.on_poll, failover.on_poll]
     paths = {"/alive": probe(threads.alive), "/started": probe(lambda: (watch.state.serving, "")), **failover.paths}
     web = AgentHttpServer(environment.address, environment.agent_port, paths, log)
     stopping = threads.stopping

@@ -49,14 +49,14 @@ def test_forms_and_follows_a_wish_with_its_endpoints_labels_and_clients(line: st
         keys = form(pods)
         eventually(lambda: [pods.label(m) for m in EVERYBODY] == ["primary", "replica", "replica"], pods)
         with pods.connected(FIRST) as client, pods.connected(FIRST) as subscriber:
-            subscriber.ask(("SUBSCRIBE", "news"))
+            subscriber.execute(("SUBSCRIBE", "news"))
             request_switchover(pods.api, NAMESPACE, INSTANCE, THIRD)
             eventually(lambda: pods.primaries() == [THIRD], pods)
             eventually(lambda: pods.rw() == (pods.pods[THIRD].name,), pods)
             eventually(lambda: [pods.label(m) for m in EVERYBODY] == ["replica", "replica", "primary"], pods)
             # Clients must be disconnected, or they would get READONLY errors or stale reads indefinitely.
-            eventually(client.gone, pods)
-            eventually(subscriber.gone, pods)
+            eventually(client.is_closed, pods)
+            eventually(subscriber.is_closed, pods)
         eventually(lambda: pods.settled(THIRD), pods)
         assert pods.held_by(THIRD, keys)
 

@@ -64,7 +64,7 @@ def test_a_removed_setting_goes_back_to_its_default_whatever_the_image_tells(sce
     scene.declare({}, image=f"valkey/valkey{reference.format(major=scene.line[0])}")
     eventually(lambda: scene.place.told("slowlog-max-len") == "128", lambda: scene.logs)
     assert scene.place.told(POLICY) == "noeviction"
-    assert "isn't known" not in scene.logs
+    assert "the default of this version is unknown" not in scene.logs
 
 
 @core_on("9.1")
@@ -112,7 +112,7 @@ def test_more_memory_than_the_pod_has_waits_for_the_next_pod(scene: Scene) -> No
     assert scene.place.told("maxmemory") == str(50 << 20)
     scene.place.restart()
     assert scene.place.told("maxmemory") == str(50 << 20)
-    assert "is too high for this Pod" in scene.logs
+    assert "is too high for this Pod's memory limit" in scene.logs
 
 
 def test_a_primary_needs_replicas_to_write_only_once_it_has_them(fake: FakeApi, tmp_path: Path, line: str) -> None:

@@ -163,7 +163,7 @@ def test_a_primary_that_is_to_stop_hands_over_first(line: str) -> None:
         with pods.connected(FIRST) as client:
             assert "switchover complete" in hand_over(pods, FIRST), pods.logs()
             assert pods.rw() == (pods.pods[pods.primaries()[0]].name,)
-            eventually(client.gone, pods)
+            eventually(client.is_closed, pods)
         eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods, 90)
         assert all(pods.held_by(member, keys) for member in ALL)
 

@@ -78,7 +78,7 @@ class OwnServer:
 class OtherAgents:
     """A stub of the peer API in which no peer responds."""
 
-    missing: frozenset[Member] = frozenset()
+    unresponsive: frozenset[Member] = frozenset()
     known: dict[Member, str] = field(default_factory=dict[Member, str])
 
     def addresses(self) -> Mapping[Member, str]:

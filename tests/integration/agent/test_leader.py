@@ -188,11 +188,11 @@ def test_all_disks_that_come_back_empty_are_told_and_left_to_a_person(formed: Sc
     formed.publish()
     found = turn(formed, formed.agent())
     assert found.outcome is Outcome.FAILED
-    assert "every disk came back empty" in found.cause
+    assert "all its volumes are empty" in found.cause
     assert "allowDataLoss" in formed.status["failure"]
     conditions = {c["type"]: c for c in json.loads(formed.status["conditions"])}
     assert conditions["Ready"]["status"] == "False"
-    assert any(kind == "Warning" and "every disk came back empty" in text for kind, _, text in formed.events())
+    assert any(kind == "Warning" and "all its volumes are empty" in text for kind, _, text in formed.events())
     assert all("cluster_slots_assigned:0" in str(formed.fleet.ask(m, "CLUSTER", "INFO")) for m in SPEC.members)
 
 
@@ -454,7 +454,7 @@ def test_it_asks_for_no_more_than_it_has_a_right_to(formed: Scene, monkeypatch: 
     formed.fleet.stop(Member(2, 1))
     formed.publish()
     agent = formed.agent()
-    agent.peers.missing = frozenset({Member(2, 1)})
+    agent.peers.unresponsive = frozenset({Member(2, 1)})
     formed.fake.fault = fault
     formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
     agent.start()
@@ -474,7 +474,7 @@ def test_it_asks_for_no_more_than_it_has_a_right_to(formed: Scene, monkeypatch: 
 def test_agents_that_do_not_answer_are_looked_for_by_name(formed: Scene) -> None:
     agent = formed.agent()
     formed.fleet.stop(REPLICA)
-    agent.peers.missing = frozenset({REPLICA})
+    agent.peers.unresponsive = frozenset({REPLICA})
     formed.publish()
     formed.fake.put(f"{PODS}/sessions-s1-1", pod(1, 1, podIP="10.9.9.9"))
     agent.start()

@@ -100,7 +100,7 @@ def test_every_owned_name_is_one_of_the_server(pattern: str) -> None:
 
 def test_what_is_written_as_owned_is_owned() -> None:
     for text in (base_file(ClusterArgs()), live_file(ClusterArgs())):
-        owned = [line.split(" ")[0] for line in text.split("# Owned")[1].splitlines()[1:] if line]
+        owned = [line.split(" ")[0] for line in text.split("# Reserved directives")[1].splitlines()[1:] if line]
         assert owned
         assert [name for name in owned if not reserved_reason(name)] == []
 
