@@ -31,10 +31,14 @@ class Both(Deployment[Dataset]):
         return self.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
 
     def previewed(self, pattern: str) -> None:
-        """Assert that `pulumi preview` shows an update that matches `pattern` for each instance."""
-        output = self.stack.run("preview").output
+        """Assert that `pulumi preview` logs a planned change that matches `pattern` for each instance."""
+        preview = self.stack.run("preview")
         for dataset in self.each:
-            assert re.search(rf"(PrimaryAssignment|Preflight) {dataset.name} update .*{pattern}", output), output
+            planned = re.compile(rf"say (PrimaryAssignment|Preflight) {dataset.name}: to do: .*{pattern}")
+            assert any(planned.match(mark.text) for mark in preview.log.marks), preview.output
+            assert "update" in {
+                preview.changes().get(f"{kind} {dataset.name}") for kind in ("PrimaryAssignment", "Preflight")
+            }
 
     def with_replicas(self, replicas: int) -> "Both":
         """Return a copy that expects `replicas` replicas in each instance."""

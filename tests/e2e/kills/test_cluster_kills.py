@@ -82,9 +82,9 @@ def test_a_race_from_nothing_ends_well(sandbox: Sandbox, kube: Kube) -> None:
     assert 0 in [result.code for result in ended], ended[0].output + ended[1].output
     for result in ended:
         assert "Traceback" not in result.output
-        assert result.code == 0 or re.search(r"held|holds|conflict|already exists|changed", result.output), (
-            result.output
-        )
+        assert result.code == 0 or re.search(
+            r"is locked by|held|holds|conflict|already exists|changed", result.output
+        ), result.output
     nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
     assert probe.spread(nodes) == [8192, 8192]
     for stack in stacks:

@@ -74,8 +74,7 @@ def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox
     stack.up()
     stack.configure({INSTANCE: small(spreadPrimaries=True)})
     preview = stack.run("preview")
-    assert "to do: s" in preview.output
-    assert "switch over from" in preview.output
+    assert "to do: switch over from" in preview.output
     with client.writing(INSTANCE) as record:
         stack.up()
     nodes = probe.assert_ready(kube, namespace, INSTANCE)

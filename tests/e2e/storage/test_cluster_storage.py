@@ -44,7 +44,7 @@ def test_storage_that_a_first_up_could_not_get_is_corrected(sandbox: Sandbox, ku
     kept = {"size": "64Mi", "reclaimPolicy": "Retain"}
     mistyped = {**kept, "storageClassName": "mistyped"}
     stack = sandbox.stack(config=tiny(persistence=mistyped, protect=True, timeoutSeconds=15))
-    assert "has no StorageClass 'mistyped' (it has: local-path" in stack.run("preview").output
+    assert "has no StorageClass 'mistyped' (available: local-path" in stack.run("preview").output
     assert "to an existing StorageClass" in stack.up(expect=-1).output
     stack.configure({INSTANCE: tiny(persistence=kept, protect=True)})
     refused = stack.run("preview", expect=-1).output
