@@ -103,7 +103,7 @@ class Meet(BaseStep):
     """`CLUSTER MEET` with the current address of `to`."""
 
     to: Member
-    settles_in_s: ClassVar[float] = 1.0
+    retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
@@ -115,7 +115,7 @@ class Announce(BaseStep):
     """`CLUSTER MEET` with a peer that already knows the member, which sends it the member's role and slots at once."""
 
     to: Member
-    settles_in_s: ClassVar[float] = 1.0
+    retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
@@ -138,7 +138,7 @@ class ClusterReplicate(BaseStep):
 class Detach(BaseStep):
     """The conversion of a replica of another shard's primary into an empty primary. That primary keeps the data."""
 
-    settles_in_s: ClassVar[float] = 1.0
+    retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
@@ -149,7 +149,7 @@ class Detach(BaseStep):
 class ForceFailover(BaseStep):
     """`CLUSTER FAILOVER FORCE` on a replica that has lost its primary and would not start an election by itself."""
 
-    settles_in_s: ClassVar[float] = 6.0
+    retry_after_s: ClassVar[float] = 6.0
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
@@ -162,11 +162,11 @@ class TakeOver(BaseStep):
 
     Writes that the replica has not received are lost. If the old primary is only partitioned, it serves the same slots
     until it learns of the newer epoch. The step therefore requires the user's `takeover` setting and is reported
-    prominently. `sure_in_s` keeps one missed reply from a server that is loading newer data from triggering it.
+    prominently. `confirm_after_s` keeps one missed reply from a server that is loading newer data from triggering it.
     """
 
-    settles_in_s: ClassVar[float] = 3.0
-    sure_in_s: ClassVar[float] = 5.0
+    retry_after_s: ClassVar[float] = 3.0
+    confirm_after_s: ClassVar[float] = 5.0
 
     @property
     def discards_writes(self) -> bool:
@@ -193,8 +193,8 @@ class ClusterSwitchover(BaseStep):
     """
 
     primary: Member
-    settles_in_s: ClassVar[float] = 6.0
-    sure_in_s: ClassVar[float] = 0.001
+    retry_after_s: ClassVar[float] = 6.0
+    confirm_after_s: ClassVar[float] = 0.001
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
@@ -275,12 +275,12 @@ class MigrateKeys(BaseStep):
 class Leave(BaseStep):
     """`CLUSTER RESET HARD` on a drained member, which leaves it empty, without peers and with a new node ID.
 
-    `sure_in_s` gives the node time to redirect clients to the new slot owners. After the reset it returns CLUSTERDOWN,
-    on which some client libraries back off before refreshing their slot map and others fail the request.
+    `confirm_after_s` gives the node time to redirect clients to the new slot owners. After the reset it returns
+    CLUSTERDOWN, on which some client libraries back off before refreshing their slot map and others fail the request.
     """
 
-    settles_in_s: ClassVar[float] = 1.0
-    sure_in_s: ClassVar[float] = 0.5
+    retry_after_s: ClassVar[float] = 1.0
+    confirm_after_s: ClassVar[float] = 0.5
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
@@ -291,7 +291,7 @@ class Leave(BaseStep):
 class ResetNode(BaseStep):
     """`CLUSTER RESET HARD` on an empty member whose node ID may be banned by a `CLUSTER FORGET`."""
 
-    settles_in_s: ClassVar[float] = 1.0
+    retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
@@ -302,12 +302,12 @@ class ResetNode(BaseStep):
 class LeaveForeignCluster(BaseStep):
     """`CLUSTER RESET HARD` on an empty member, which takes it out of a foreign cluster by changing its node ID.
 
-    `sure_in_s` lets all foreign nodes learn the old ID first. They then consider that ID failed, whereas a node that
-    learned of the member only after the reset would connect to the new ID.
+    `confirm_after_s` lets all foreign nodes learn the old ID first. They then consider that ID failed, whereas a node
+    that learned of the member only after the reset would connect to the new ID.
     """
 
-    settles_in_s: ClassVar[float] = 1.0
-    sure_in_s: ClassVar[float] = 3.0
+    retry_after_s: ClassVar[float] = 1.0
+    confirm_after_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""

@@ -194,7 +194,7 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
         }
     return replace(
         decode(AssignmentInputs, {**inputs, **section}),
-        switchover=parse_switchover(props),
+        handover=parse_switchover(props),
         previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace)
         if olds
         else None,

@@ -432,7 +432,7 @@ class SentinelMode:
             [step for step in planned.actions if isinstance(step, StopMonitoring)] if isinstance(planned, Steps) else []
         )
         self._planned_since = {step: self._planned_since.get(step, now) for step in steps}
-        due = [step for step, since in self._planned_since.items() if now - since >= step.sure_in_s]
+        due = [step for step, since in self._planned_since.items() if now - since >= step.confirm_after_s]
         if due:
             work.apply(due)
             self._read_at = float("-inf")
@@ -480,7 +480,7 @@ def open_failover_mode(
 class _PrimaryChange(MonitorReconciler):
     """Sentinel work that ends once the desired member is primary and `is_finished` holds. Other repairs can wait."""
 
-    def decide(self, view: SentinelsView) -> Plan[SentinelAction]:
+    def plan(self, view: SentinelsView) -> Plan[SentinelAction]:
         state = SentinelState(self.spec, view)
         if (
             state.primary is not None

@@ -31,7 +31,7 @@ SWITCHOVER_TIMEOUT_MS = 5000
 class Announce(BaseStep):
     """A step that sets `replica-announce-ip` to the server's DNS name, because its IP address changes with its Pod."""
 
-    settles_in_s: ClassVar[float] = 1.0
+    retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
         """Return a one-line description for the user."""
@@ -47,8 +47,8 @@ class Promote(BaseStep):
     """
 
     data_lost: bool = False
-    settles_in_s: ClassVar[float] = 1.0
-    sure_in_s: ClassVar[float] = 0.2
+    retry_after_s: ClassVar[float] = 1.0
+    confirm_after_s: ClassVar[float] = 0.2
 
     def describe(self) -> str:
         """Return a one-line description for the user."""
@@ -65,7 +65,7 @@ class Replicate(BaseStep):
 
     primary: Member
     to: Address
-    settles_in_s: ClassVar[float] = 1.0
+    retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
         """Return a one-line description for the user."""
@@ -83,8 +83,8 @@ class Demote(BaseStep):
     primary: Member
     to: Address
     discarded_bytes: int = field(default=0, compare=False)
-    settles_in_s: ClassVar[float] = 1.0
-    sure_in_s: ClassVar[float] = 1.0
+    retry_after_s: ClassVar[float] = 1.0
+    confirm_after_s: ClassVar[float] = 1.0
 
     @property
     def discards_writes(self) -> bool:
@@ -111,7 +111,7 @@ class Switchover(BaseStep):
 
     target: Member
     to: Address
-    settles_in_s: ClassVar[float] = 1.0 + SWITCHOVER_TIMEOUT_MS / 1000
+    retry_after_s: ClassVar[float] = 1.0 + SWITCHOVER_TIMEOUT_MS / 1000
 
     def describe(self) -> str:
         """Return a one-line description for the user."""
@@ -122,12 +122,12 @@ class Switchover(BaseStep):
 class AbortSwitchover(BaseStep):
     """A step that ends a stuck switchover with `FAILOVER ABORT`, so that the primary accepts writes again.
 
-    A switchover with a timeout normally ends before `sure_in_s` has passed. It gets stuck if it has no timeout, or if
-    the target disappears at the last moment.
+    A switchover with a timeout normally ends before `confirm_after_s` has passed. It gets stuck if it has no timeout,
+    or if the target disappears at the last moment.
     """
 
-    settles_in_s: ClassVar[float] = 1.0
-    sure_in_s: ClassVar[float] = 3.0 + SWITCHOVER_TIMEOUT_MS / 1000
+    retry_after_s: ClassVar[float] = 1.0
+    confirm_after_s: ClassVar[float] = 3.0 + SWITCHOVER_TIMEOUT_MS / 1000
 
     def describe(self) -> str:
         """Return a one-line description for the user."""

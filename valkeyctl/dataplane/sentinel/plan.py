@@ -184,7 +184,8 @@ def await_discovery(state: SentinelState, builder: PlanBuilder[Action]) -> None:
 # Make every Sentinel monitor the current primary, without disturbing those that already do.
 #
 # Sentinels correct most disagreements within seconds, because they broadcast their configuration every 2 s and the
-# newest wins. Most steps here therefore run only after they have been planned continuously for a while (`sure_in_s`).
+# newest wins. Most steps here therefore run only after they have been planned continuously for a while
+# (`confirm_after_s`).
 
 
 def monitor_primary(state: SentinelState, builder: PlanBuilder[Action]) -> None:

@@ -21,7 +21,7 @@ class Monitor(BaseStep):
     address: Address
     quorum: int
     parameters: Parameters
-    settles_in_s: ClassVar[float] = 1.0
+    retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
@@ -35,8 +35,8 @@ class Remonitor(Monitor):
     It is delayed so that the Sentinels' hello messages, sent every 2 s, can correct the Sentinel first.
     """
 
-    sure_in_s: ClassVar[float] = 6.0
-    settles_in_s: ClassVar[float] = 3.0
+    confirm_after_s: ClassVar[float] = 6.0
+    retry_after_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
@@ -58,7 +58,7 @@ class Remove(BaseStep):
 class RemoveWrongPrimary(Remove):
     """`SENTINEL REMOVE` on a Sentinel that monitors the wrong server and would propagate it to the others."""
 
-    sure_in_s: ClassVar[float] = 6.0
+    confirm_after_s: ClassVar[float] = 6.0
 
 
 @dataclass(frozen=True)
@@ -68,7 +68,7 @@ class StopMonitoring(Remove):
     It is delayed so that the Sentinels have time to discover each other and the servers.
     """
 
-    sure_in_s: ClassVar[float] = 6.0
+    confirm_after_s: ClassVar[float] = 6.0
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
@@ -112,8 +112,8 @@ class SetAuth(BaseStep):
 
     name: str
     user: str | None
-    sure_in_s: ClassVar[float] = 2.0
-    settles_in_s: ClassVar[float] = 5.0
+    confirm_after_s: ClassVar[float] = 2.0
+    retry_after_s: ClassVar[float] = 5.0
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
@@ -124,7 +124,7 @@ class SetAuth(BaseStep):
 class Reconnect(SetAuth):
     """`SetAuth` on a Sentinel that is connected to the wrong server. Its next `INFO`, within 10 s, shows the result."""
 
-    settles_in_s: ClassVar[float] = 12.0
+    retry_after_s: ClassVar[float] = 12.0
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
@@ -140,7 +140,7 @@ class Reset(BaseStep):
 
     name: str
     stale: tuple[str, ...]
-    settles_in_s: ClassVar[float] = 15.0
+    retry_after_s: ClassVar[float] = 15.0
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
@@ -152,7 +152,7 @@ class SetPriority(BaseStep):
     """`CONFIG SET replica-priority` on a server, to steer a switchover or to restore the desired value."""
 
     priority: int
-    settles_in_s: ClassVar[float] = 1.0
+    retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
@@ -176,7 +176,7 @@ class FollowPrimary(BaseStep):
 
     name: str
     to: Member
-    settles_in_s: ClassVar[float] = 5.0
+    retry_after_s: ClassVar[float] = 5.0
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
@@ -190,7 +190,7 @@ class CoordinatedSwitchover(BaseStep):
     name: str
     primary: Member
     to: Member
-    settles_in_s: ClassVar[float] = 3.0
+    retry_after_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
@@ -210,7 +210,7 @@ class SentinelFailover(BaseStep):
     target: Address
     sentinel: Member
     timeout_ms: int
-    settles_in_s: ClassVar[float] = 3.0
+    retry_after_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
         """Return a one-line description for previews and logs."""
