@@ -196,7 +196,7 @@ def test_an_only_copy_needs_consent() -> None:
 def test_an_only_copy_that_a_volume_keeps_is_replaced_one_at_a_time() -> None:
     made = scene(spec_of(3, 0, persistent=True), parallel=3)
     assert following(made) == Replace((S00,))
-    begun = change(made.world.view(), S00, writes_log=True)
+    begun = change(made.world.view(), S00, rewriting_aof=True)
     assert following(made, begun) == Await("s0-0 is still writing its AOF")
 
 

@@ -119,7 +119,7 @@ def test_the_only_copy_is_kept() -> None:
         (A,)
     )
     assert plan_rollout(
-        ObservedGroup(replace(alone, persistent=True), change(view, A, writes_log=True)), outdated, RolloutOptions()
+        ObservedGroup(replace(alone, persistent=True), change(view, A, rewriting_aof=True)), outdated, RolloutOptions()
     ) == Await("s0-0 is still writing its AOF")
     assert plan_rollout(
         ObservedGroup(replace(alone, accept_data_loss=True), view), outdated, RolloutOptions()
