@@ -13,7 +13,7 @@ from tests.dataplane.servers import LINES, PORT, Fleet
 from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
-from tests.unit.operations.fake_dry_run_node import TrialNode, ended
+from tests.unit.operations.fake_dry_run_node import DryRunNode, ended
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.operations.config_check import ConfigRejectedError
@@ -124,7 +124,7 @@ def starting(
 
 @pytest.mark.parametrize("line", LINES)
 def test_what_takes_a_start_is_tried_on_a_server_that_is_started(fake: FakeApi, tmp_path: Path, line: str) -> None:
-    node = TrialNode(fake, real_server(line, tmp_path))
+    node = DryRunNode(fake, real_server(line, tmp_path))
     olds, news = starting(fake), starting(fake, **{"io-threads": "1000"})
     with pytest.raises(
         ConfigRejectedError, match=r"nothing was written: 'io-threads \"1000\"' argument must be between"
@@ -135,7 +135,7 @@ def test_what_takes_a_start_is_tried_on_a_server_that_is_started(fake: FakeApi, 
 
 
 def test_a_new_instance_is_not_made_with_what_a_server_refuses(fake: FakeApi, tmp_path: Path) -> None:
-    TrialNode(fake, real_server("9.1", tmp_path))
+    DryRunNode(fake, real_server("9.1", tmp_path))
     with pytest.raises(ConfigRejectedError, match="locale"):
         PreflightProvider().create(starting(fake, live={"locale-collate": "xx_NOWHERE"}))
     assert not any("configmaps" in path or "leases" in path for path in fake.objects), "nothing was written"
@@ -152,13 +152,13 @@ def test_a_new_instance_is_not_made_with_what_a_server_refuses(fake: FakeApi, tm
     ids=["nothing", "live-and-nobody-runs", "another-image", "at-start"],
 )
 def test_a_server_is_started_only_where_something_changed(fake: FakeApi, change: dict[str, Any], jobs: int) -> None:
-    node = TrialNode(fake, lambda _spec: ended(0))
+    node = DryRunNode(fake, lambda _spec: ended(0))
     PreflightProvider().update("valkey/sessions", starting(fake), starting(fake, **change))
     assert len(node.jobs) == jobs
 
 
 def test_its_pod_runs_where_the_instance_s_do_which_is_no_reason_to_start_one(fake: FakeApi) -> None:
-    node = TrialNode(fake, lambda _spec: ended(0))
+    node = DryRunNode(fake, lambda _spec: ended(0))
     placement = {"nodeSelector": {"disk": "ssd"}, "imagePullSecrets": [{"name": "registry"}]}
     placed = {**starting(fake), "dry_run_placement": placement}
     PreflightProvider().update("valkey/sessions", starting(fake), placed)
@@ -169,7 +169,7 @@ def test_its_pod_runs_where_the_instance_s_do_which_is_no_reason_to_start_one(fa
 
 
 def test_none_is_started_for_what_a_running_one_takes(fake: FakeApi, servers: Fleet) -> None:
-    node = TrialNode(fake, lambda _spec: ended(0))
+    node = DryRunNode(fake, lambda _spec: ended(0))
     version = f"{servers.line}.2"
     PreflightProvider().update(
         "valkey/sessions", starting(fake, version), starting(fake, version, live={**BEFORE, "hz": "50"})
@@ -178,7 +178,7 @@ def test_none_is_started_for_what_a_running_one_takes(fake: FakeApi, servers: Fl
 
 
 def test_our_own_defaults_are_tried_on_none(fake: FakeApi) -> None:
-    node = TrialNode(fake, lambda _spec: ended(0))
+    node = DryRunNode(fake, lambda _spec: ended(0))
     PreflightProvider().create(props(fake, "9.1", BEFORE))
     assert node.jobs == []
 

@@ -9,8 +9,8 @@ import pytest
 from tests.dataplane.servers import LINES
 from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.operations.fake_dry_run_node import JOBS, TrialNode
-from tests.unit.operations.test_config_dry_run import GOOD, nobody, trial
+from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode
+from tests.unit.operations.test_config_dry_run import GOOD, dry_run_of, ignore_progress
 from valkeyctl.kube.client import Api
 from valkeyctl.operations.config_check import run_dry_run_job
 
@@ -18,8 +18,8 @@ pytestmark = pytest.mark.core
 
 
 @pytest.fixture(params=LINES)
-def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> TrialNode:
-    return TrialNode(fake, real_server(request.param, tmp_path))
+def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> DryRunNode:
+    return DryRunNode(fake, real_server(request.param, tmp_path))
 
 
 @pytest.mark.parametrize(
@@ -32,8 +32,8 @@ def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> Trial
     ],
     ids=["good", "locale", "range", "unknown"],
 )
-def test_a_real_server_says_what_is_wrong(api: Api, node: TrialNode, tmp_path: Path, more: str, words: str) -> None:
-    outcome = run_dry_run_job(api, trial(GOOD + more), nobody)
+def test_a_real_server_says_what_is_wrong(api: Api, node: DryRunNode, tmp_path: Path, more: str, words: str) -> None:
+    outcome = run_dry_run_job(api, dry_run_of(GOOD + more), ignore_progress)
     assert outcome.skip_reason == ""
     assert outcome.refusal.startswith(words)
     assert bool(outcome.refusal) is bool(words)

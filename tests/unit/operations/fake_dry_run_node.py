@@ -13,7 +13,7 @@ Status = Callable[[Object], Object]
 
 
 @dataclass
-class TrialNode:
+class DryRunNode:
     """A hook in `fake` that creates the Pod of a Job when a client first lists it.
 
     Attributes:
