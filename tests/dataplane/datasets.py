@@ -167,7 +167,7 @@ class Dataset:
 
 def spec_of(replicas: int, **fields: object) -> ReplicationSpec:
     """Return a spec with a short timeout for missing members."""
-    return ReplicationSpec("t", replicas, **{"patience_s": 0.3, **fields})  # type: ignore[arg-type]
+    return ReplicationSpec("t", replicas, **{"member_timeout_s": 0.3, **fields})  # type: ignore[arg-type]
 
 
 def run(dataset: Dataset, spec: ReplicationSpec | None = None, told: Told | None = None) -> ReplicationView:
