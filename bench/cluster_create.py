@@ -15,7 +15,7 @@ from bench import servers
 from bench.record import argument_parser, parse_shapes, print_sample, save
 from bench.servers import Probe
 from bench.table import Row, report
-from tests.dataplane.servers import LINES, Fleet
+from tests.dataplane.servers import VERSIONS, Fleet
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Spec
@@ -101,10 +101,10 @@ def main() -> int:
     parser.add_argument(
         "--shapes", type=parse_shapes, default="32x1,128x0", help="SHARDSxREPLICAS (default: %(default)s)"
     )
-    parser.add_argument("--only", default="", help=f"run the versions that contain this text: {', '.join(LINES)}")
+    parser.add_argument("--only", default="", help=f"run the versions that contain this text: {', '.join(VERSIONS)}")
     arguments = parser.parse_args()
     servers.require_cli()
-    versions, samples = [version for version in LINES if arguments.only in version], list[Sample]()
+    versions, samples = [version for version in VERSIONS if arguments.only in version], list[Sample]()
     for _ in range(arguments.runs):
         for shards, replicas in arguments.shapes:
             for version in versions:

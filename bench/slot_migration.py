@@ -17,8 +17,8 @@ from bench import servers
 from bench.record import argument_parser, print_sample, save
 from bench.servers import Probe
 from bench.table import Row, report
-from tests.dataplane import scenes
-from tests.dataplane.servers import LINES, Fleet
+from tests.dataplane import cluster_helpers
+from tests.dataplane.servers import VERSIONS, Fleet
 from tests.e2e.harness.probe import SLOTS, layout
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
@@ -113,7 +113,7 @@ def _time(scale: Callable[[Fleet, Spec, Probe], float], version: str, keys: int,
     desired = servers.cluster_spec(SHARDS + 1, replicas, planned_layout(SHARDS + 1, initial.layout), formed=True)
     with servers.new_fleet(initial, version) as fleet:
         servers.start(fleet)
-        scenes.run(fleet)
+        cluster_helpers.run(fleet)
         with Probe(fleet) as probe:
             probe.wait_until_healthy(SHARDS, replicas)
             nodes = probe.nodes()
@@ -152,13 +152,13 @@ def _version_rows(version: str, samples: Sequence[Sample]) -> list[Row]:
 def main() -> int:
     """Run the benchmark. Returns 1 if a target is missed."""
     parser = argument_parser("slot_migration", __doc__)
-    parser.add_argument("--only", default="", help=f"run the versions that contain this text: {', '.join(LINES)}")
+    parser.add_argument("--only", default="", help=f"run the versions that contain this text: {', '.join(VERSIONS)}")
     parser.add_argument("--keys", type=int, default=200_000, help="number of keys")
     parser.add_argument("--size", type=int, default=1024, help="bytes per value")
     parser.add_argument("--replicas", type=int, default=0, help="replicas per shard")
     arguments = parser.parse_args()
     servers.require_cli()
-    versions, samples = [version for version in LINES if arguments.only in version], list[Sample]()
+    versions, samples = [version for version in VERSIONS if arguments.only in version], list[Sample]()
     for _ in range(arguments.runs):
         for version in versions:
             samples.append(measure(version, arguments.keys, arguments.size, arguments.replicas))

@@ -2,12 +2,13 @@
 
 import pytest
 
-from tests.dataplane.servers import LINES
+from tests.dataplane.servers import VERSIONS
 
 
-def core_on(version: str) -> pytest.MarkDecorator:
-    """Parametrize `line` with every supported minor version, and mark only `version` as `core`."""
-    assert version in LINES, f"{version} is not one of {LINES}"
+def core_on(core_version: str) -> pytest.MarkDecorator:
+    """Parametrize `version` with every supported minor version, and mark only `core_version` as `core`."""
+    assert core_version in VERSIONS, f"{core_version} is not one of {VERSIONS}"
     return pytest.mark.parametrize(
-        "line", [pytest.param(line, marks=[pytest.mark.core] if line == version else []) for line in LINES]
+        "version",
+        [pytest.param(version, marks=[pytest.mark.core] if version == core_version else []) for version in VERSIONS],
     )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.dataplane.servers import LINES
+from tests.dataplane.servers import VERSIONS
 
 
-@pytest.fixture(params=LINES)
-def line(request: pytest.FixtureRequest) -> str:
+@pytest.fixture(params=VERSIONS)
+def version(request: pytest.FixtureRequest) -> str:
     """Run the test once for each supported Valkey minor version."""
     return str(request.param)

@@ -206,7 +206,7 @@ class DatasetPods(Pods):
 
     @property
     def servers(self) -> Mapping[Member, Pod]:
-        """The Pods by member, under the name that `tests.dataplane.datasets.Writer` expects."""
+        """The Pods by member, under the name that `tests.dataplane.replication_group.Writer` expects."""
         return self.pods
 
     @property

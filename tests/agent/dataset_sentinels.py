@@ -14,7 +14,7 @@ from valkey import Valkey
 
 from tests.agent.dataset_pods import INSTANCE, OWNER, DatasetPods, eventually
 from tests.agent.pods import GUARD, NAMESPACE
-from tests.dataplane.sentinels import MEMORY
+from tests.dataplane.sentinels import TMPFS
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.desired_states import group_state
 from valkeyctl.agent.env import read_environment
@@ -158,7 +158,7 @@ def watched(
         ),
     )
     by_name = {name.replace("_", "-"): value for name, value in settings.items()}
-    root = Path(mkdtemp(prefix="valkey-pods-", dir=MEMORY))
+    root = Path(mkdtemp(prefix="valkey-pods-", dir=TMPFS))
     with DatasetPods(ReplicationSpec(INSTANCE, replicas), line, by_name, root=root, declared=declared) as pods:
         (pods.root / "sentinel.key").write_text(KEY)
         pods.more = {

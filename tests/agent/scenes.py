@@ -5,17 +5,17 @@ from __future__ import annotations
 import re
 
 from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import View
 
-SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
+SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 
 
 def formed(pods: Pods) -> View:
     """Start all Pods and form the cluster."""
     pods.start()
-    view = scenes.run(pods)
+    view = cluster_helpers.run(pods)
     eventually(lambda: ready(pods), pods)
     return view
 
@@ -39,7 +39,7 @@ def is_primary(pods: Pods, member: Member) -> bool:
 
 def fill(pods: Pods, shard: int, count: int = 50) -> dict[str, str]:
     """Write `count` keys to ordinal 0 of a shard, wait until its replica confirms them, and return them."""
-    keys = {scenes.key_in(pods.spec.layout[shard], number): f"before {number}" for number in range(count)}
+    keys = {cluster_helpers.key_in(pods.spec.layout[shard], number): f"before {number}" for number in range(count)}
     with pods.client(Member(shard, 0)) as client:
         for key, value in keys.items():
             client.set(key, value)

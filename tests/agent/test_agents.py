@@ -13,7 +13,7 @@ import pytest
 
 from tests.agent import scenes
 from tests.agent.pods import CHECKOUT, Pods, eventually
-from tests.dataplane.scenes import key_in
+from tests.dataplane.cluster_helpers import key_in
 from valkeyctl.dataplane.model import Member
 
 SPEC = scenes.SPEC

@@ -10,7 +10,7 @@ import pytest
 
 from tests.agent import scenes
 from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
-from tests.dataplane import scenes as dataplane
+from tests.dataplane import cluster_helpers as dataplane
 from tests.dataplane.servers import new_address
 from valkeyctl.dataplane.model import Member
 
@@ -35,9 +35,9 @@ def empty(pods: Pods, member: Member, *volumes: str) -> None:
 
 
 @pytest.mark.parametrize("lost", [True, False], ids=["its volume lost", "it comes late to another address"])
-def test_a_replica_copies_nobody_but_its_primary(line: str, *, lost: bool) -> None:
+def test_a_replica_copies_nobody_but_its_primary(version: str, *, lost: bool) -> None:
     """A sync from an empty server or another shard's node at the primary's address would erase the replica's data."""
-    with Pods(replace(SPEC, formed=False), line, LOG) as pods:
+    with Pods(replace(SPEC, formed=False), version, LOG) as pods:
         scenes.formed(pods)
         keys = {shard: scenes.fill(pods, shard) for shard in range(3)}
         time.sleep(1.2)  # a full sync triggers an AOF rewrite

@@ -22,8 +22,8 @@ DAMAGED = b"this is no log\n"
     [(PRIMARY, (PRIMARY, REPLICA)), (REPLICA, (REPLICA,))],
     ids=["a primary, and its replica started again", "a replica"],
 )
-def test_it_gets_a_copy_and_its_data_is_set_aside(line: str, which: Member, stopped: tuple[Member, ...]) -> None:
-    with Pods(replace(SPEC, formed=False), line, LOG) as pods:
+def test_it_gets_a_copy_and_its_data_is_set_aside(version: str, which: Member, stopped: tuple[Member, ...]) -> None:
+    with Pods(replace(SPEC, formed=False), version, LOG) as pods:
         scenes.formed(pods)
         keys = scenes.fill(pods, 0)
         time.sleep(1.2)  # a full sync triggers an AOF rewrite
@@ -42,9 +42,9 @@ def test_it_gets_a_copy_and_its_data_is_set_aside(line: str, which: Member, stop
 
 
 @core_on("9.1")
-def test_the_only_copy_stays_where_it_is(line: str) -> None:
+def test_the_only_copy_stays_where_it_is(version: str) -> None:
     """The data must stay in place, so that repairing the file or adding memory brings it back."""
-    with Pods(replace(SPEC, formed=False), line, LOG) as pods:
+    with Pods(replace(SPEC, formed=False), version, LOG) as pods:
         scenes.formed(pods)
         keys = scenes.fill(pods, 0)
         pods.pods[REPLICA].stop()

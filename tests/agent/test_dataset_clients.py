@@ -21,8 +21,8 @@ NOTICED_S = 2.0
 RW = slice_path(NAMESPACE, primary_service_name(INSTANCE))
 
 
-def test_clients_follow_a_primary_that_gave_its_role_away_before_the_sentinels_say_so(line: str) -> None:
-    with watched(line) as (pods, watching):
+def test_clients_follow_a_primary_that_gave_its_role_away_before_the_sentinels_say_so(version: str) -> None:
+    with watched(version) as (pods, watching):
         keys = pods.fill()
         pods.ask(FIRST, "FAILOVER", "TO", pods.pods[SECOND].host, PORT, "TIMEOUT", 5000)
         eventually(lambda: pods.primaries() == [SECOND], pods)

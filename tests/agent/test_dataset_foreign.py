@@ -31,7 +31,7 @@ def test_a_replica_copies_no_server_of_another_instance(pods: DatasetPods) -> No
     foreign = Server("9.1", address, address, folder, {"requirepass": PASSWORD.decode()}, cluster_mode=False)
     foreign.start()
     try:
-        foreign.await_answer()
+        foreign.await_ping()
         with foreign.client() as client:
             client.set("foreign", "key")
             hosts.write_text(original.replace(f"{pods.pods[FIRST].address} ", f"{address} "))

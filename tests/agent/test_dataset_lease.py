@@ -44,8 +44,8 @@ def form(pods: DatasetPods) -> dict[str, str]:
 
 
 @core_on("9.1")
-def test_forms_and_follows_a_wish_with_its_endpoints_labels_and_clients(line: str) -> None:
-    with pods_of(line, BY_LEASE) as pods:
+def test_forms_and_follows_a_wish_with_its_endpoints_labels_and_clients(version: str) -> None:
+    with pods_of(version, BY_LEASE) as pods:
         keys = form(pods)
         eventually(lambda: [pods.label(m) for m in EVERYBODY] == ["primary", "replica", "replica"], pods)
         with pods.connected(FIRST) as client, pods.connected(FIRST) as subscriber:
@@ -62,8 +62,8 @@ def test_forms_and_follows_a_wish_with_its_endpoints_labels_and_clients(line: st
 
 
 @core_on("9.1")
-def test_after_kill_9_clients_are_led_to_a_replica_with_all_data(line: str) -> None:
-    with pods_of(line, BY_LEASE) as pods:
+def test_after_kill_9_clients_are_led_to_a_replica_with_all_data(version: str) -> None:
+    with pods_of(version, BY_LEASE) as pods:
         keys = form(pods)
         pods.pods[FIRST].kill_server()
         eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods)
@@ -169,11 +169,11 @@ def test_endpoints_that_somebody_deleted_are_made_anew() -> None:
         assert {path.rpartition("/")[2] for _, path in pods.asked_without_right()} <= {"events"}
 
 
-def test_the_pod_that_takes_the_place_of_the_only_one_goes_on_at_once(line: str) -> None:
+def test_the_pod_that_takes_the_place_of_the_only_one_goes_on_at_once(version: str) -> None:
     """The new Pod has a different holder identity, but must not wait for its predecessor's Lease to expire."""
     term_s = 30
     alone = replace(BY_LEASE, replicas=0, persistent=True, automatic_failover_s=term_s)
-    with pods_of(line, alone, **LOG) as pods:
+    with pods_of(version, alone, **LOG) as pods:
         pods.start()
         assert assign_holder(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=[FIRST])
         eventually(lambda: pods.primaries() == [FIRST], pods)

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from tests.dataplane.datasets import FIRST, Dataset, spec_of
+from tests.dataplane.replication_group import FIRST, ReplicationGroup, spec_of
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.env import Log
@@ -19,7 +19,7 @@ from valkeyctl.dataplane.model import Endpoint
 @pytest.mark.parametrize("error", [b"B\xffD it is", b"B\x0cD it is", b"B\xc2\x85role:slave it is"])
 def test_an_error_that_a_client_made_up_is_no_matter(error: bytes) -> None:
     """`INFO errorstats` includes the first word of each error verbatim, and a script can choose that word."""
-    with Dataset(spec_of(0), "9.1") as dataset:
+    with ReplicationGroup(spec_of(0), "9.1") as dataset:
         dataset.start(FIRST, replicaof=None)
         address = dataset.servers[FIRST].address
         link = ServerConnection(address, PORT, 5.0)

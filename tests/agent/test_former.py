@@ -9,7 +9,7 @@ import pytest
 from tests.agent import scenes
 from tests.agent.pods import Pods, eventually
 from tests.dataplane import test_leave
-from tests.dataplane.scenes import read, run
+from tests.dataplane.cluster_helpers import read, run
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.model import Member
 
@@ -32,8 +32,10 @@ def leave(pods: Pods, out_of_reach: Member) -> None:
 @pytest.mark.parametrize(
     ("settings", "data"), [(SNAPSHOTS, "dump.rdb"), (LOG, "appendonlydir")], ids=["snapshot", "log"]
 )
-def test_the_disk_of_a_member_that_was_forgotten(line: str, settings: dict[str, str], data: str, gone: Member) -> None:
-    with Pods(THREE, line, settings) as pods:
+def test_the_disk_of_a_member_that_was_forgotten(
+    version: str, settings: dict[str, str], data: str, gone: Member
+) -> None:
+    with Pods(THREE, version, settings) as pods:
         scenes.formed(pods)
         keys = scenes.fill(pods, 2)
         if settings is SNAPSHOTS:

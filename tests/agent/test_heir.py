@@ -7,7 +7,7 @@ import time
 from tests.agent import scenes
 from tests.agent.pods import Pods, eventually
 from tests.core import core_on
-from tests.dataplane.scenes import key_in
+from tests.dataplane.cluster_helpers import key_in
 from valkeyctl.dataplane.model import Member
 
 SPEC = scenes.SPEC
@@ -17,9 +17,9 @@ HOLDS_S = 4.0
 
 
 @core_on("9.1")
-def test_it_waits_for_the_one_that_replaced_it(line: str) -> None:
+def test_it_waits_for_the_one_that_replaced_it(version: str) -> None:
     """After a full outage, only the agent of the new primary is back to report the newer epoch."""
-    with Pods(SPEC, line, {"save": "3600 1"}) as pods:
+    with Pods(SPEC, version, {"save": "3600 1"}) as pods:
         scenes.formed(pods)
         keys = scenes.fill(pods, 0)
         pods.ask(FORMER, "SAVE")

@@ -10,7 +10,7 @@ from tests.agent import scenes
 from tests.agent.pods import Pods, eventually
 from tests.agent.writer import Writer
 from tests.core import core_on
-from tests.dataplane import scenes as dataplane
+from tests.dataplane import cluster_helpers as dataplane
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane.model import Member
 
@@ -20,9 +20,9 @@ LOG = {"appendonly": "yes"}
 
 
 @pytest.mark.parametrize("settings", [{}, SNAPSHOTS], ids=["empty", "old snapshot"])
-def test_primary(line: str, settings: dict[str, str]) -> None:
+def test_primary(version: str, settings: dict[str, str]) -> None:
     """Kill one primary that has no data or an old RDB on disk. Its replica takes over, and it rejoins as a replica."""
-    with Pods(SPEC, line, settings) as pods:
+    with Pods(SPEC, version, settings) as pods:
         scenes.formed(pods)
         keys = scenes.fill(pods, 0)
         if settings:
@@ -41,9 +41,9 @@ def test_primary(line: str, settings: dict[str, str]) -> None:
 
 @core_on("9.1")
 @pytest.mark.parametrize("shards", [(0, 1), (0, 1, 2)], ids=["two", "all"])
-def test_primaries(line: str, shards: tuple[int, ...]) -> None:
+def test_primaries(version: str, shards: tuple[int, ...]) -> None:
     """Kill most or all primaries at once. No majority can vote, so the agents must promote the replicas."""
-    with Pods(SPEC, line) as pods:
+    with Pods(SPEC, version) as pods:
         scenes.formed(pods)
         keys = {shard: scenes.fill(pods, shard) for shard in range(3)}
         with Writer(pods, 0) as writer:
@@ -62,13 +62,13 @@ def test_primaries(line: str, shards: tuple[int, ...]) -> None:
 
 
 @pytest.mark.parametrize("raised", [False, True], ids=["as another's", "raised last"])
-def test_a_primary_that_comes_back_never_wins_its_slots_from_who_took_over(line: str, *, raised: bool) -> None:
+def test_a_primary_that_comes_back_never_wins_its_slots_from_who_took_over(version: str, *, raised: bool) -> None:
     """Check that a restarted, empty primary cannot reclaim its slots through a higher config epoch.
 
     Two primaries can share an epoch after takeovers without a majority. The one with the smaller node ID then bumps
     its epoch above all others and would win. So would a primary that bumped its epoch just before it died.
     """
-    with Pods(SPEC, line) as pods:
+    with Pods(SPEC, version) as pods:
         scenes.formed(pods)
         ids = {str(pods.ask(Member(shard, 0), "CLUSTER", "MYID")): shard for shard in range(3)}
         shard, other = ids[min(ids)], ids[max(ids)]
@@ -87,9 +87,9 @@ def test_a_primary_that_comes_back_never_wins_its_slots_from_who_took_over(line:
 
 @core_on("9.1")
 @pytest.mark.parametrize("settings", [SNAPSHOTS, LOG], ids=["snapshots", "log"])
-def test_all_servers(line: str, settings: dict[str, str]) -> None:
+def test_all_servers(version: str, settings: dict[str, str]) -> None:
     """Kill all servers at once. Each shard must resume from its most recent copy on disk."""
-    with Pods(SPEC, line, settings) as pods:
+    with Pods(SPEC, version, settings) as pods:
         scenes.formed(pods)
         keys = {shard: scenes.fill(pods, shard) for shard in range(3)}
         if settings is SNAPSHOTS:
@@ -108,9 +108,9 @@ def test_all_servers(line: str, settings: dict[str, str]) -> None:
             assert scenes.held_by(pods, primary, keys[shard])
 
 
-def test_a_replica_that_fell_behind_leaves_it_to_the_log(line: str) -> None:
+def test_a_replica_that_fell_behind_leaves_it_to_the_log(version: str) -> None:
     """The replica is connected but lags by more than the socket buffers hold, so the primary's AOF has more data."""
-    with Pods(SPEC, line, LOG) as pods:
+    with Pods(SPEC, version, LOG) as pods:
         scenes.formed(pods)
         keys = {dataplane.key_in(SPEC.layout[0], number): str(number) * 1_000_000 for number in range(40)}
         pods.pods[Member(0, 1)].freeze_server()
@@ -127,9 +127,9 @@ def test_a_replica_that_fell_behind_leaves_it_to_the_log(line: str) -> None:
 
 
 @core_on("8.1")
-def test_replica(line: str) -> None:
+def test_replica(version: str) -> None:
     """A killed replica restarts immediately and causes no failover."""
-    with Pods(SPEC, line) as pods:
+    with Pods(SPEC, version) as pods:
         scenes.formed(pods)
         first = scenes.run_id(pods, Member(0, 1))
         with Writer(pods, 0) as writer:

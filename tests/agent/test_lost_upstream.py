@@ -8,7 +8,7 @@ from dataclasses import replace
 from tests.agent import scenes
 from tests.agent.pods import Pods, eventually
 from tests.agent.test_all_start_again import LOG, PRIMARY, REPLICA, SPEC, empty
-from tests.dataplane import scenes as dataplane
+from tests.dataplane import cluster_helpers as dataplane
 from tests.dataplane.servers import new_address
 from valkeyctl.dataplane.model import Member
 
@@ -20,9 +20,9 @@ COPIED_S = 5.0
 """Longer than a replica needs to sync from whichever server is at its primary's address."""
 
 
-def test_a_running_replica_copies_nobody_but_its_primary(line: str) -> None:
+def test_a_running_replica_copies_nobody_but_its_primary(version: str) -> None:
     """After a Kubernetes node restarts, another Pod has the primary's address, and the primary has lost its volume."""
-    with Pods(replace(SPEC, formed=False), line, LOG) as pods:
+    with Pods(replace(SPEC, formed=False), version, LOG) as pods:
         scenes.formed(pods)
         keys = {shard: scenes.fill(pods, shard) for shard in range(3)}
         for member in (PRIMARY, NEXT, TAKER):
@@ -47,9 +47,9 @@ def test_a_running_replica_copies_nobody_but_its_primary(line: str) -> None:
             assert scenes.held_by(pods, primary, keys[shard]), pods.logs()
 
 
-def test_after_a_short_cut_it_goes_on_from_where_it_was(line: str) -> None:
+def test_after_a_short_cut_it_goes_on_from_where_it_was(version: str) -> None:
     """The replica must catch up with a partial resync, not a full one."""
-    with Pods(replace(SPEC, formed=False), line) as pods:
+    with Pods(replace(SPEC, formed=False), version) as pods:
         scenes.formed(pods)
         scenes.fill(pods, 0)
         for member in SPEC.members:

@@ -14,8 +14,8 @@ ALONE = group_state(OWNER, INSTANCE, "replica", 0, persistent=True)
 
 
 @pytest.mark.parametrize(("before", "after"), [("no", "yes"), ("yes", "no")], ids=["a snapshot", "a log"])
-def test_it_loads_what_was_written_last(line: str, before: str, after: str) -> None:
-    with pods_of(line, ALONE, appendonly=before, save="3600 1") as pods:
+def test_it_loads_what_was_written_last(version: str, before: str, after: str) -> None:
+    with pods_of(version, ALONE, appendonly=before, save="3600 1") as pods:
         pods.start()
         pods.up()
         keys = pods.fill()

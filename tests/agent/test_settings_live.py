@@ -13,7 +13,7 @@ import valkey
 from components.config.versions import image_of
 from tests.agent.sync_scene import NAMESPACE, PACE, Place, Scene, eventually
 from tests.core import core_on
-from tests.dataplane.servers import LINES, PORT
+from tests.dataplane.servers import PORT, VERSIONS
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.live import MIN_REPLICAS
@@ -22,8 +22,8 @@ from valkeyctl.agent.env import Environment
 POLICY = "maxmemory-policy"
 
 
-@pytest.fixture(params=LINES)
-def line(request: pytest.FixtureRequest) -> str:
+@pytest.fixture(params=VERSIONS)
+def version(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
@@ -35,8 +35,8 @@ def fake() -> Iterator[FakeApi]:
 
 
 @pytest.fixture
-def scene(fake: FakeApi, tmp_path: Path, line: str) -> Iterator[Scene]:
-    with Scene(fake, tmp_path, line) as created:
+def scene(fake: FakeApi, tmp_path: Path, version: str) -> Iterator[Scene]:
+    with Scene(fake, tmp_path, version) as created:
         yield created
 
 
@@ -115,9 +115,9 @@ def test_more_memory_than_the_pod_has_waits_for_the_next_pod(scene: Scene) -> No
     assert "is too high for this Pod's memory limit" in scene.logs
 
 
-def test_a_primary_needs_replicas_to_write_only_once_it_has_them(fake: FakeApi, tmp_path: Path, line: str) -> None:
+def test_a_primary_needs_replicas_to_write_only_once_it_has_them(fake: FakeApi, tmp_path: Path, version: str) -> None:
     """`min-replicas-to-write` is set in the same update that adds the replicas, which may take minutes to start."""
-    with Scene(fake, tmp_path, line, members=2) as scene:
+    with Scene(fake, tmp_path, version, members=2) as scene:
         scene.start({})
         primary, other = scene.places
         scene.declare({MIN_REPLICAS: "1", "hz": "44"})
@@ -184,7 +184,7 @@ def test_a_file_that_could_not_be_written_follows_the_server_all_the_same(
         write(environment)
 
     monkeypatch.setattr(render, "write", fail_first)
-    with Scene(fake, tmp_path, LINES[0]) as scene:
+    with Scene(fake, tmp_path, VERSIONS[0]) as scene:
         scene.start({POLICY: "allkeys-lru"})
         eventually(lambda: "settings are up to date" in scene.logs)
         for policy, fails in (("noeviction", True), ("volatile-ttl", False), ("allkeys-random", True)):
@@ -209,9 +209,9 @@ def test_an_emptied_configmap_or_secret_changes_nothing(scene: Scene) -> None:
 @core_on("9.1")
 @pytest.mark.parametrize("second", [b"second", b" \"\\x'\n\xff\x00 "], ids=["letters", "any bytes"])
 def test_a_changed_password_is_taken_under_load_and_nobody_is_locked_out(
-    fake: FakeApi, tmp_path: Path, line: str, second: bytes
+    fake: FakeApi, tmp_path: Path, version: str, second: bytes
 ) -> None:
-    with Scene(fake, tmp_path, line, members=2) as scene:
+    with Scene(fake, tmp_path, version, members=2) as scene:
         scene.start({})
         primary, replica = scene.places
         first = scene.password
@@ -272,7 +272,7 @@ def test_a_changed_password_is_taken_under_load_and_nobody_is_locked_out(
 
 
 def test_the_former_password_stays_while_a_member_has_not_heard_of_the_new_one(fake: FakeApi, tmp_path: Path) -> None:
-    with Scene(fake, tmp_path, LINES[0], members=2) as scene:
+    with Scene(fake, tmp_path, VERSIONS[0], members=2) as scene:
         scene.start({})
         updated, stale = scene.places
         first = scene.password

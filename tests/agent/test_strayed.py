@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from tests.dataplane.datasets import FIRST, SECOND, Dataset, spec_of
-from tests.dataplane.servers import LINES, PORT
+from tests.dataplane.replication_group import FIRST, SECOND, ReplicationGroup, spec_of
+from tests.dataplane.servers import PORT, VERSIONS
 from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.config.sync import force_full_sync
 
 
-@pytest.mark.parametrize("line", LINES)
-def test_what_a_writable_replica_took_is_dropped(line: str) -> None:
-    with Dataset(spec_of(1), line) as dataset:
+@pytest.mark.parametrize("version", VERSIONS)
+def test_what_a_writable_replica_took_is_dropped(version: str) -> None:
+    with ReplicationGroup(spec_of(1), version) as dataset:
         dataset.start(FIRST, replicaof=None)
         dataset.start(SECOND)
         link = ServerConnection(dataset.servers[SECOND].address, PORT, 5.0)
@@ -31,7 +31,7 @@ def test_what_a_writable_replica_took_is_dropped(line: str) -> None:
 
 
 def test_a_primary_keeps_what_it_has() -> None:
-    with Dataset(spec_of(0), "9.1") as dataset:
+    with ReplicationGroup(spec_of(0), "9.1") as dataset:
         dataset.start(FIRST, replicaof=None)
         dataset.write(FIRST, "kept", 3)
         link = ServerConnection(dataset.servers[FIRST].address, PORT, 5.0)

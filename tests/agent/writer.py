@@ -7,7 +7,7 @@ import time
 import valkey
 
 from tests.agent.pods import Pods
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.background import Background
 from valkeyctl.dataplane.model import Member
 
@@ -41,7 +41,7 @@ class Writer(Background):
         first = self._members[0]
         while not self._ending.is_set():
             number += 1
-            key = scenes.key_in(self._slots, number)
+            key = cluster_helpers.key_in(self._slots, number)
             for member in sorted(self._members, key=lambda member: member != first):
                 if self._write(clients[member], key, str(number)):
                     self.gap_s, last_at = max(self.gap_s, time.monotonic() - last_at), time.monotonic()

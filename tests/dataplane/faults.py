@@ -13,7 +13,7 @@ from typing import TypeVar
 
 import valkey
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.model import Member
@@ -151,13 +151,16 @@ class Faults:
             node = _pick(replicas, which)
             if self._run_command(node, "CLUSTER", "FAILOVER"):
                 deadline = time.monotonic() + HANDOVER_S
-                while scenes.look(self._fleet).nodes[node.member].role is Role.REPLICA and time.monotonic() < deadline:
+                while (
+                    cluster_helpers.observe_once(self._fleet).nodes[node.member].role is Role.REPLICA
+                    and time.monotonic() < deadline
+                ):
                     time.sleep(0.05)
 
     # --- Helpers ------------------------------------------------------------------------------------------------------
 
     def _observe(self) -> View:
-        return scenes.look(self._fleet)
+        return cluster_helpers.observe_once(self._fleet)
 
     def _run_command(self, node: NodeView, *command: str | int) -> bool:
         """Run and log a command, and return whether it succeeded."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import valkey
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.follower import Follower
 from tests.dataplane.servers import Fleet
 
@@ -38,7 +38,7 @@ class Kept:
 
     def check(self) -> None:
         """Assert that every key has an allowed value. From then on, only that value is allowed."""
-        actual = scenes.read(self.fleet, list(self.values))
+        actual = cluster_helpers.read(self.fleet, list(self.values))
         wrong = {key: (actual[key], allowed) for key, allowed in self.values.items() if actual[key] not in allowed}
         assert not wrong, "keys with another value than was acknowledged"
         self.values = {key: {value} for key, value in actual.items()}
@@ -58,4 +58,6 @@ class Kept:
         if int(str(client.ask_again("WAIT", "1", str(WAIT_MS)))) > 0:
             return True
         primary_id = client.ask_again("CLUSTER", "MYID")
-        return not any(node.primary_id == primary_id for node in scenes.look(self.fleet).nodes.values())
+        return not any(
+            node.primary_id == primary_id for node in cluster_helpers.observe_once(self.fleet).nodes.values()
+        )

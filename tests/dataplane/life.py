@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import valkey
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.faults import Faults
 from tests.dataplane.kept import Kept
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
@@ -130,10 +130,10 @@ class Life:
         while time.monotonic() < self.faults.banned_until:
             # While a `CLUSTER FORGET` ban is still gossiped, nodes may forget a peer again right after a reconcile.
             with suppress(errors.ValkeyctlError):
-                scenes.run(self._fleet, deadline_s=BANNED_CONVERGE_S)
+                cluster_helpers.run(self._fleet, deadline_s=BANNED_CONVERGE_S)
             time.sleep(1.0)
-        view = scenes.run(self._fleet, deadline_s=CONVERGE_S)
-        scenes.assert_ready(self._fleet, view, spec)
+        view = cluster_helpers.run(self._fleet, deadline_s=CONVERGE_S)
+        cluster_helpers.assert_ready(self._fleet, view, spec)
         for member in spec.leaving:
             self._fleet.servers.pop(member).kill()
         self._fleet.spec = replace(spec, leaving=())
@@ -178,7 +178,7 @@ class Life:
         return view
 
     def _observe(self) -> View:
-        return scenes.look(self._fleet)
+        return cluster_helpers.observe_once(self._fleet)
 
     def _node_tables(self) -> list[str]:
         """Return `CLUSTER NODES` of every running server, for diagnosing a failed reconcile."""

@@ -15,8 +15,8 @@ from types import TracebackType
 
 import valkey
 
-from tests.dataplane.scenes import Told
-from tests.dataplane.servers import LINES, PORT, READY_S, Server, binary, new_address
+from tests.dataplane.cluster_helpers import ProgressLog
+from tests.dataplane.servers import PORT, READY_S, VERSIONS, Server, binary, new_address
 from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.plan import Steps
@@ -40,9 +40,9 @@ PARAMETERS = Parameters(down_after_ms=2000, failover_timeout_ms=5_000, parallel_
 OPERATOR, WATCHER = Credentials("operator", "operator-secret"), Credentials("watcher", "watcher-secret")
 APPLICATION = Credentials(None, "application-secret")
 # By default, a Sentinel polls INFO every 10 s and publishes hello messages every 2 s, which slows the tests down.
-HURRY = ("SENTINEL", "DEBUG", "INFO-PERIOD", 500, "PUBLISH-PERIOD", 500)
+SHORTEN_PERIODS = ("SENTINEL", "DEBUG", "INFO-PERIOD", 500, "PUBLISH-PERIOD", 500)
 #: A tmpfs for the files. A disk stall of 2 s would put a Sentinel into TILT mode for 30 s.
-MEMORY = "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108
+TMPFS = "/dev/shm" if Path("/dev/shm").is_dir() else None  # noqa: S108
 
 
 @dataclass
@@ -72,7 +72,7 @@ class SentinelServer(Server):
         if not self.file.exists():
             self.file.write_text("\n".join(self._config_lines()) + "\n")
         wrapper = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
-        argv = [*wrapper, str(binary(self.line)), str(self.file), "--sentinel"]
+        argv = [*wrapper, str(binary(self.version)), str(self.file), "--sentinel"]
         self.process = subprocess.Popen(argv, stdout=subprocess.DEVNULL)
 
     def client(self) -> valkey.Valkey:
@@ -98,7 +98,7 @@ class SentinelServer(Server):
 
 
 @dataclass
-class Dataset:
+class ReplicationGroup:
     """The data servers and Sentinels of one instance. As a context manager, it kills them on exit.
 
     Attributes:
@@ -106,13 +106,13 @@ class Dataset:
         newer: Run the Sentinels on the newest minor version, as in the middle of an upgrade.
     """
 
-    line: str
+    version: str
     members: int = 3
     names: bool = False
     newer: bool = False
     servers: dict[Member, DataServer] = field(default_factory=dict[Member, DataServer])
     sentinels: dict[Sentinel, SentinelServer] = field(default_factory=dict[Sentinel, SentinelServer])
-    root: Path = field(default_factory=lambda: Path(tempfile.mkdtemp(prefix="valkey-sentinels-", dir=MEMORY)))
+    root: Path = field(default_factory=lambda: Path(tempfile.mkdtemp(prefix="valkey-sentinels-", dir=TMPFS)))
 
     @property
     def spec(self) -> SentinelSpec:
@@ -160,16 +160,16 @@ class Dataset:
         }
         if follow is not None:
             options["replicaof"] = f"{self.address(follow).host} {self.address(follow).port}"
-        server = DataServer(self.line, host or address, address, directory, options, port=port)
+        server = DataServer(self.version, host or address, address, directory, options, port=port)
         self.servers[member] = server
         server.start()
-        server.await_answer()
+        server.await_ping()
 
     def add_sentinel(self, ordinal: int, sentinel_id: str | None = None) -> None:
         """Start a Sentinel that monitors nothing yet."""
         directory = Path(tempfile.mkdtemp(prefix=f"sentinel-{ordinal}-", dir=self.root))
         server = SentinelServer(
-            LINES[0] if self.newer else self.line,
+            VERSIONS[0] if self.newer else self.version,
             "",
             new_address(),
             directory,
@@ -178,8 +178,8 @@ class Dataset:
         )
         self.sentinels[sentinel(ordinal)] = server
         server.start()
-        server.await_answer()
-        self.tell(ordinal, *HURRY)
+        server.await_ping()
+        self.tell(ordinal, *SHORTEN_PERIODS)
 
     def address(self, member: Member) -> Address:
         """Return the address that a data server announces."""
@@ -201,7 +201,7 @@ class Dataset:
             if server.process is not None
         }
 
-    def look(self, spec: SentinelSpec) -> SentinelsView:
+    def observe_once(self, spec: SentinelSpec) -> SentinelsView:
         """Observe the Sentinels and data servers once."""
         dialer = DirectDialer(OPERATOR)
         return observe(spec, self.sentinel_directory(), self.server_directory(), dialer, dialer)
@@ -210,7 +210,7 @@ class Dataset:
         self,
         spec: SentinelSpec,
         *,
-        told: Told | None = None,
+        told: ProgressLog | None = None,
         deadline_s: float = DEADLINE_S,
         check_interrupted: Callable[[], None] = lambda: None,
     ) -> SentinelsView:
@@ -222,7 +222,7 @@ class Dataset:
             DirectDialer(OPERATOR),
             DirectDialer(OPERATOR),
             deadline_s=deadline_s,
-            progress=told or Told(),
+            progress=told or ProgressLog(),
             check_interrupted=check_interrupted,
             monitor_as=WATCHER,
         )
@@ -314,7 +314,7 @@ class Dataset:
             assert time.monotonic() < deadline
             time.sleep(0.02)
 
-    def __enter__(self) -> Dataset:
+    def __enter__(self) -> ReplicationGroup:
         return self
 
     def __exit__(
@@ -341,9 +341,9 @@ def fixed_id(ordinal: int) -> str:
     return hashlib.sha1(f"sentinel-{ordinal}".encode(), usedforsecurity=False).hexdigest()
 
 
-def planned(dataset: Dataset, spec: SentinelSpec) -> object:
+def planned(dataset: ReplicationGroup, spec: SentinelSpec) -> object:
     """Return the plan for the current state."""
-    return plan(spec, dataset.look(spec))
+    return plan(spec, dataset.observe_once(spec))
 
 
 def _client(address: str, port: int, password: str | None = None) -> valkey.Valkey:

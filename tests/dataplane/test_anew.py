@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_scale import LAYOUTS, assert_kept, become, declared, fill
@@ -21,7 +21,7 @@ from valkeyctl.dataplane.steps import Leave
 from valkeyctl.dataplane.view import View
 
 FOUR, THREE = (replace(declared(shards, 0, LAYOUTS[shards]), explicit=True) for shards in (4, 3))
-THREE_WITH_REPLICAS = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
+THREE_WITH_REPLICAS = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 LEAVES = Member(3, 0)
 WATCHED_S = NODE_TIMEOUT_MS / 1000
 """Twice the time that gossip needs to spread a ban to all nodes."""
@@ -40,19 +40,19 @@ def drain(fleet: Fleet, spec: Spec) -> None:
         spec,
         fleet.directory,
         fleet.dialer,
-        deadline_s=scenes.DEADLINE_S,
-        progress=scenes.Told(),
+        deadline_s=cluster_helpers.DEADLINE_S,
+        progress=cluster_helpers.ProgressLog(),
         check_interrupted=lambda: None,
         planner=decide,
     )
-    assert scenes.layout_of(scenes.look(fleet, spec)).keys() == set(range(spec.shards))
+    assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet, spec)).keys() == set(range(spec.shards))
 
 
 def introduce_until_known(fleet: Fleet, member: Member) -> None:
     """Repeat `CLUSTER MEET` until `member` and all other nodes know each other over connected links."""
     deadline, met_at = time.monotonic() + AGAIN_S, 0.0
     while True:
-        nodes = scenes.look(fleet, FOUR).nodes
+        nodes = cluster_helpers.observe_once(fleet, FOUR).nodes
         target, others = nodes[member], [node for node in nodes.values() if node.member != member]
         if all(knows(node, target) and knows(target, node) for node in others):
             return
@@ -76,16 +76,16 @@ def watch_tables(fleet: Fleet, ids: set[str]) -> None:
     """Assert that every node keeps knowing exactly `ids` for `WATCHED_S`, long enough for a ban to take effect."""
     until = time.monotonic() + WATCHED_S
     while time.monotonic() < until:
-        for member, node in scenes.look(fleet).nodes.items():
+        for member, node in cluster_helpers.observe_once(fleet).nodes.items():
             assert {node.node_id, *node.peers} == ids, str(member)
         time.sleep(0.05)
 
 
 @pytest.mark.parametrize("moment", ["forgotten", "known again"])
-def test_who_is_banned_takes_slots_under_a_new_id(line: str, moment: str) -> None:
+def test_who_is_banned_takes_slots_under_a_new_id(version: str, moment: str) -> None:
     """A banned node that is reintroduced stays known to its peers only until the next pings."""
-    with Fleet(FOUR, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(FOUR, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         drain(fleet, become(fleet, THREE))
         banned_id = fleet.ids()[LEAVES]
@@ -93,25 +93,25 @@ def test_who_is_banned_takes_slots_under_a_new_id(line: str, moment: str) -> Non
         with writing(fleet) as written:
             if moment == "known again":
                 introduce_until_known(fleet, LEAVES)
-            view = scenes.run(fleet, FOUR)
-            scenes.assert_ready(fleet, view, FOUR)
+            view = cluster_helpers.run(fleet, FOUR)
+            cluster_helpers.assert_ready(fleet, view, FOUR)
             watch(fleet)
         assert fleet.ids()[LEAVES] != banned_id
         assert_kept(fleet, written, keys)
 
 
-def test_a_scale_in_that_was_stopped_while_it_let_go_is_reverted_at_once(line: str) -> None:
+def test_a_scale_in_that_was_stopped_while_it_let_go_is_reverted_at_once(version: str) -> None:
     """No running node is banned after any step, so reverting does not have to wait for a ban to expire."""
-    with Fleet(FOUR, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(FOUR, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         with writing(fleet) as written:
             for count in itertools.count(1):
                 spec = become(fleet, THREE)
                 drain(fleet, spec)
-                taken = scenes.take_steps(fleet, count, spec)
-                view = scenes.run(fleet, FOUR, deadline_s=AGAIN_S)
-                scenes.assert_ready(fleet, view, FOUR)
+                taken = cluster_helpers.take_steps(fleet, count, spec)
+                view = cluster_helpers.run(fleet, FOUR, deadline_s=AGAIN_S)
+                cluster_helpers.assert_ready(fleet, view, FOUR)
                 watch(fleet)
                 if taken < count:
                     break
@@ -120,15 +120,15 @@ def test_a_scale_in_that_was_stopped_while_it_let_go_is_reverted_at_once(line: s
 
 
 @pytest.mark.parametrize("ordinal", [0, 1])
-def test_ready_means_that_nobody_forgets_a_member_again(line: str, ordinal: int) -> None:
+def test_ready_means_that_nobody_forgets_a_member_again(version: str, ordinal: int) -> None:
     """For 60 s, the node that ran `CLUSTER FORGET` makes all others forget the target after every `MEET`."""
-    with Fleet(THREE_WITH_REPLICAS, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(THREE_WITH_REPLICAS, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         ids = fleet.ids()
         fleet.ask(Member(1, 0), "CLUSTER", "FORGET", ids[Member(0, ordinal)])
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
         watch_tables(fleet, set(ids.values()))
         assert fleet.ids() == ids
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.read(fleet, list(keys)) == keys

@@ -47,12 +47,12 @@ SHARDS = st.integers(2, 3)
 class AnyLife(RuleBasedStateMachine):
     """Operations and faults in any order. A rule that does not apply in the current state does nothing."""
 
-    line = ""
+    version = ""
     method = "auto"
 
     @initialize(shards=SHARDS, keys=KEYS)
     def form(self, shards: int, keys: list[str]) -> None:
-        self.life = Life(self.line, shards, self.method)
+        self.life = Life(self.version, shards, self.method)
         self.life.write(keys)
 
     @rule(keys=KEYS)
@@ -128,7 +128,7 @@ class AnyLife(RuleBasedStateMachine):
 
 
 @pytest.mark.timeout(600 + 120 * EXAMPLES)
-@pytest.mark.parametrize(("line", "method"), WAYS, ids=["9.1 atomic", "9.1 by keys", "8.1"])
-def test_a_converge_makes_whole_whatever_has_happened(line: str, method: str) -> None:
-    machine = type("AnyLife", (AnyLife,), {"line": line, "method": method})
+@pytest.mark.parametrize(("version", "method"), WAYS, ids=["9.1 atomic", "9.1 by keys", "8.1"])
+def test_a_converge_makes_whole_whatever_has_happened(version: str, method: str) -> None:
+    machine = type("AnyLife", (AnyLife,), {"version": version, "method": method})
     run_state_machine_as_test(machine, settings=BUDGET)

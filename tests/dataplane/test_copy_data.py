@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import valkey
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet, Server, new_address
 
 SCRIPT = Path(__file__).parents[2] / "examples" / "copy" / "copy_data.py"
@@ -28,7 +28,7 @@ def single(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
     server = Server(request.param, address, address, tmp_path, {"requirepass": PASSWORD}, cluster_mode=False)
     server.start()
     try:
-        server.await_answer()
+        server.await_ping()
         yield server
     finally:
         server.kill()
@@ -36,7 +36,7 @@ def single(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
 
 def formed(line: str, **options: str) -> Fleet:
     """Return a fleet of three primaries that is not yet started."""
-    return Fleet(scenes.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS), line, options, password=PASSWORD)
+    return Fleet(cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS), line, options, password=PASSWORD)
 
 
 def client(address: str, database: int = 0) -> valkey.Valkey:
@@ -85,7 +85,7 @@ def check(target: valkey.Valkey | valkey.ValkeyCluster, expires: float) -> None:
 @pytest.mark.parametrize("single", ["9.1"], indirect=True)
 def test_from_a_cluster_to_one_dataset(single: Server, tmp_path: Path) -> None:
     with formed("8.1") as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         expires = fill(clustered(fleet))
         source = next(iter(fleet.servers.values())).address
         code, output = run(tmp_path, source, single.address)
@@ -108,7 +108,7 @@ def test_from_one_dataset_to_a_cluster_with_its_databases(single: Server, tmp_pa
     expires = fill(client(single.address))
     client(single.address, 3).set("key-1", "of another database")
     with formed("9.1", **{"cluster-databases": "4"}) as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         target = next(iter(fleet.servers.values())).address
         assert run(tmp_path, single.address, target)[0] == 0
         check(clustered(fleet), expires)
@@ -121,7 +121,7 @@ def test_nothing_is_copied_where_a_database_is_missing(single: Server, tmp_path:
     for database in (0, 3):
         client(single.address, database).set("a", "b")
     with formed("9.1") as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         target = next(iter(fleet.servers.values())).address
         code, output = run(tmp_path, single.address, target)
         assert code == 1
@@ -133,7 +133,7 @@ def test_nothing_is_copied_where_a_database_is_missing(single: Server, tmp_path:
 def test_back_to_an_older_version(single: Server, tmp_path: Path) -> None:
     """An older server rejects the `DUMP` payloads of a newer one unless `rdb-version-check` is relaxed."""
     with formed("9.1") as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         expires = fill(clustered(fleet))
         source = next(iter(fleet.servers.values())).address
         code, output = run(tmp_path, source, single.address)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane.model import Member, Migration, Spec
 from valkeyctl.dataplane.slots import parse_layout
@@ -17,19 +17,19 @@ def test_they_go_with_their_slots_or_stay_where_they_are() -> None:
     """Key-by-key migration would lose them silently: the source deletes them when it loses the slot."""
     spec = Spec("t", 2, 0, BEFORE, explicit=True, formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
     with Fleet(spec, "9.1", options={"cluster-databases": "4"}) as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         source, target = Member(0, 0), Member(1, 0)
-        keys = [scenes.key_in(BEFORE[0], 100 + number) for number in range(COUNT)]
+        keys = [cluster_helpers.key_in(BEFORE[0], 100 + number) for number in range(COUNT)]
         with fleet.client(source) as client:
             client.connection_pool.connection_kwargs["db"] = 3
             client.connection_pool.reset()
             for key in keys:
                 client.set(key, key)
         by_keys = replace(spec, layout=AFTER, migration=Migration(method="keys"))
-        assert "s0-0 holds keys outside database 0" in str(scenes.blocked_reason(fleet, by_keys))
-        view = scenes.look(fleet, spec)
+        assert "s0-0 holds keys outside database 0" in str(cluster_helpers.blocked_reason(fleet, by_keys))
+        view = cluster_helpers.observe_once(fleet, spec)
         assert (view.nodes[source].keys, view.nodes[target].keys) == (COUNT, 0)
         assert view.nodes[source].slots == BEFORE[0]
         assert not view.nodes[source].migrating
-        view = scenes.run(fleet, replace(by_keys, migration=Migration(method="auto")))
+        view = cluster_helpers.run(fleet, replace(by_keys, migration=Migration(method="auto")))
         assert (view.nodes[source].keys, view.nodes[target].keys) == (0, COUNT)

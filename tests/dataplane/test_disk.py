@@ -10,7 +10,7 @@ from itertools import pairwise
 import pytest
 import valkey
 
-from tests.dataplane.scenes import layout_of, look, primaries, run_fresh, spec_of, write
+from tests.dataplane.cluster_helpers import layout_of, observe_once, primaries, run_fresh, spec_of, write
 from tests.dataplane.servers import READY_S, Fleet
 from valkeyctl.agent.datadir import read_disk
 from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide
@@ -43,8 +43,8 @@ def await_known(fleet: Fleet, member: Member, node_id: str) -> None:
 
 
 @pytest.mark.core
-def test_the_node_table_of_a_killed_server_is_what_it_told(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
+def test_the_node_table_of_a_killed_server_is_what_it_told(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
         view = run_fresh(fleet)
         fleet.stop(*SPEC.members)
         for member, node in view.nodes.items():
@@ -67,8 +67,8 @@ def test_the_node_table_of_a_killed_server_is_what_it_told(line: str) -> None:
 
 
 @pytest.mark.core
-def test_a_snapshot_has_a_place_in_the_stream_that_its_copy_has_too(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
+def test_a_snapshot_has_a_place_in_the_stream_that_its_copy_has_too(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
         view = run_fresh(fleet)
         first, second = Member(0, primaries(view)[0].ordinal), Member(0, 1 - primaries(view)[0].ordinal)
         slots = layout_of(view)[0]
@@ -76,7 +76,7 @@ def test_a_snapshot_has_a_place_in_the_stream_that_its_copy_has_too(line: str) -
         fleet.ask(first, "SAVE")
         write(fleet, first, slots, 20)
         fleet.ask(second, "SAVE")
-        end = look(fleet).nodes[second]
+        end = observe_once(fleet).nodes[second]
         fleet.stop(first, second)
         old_primary, replica = told(fleet, first), told(fleet, second)
         assert old_primary.data.kind is replica.data.kind is DataKind.RDB
@@ -87,12 +87,12 @@ def test_a_snapshot_has_a_place_in_the_stream_that_its_copy_has_too(line: str) -
         assert isinstance(decide(old_primary, {second: replica}, 0.0), Hold)
         # The replica loads its RDB and resumes at the same replication ID and offset.
         fleet.resume(second)
-        resumed = look(fleet).nodes[second]
+        resumed = observe_once(fleet).nodes[second]
         assert (resumed.replication_id, resumed.offset) == (replica.data.replication_id, replica.data.offset)
 
 
-def test_offsets_go_on_counting_from_run_to_run_of_a_primary_with_snapshots(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
+def test_offsets_go_on_counting_from_run_to_run_of_a_primary_with_snapshots(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
         view = run_fresh(fleet)
         first, slots = primaries(view)[0], layout_of(view)[0]
         # Disable failover, so that the primary keeps its role however slowly it restarts.
@@ -106,15 +106,15 @@ def test_offsets_go_on_counting_from_run_to_run_of_a_primary_with_snapshots(line
             assert data.offset is not None
             positions.append((data.replication_id, data.offset))
             fleet.servers[first].start()  # same address, so the peers reconnect by themselves
-            fleet.servers[first].await_answer()
+            fleet.servers[first].await_ping()
             fleet.await_state_ok(first)
         assert len({stream for stream, _ in positions}) == 3
         assert all(earlier < later for (_, earlier), (_, later) in pairwise(positions))
 
 
 @pytest.mark.core
-def test_a_log_is_read_where_the_server_loads_one(line: str) -> None:
-    with Fleet(SPEC, line, LOGGED) as fleet:
+def test_a_log_is_read_where_the_server_loads_one(version: str) -> None:
+    with Fleet(SPEC, version, LOGGED) as fleet:
         view = run_fresh(fleet)
         first, slots = primaries(view)[0], layout_of(view)[0]
         second = Member(0, 1 - first.ordinal)
@@ -128,27 +128,27 @@ def test_a_log_is_read_where_the_server_loads_one(line: str) -> None:
         assert told(fleet, first).data.kind is DataKind.NONE, "without appendonly a server loads no log"
 
 
-def test_a_disk_without_room_is_told(line: str) -> None:
-    with Fleet(spec_of(1, 0, persistent=True), line) as fleet:
+def test_a_disk_without_room_is_told(version: str) -> None:
+    with Fleet(spec_of(1, 0, persistent=True), version) as fleet:
         run_fresh(fleet)
         member = Member(0, 0)
         logs = fleet.servers[member].directory / "appendonlydir"
         logs.mkdir()
         (logs / "temp-appendonly.aof.incr").symlink_to("/dev/full")
-        assert look(fleet).nodes[member].disk_problem == ""
+        assert observe_once(fleet).nodes[member].disk_problem == ""
         fleet.ask(member, "CONFIG", "SET", "appendonly", "yes")
         deadline = time.monotonic() + READY_S
-        while not (trouble := look(fleet).nodes[member].disk_problem):
+        while not (trouble := observe_once(fleet).nodes[member].disk_problem):
             assert time.monotonic() < deadline
             # The server refuses writes after the first one that it could not persist.
             with suppress(valkey.ValkeyError):
                 fleet.ask(member, "SET", "a", "b")
         assert trouble == "the last AOF write failed"
-        assert report(fleet.spec, look(fleet)).phase is Phase.DEGRADED
+        assert report(fleet.spec, observe_once(fleet)).phase is Phase.DEGRADED
 
 
-def test_a_snapshot_that_fails_beside_a_log_is_told_where_snapshots_are_to_be_taken(line: str) -> None:
-    with Fleet(spec_of(1, 0, persistent=True), line, {"appendonly": "yes"}) as fleet:
+def test_a_snapshot_that_fails_beside_a_log_is_told_where_snapshots_are_to_be_taken(version: str) -> None:
+    with Fleet(spec_of(1, 0, persistent=True), version, {"appendonly": "yes"}) as fleet:
         run_fresh(fleet)
         member = Member(0, 0)
         (fleet.servers[member].directory / "dump.rdb" / "in the way").mkdir(parents=True)
@@ -160,19 +160,19 @@ def test_a_snapshot_that_fails_beside_a_log_is_told_where_snapshots_are_to_be_ta
             assert time.monotonic() < deadline
             time.sleep(0.02)
         fleet.ask(member, "SET", "a", "b")
-        assert look(fleet).nodes[member].disk_problem == "", "nobody needs it"
+        assert observe_once(fleet).nodes[member].disk_problem == "", "nobody needs it"
         fleet.ask(member, "CONFIG", "SET", "save", "3600 1")
         with pytest.raises(valkey.ValkeyError, match="MISCONF"):
             fleet.ask(member, "SET", "a", "b")
-        assert look(fleet).nodes[member].disk_problem == "the last RDB save failed"
+        assert observe_once(fleet).nodes[member].disk_problem == "the last RDB save failed"
         fleet.ask(member, "CONFIG", "SET", "stop-writes-on-bgsave-error", "no")
         fleet.ask(member, "SET", "a", "b")
-        assert look(fleet).nodes[member].disk_problem == ""
+        assert observe_once(fleet).nodes[member].disk_problem == ""
 
 
 @pytest.mark.parametrize("options", [{}, LOGGED], ids=["nothing kept", "log"])
-def test_a_server_that_never_followed_anybody_has_nothing(line: str, options: Mapping[str, str]) -> None:
-    with Fleet(SPEC, line, options) as fleet:
+def test_a_server_that_never_followed_anybody_has_nothing(version: str, options: Mapping[str, str]) -> None:
+    with Fleet(SPEC, version, options) as fleet:
         fleet.start(Member(0, 0), Member(0, 1))
         fleet.meet(Member(0, 0), Member(0, 1))
         new = told(fleet, Member(0, 0), appendonly=bool(options))
@@ -188,8 +188,8 @@ def test_a_server_that_never_followed_anybody_has_nothing(line: str, options: Ma
         assert orphan.data.kind is DataKind.NONE
 
 
-def test_a_primary_that_was_replaced_while_it_was_away_finds_its_heir(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
+def test_a_primary_that_was_replaced_while_it_was_away_finds_its_heir(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
         view = run_fresh(fleet)
         first = primaries(view)[0]
         second = Member(0, 1 - first.ordinal)

@@ -7,17 +7,17 @@ import time
 import pytest
 
 from tests.core import core_on
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import BUS_PORT, NODE_TIMEOUT_MS, PORT, Fleet
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.model import Member
 
-SPEC = scenes.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS)
+SPEC = cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS)
 
 
 def other_cluster(line: str) -> Fleet:
     """Return the fleet of another instance, whose host names are in a different domain."""
-    return Fleet(scenes.other_spec(3, 0), line)
+    return Fleet(cluster_helpers.other_spec(3, 0), line)
 
 
 def await_text(fleet: Fleet, member: Member, text: str) -> None:
@@ -29,104 +29,104 @@ def await_text(fleet: Fleet, member: Member, text: str) -> None:
 
 
 @core_on("9.1")
-def test_refuses_a_cluster_that_another_one_was_joined_with(line: str) -> None:
-    with Fleet(SPEC, line) as fleet, other_cluster(line) as other:
+def test_refuses_a_cluster_that_another_one_was_joined_with(version: str) -> None:
+    with Fleet(SPEC, version) as fleet, other_cluster(version) as other:
         fleet.start()
         other.start(Member(0, 0))
-        scenes.run(fleet)
+        cluster_helpers.run(fleet)
         foreign = other.servers[Member(0, 0)]
         # Free the slots first. If both sides claimed them, the servers would resolve the conflict themselves.
         fleet.ask(Member(1, 0), "CLUSTER", "DELSLOTSRANGE", 6000, 6010)
         other.ask(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 6000, 6005)
         fleet.ask(Member(0, 0), "CLUSTER", "MEET", foreign.address, PORT, BUS_PORT)
         await_text(fleet, Member(1, 0), "connected 6000-6005")
-        before = scenes.commands_counted(fleet)
-        error = scenes.blocked_reason(fleet)
-        scenes.assert_only_reads(before, scenes.commands_counted(fleet))
+        before = cluster_helpers.commands_counted(fleet)
+        error = cluster_helpers.blocked_reason(fleet)
+        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
         assert "u-s" in str(error)
         assert "does not belong to this instance" in str(error)
         assert "First block the cluster bus" in error.remedy
 
 
-def test_a_pod_of_ours_leaves_the_cluster_that_it_was_pulled_into(line: str) -> None:
+def test_a_pod_of_ours_leaves_the_cluster_that_it_was_pulled_into(version: str) -> None:
     """The Pod belongs to a new instance, which then forms normally. The other cluster is not modified."""
-    with Fleet(SPEC, line) as fleet, other_cluster(line) as other:
+    with Fleet(SPEC, version) as fleet, other_cluster(version) as other:
         fleet.start()
         other.start()
-        scenes.run(other)
+        cluster_helpers.run(other)
         ours = fleet.servers[Member(2, 0)]
         other.ask(Member(0, 0), "CLUSTER", "MEET", ours.address, PORT, BUS_PORT)
         await_text(fleet, Member(2, 0), "u-s")
-        before = scenes.commands_counted(other)
-        scenes.assert_ready(fleet, scenes.run(fleet))
-        scenes.assert_only_reads(before, scenes.commands_counted(other))
-        scenes.assert_ready(other, scenes.run(other))
-        scenes.assert_ready(fleet, scenes.run(fleet))
+        before = cluster_helpers.commands_counted(other)
+        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
+        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(other))
+        cluster_helpers.assert_ready(other, cluster_helpers.run(other))
+        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
 
 
-def test_an_instance_is_healed_beside_a_stranger_until_that_leaves(line: str) -> None:
+def test_an_instance_is_healed_beside_a_stranger_until_that_leaves(version: str) -> None:
     """The foreign node is a new Pod of another instance, and the reconcile of that instance takes it back."""
-    with Fleet(SPEC, line) as fleet, other_cluster(line) as other:
+    with Fleet(SPEC, version) as fleet, other_cluster(version) as other:
         fleet.start()
-        scenes.run(fleet)
+        cluster_helpers.run(fleet)
         other.start()
         fleet.ask(Member(1, 0), "CLUSTER", "SETSLOT", 6000, "MIGRATING", fleet.ids()[Member(0, 0)])
         foreign = other.servers[Member(0, 0)]
         fleet.ask(Member(0, 0), "CLUSTER", "MEET", foreign.address, PORT, BUS_PORT)
         for member in SPEC.members:
             await_text(fleet, member, "u-s0-0")
-        before = scenes.commands_counted(other)
-        error = scenes.blocked_reason(fleet)
-        scenes.assert_only_reads(before, scenes.commands_counted(other))
+        before = cluster_helpers.commands_counted(other)
+        error = cluster_helpers.blocked_reason(fleet)
+        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(other))
         assert "does not belong to this instance" in str(error)
         assert "CLUSTER RESET HARD on that node" in error.remedy
-        assert not scenes.look(fleet).nodes[Member(1, 0)].migrating
-        scenes.assert_ready(other, scenes.run(other))
-        scenes.assert_ready(fleet, scenes.run(fleet))
+        assert not cluster_helpers.observe_once(fleet).nodes[Member(1, 0)].migrating
+        cluster_helpers.assert_ready(other, cluster_helpers.run(other))
+        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
 
 
-def test_is_not_done_beside_a_stranger_without_a_name(line: str) -> None:
+def test_is_not_done_beside_a_stranger_without_a_name(version: str) -> None:
     """The node could be a member that has not announced its host name yet, so the reconcile waits and names it."""
-    with Fleet(SPEC, line) as fleet, Fleet(SPEC, line, {"cluster-announce-hostname": ""}) as nameless:
+    with Fleet(SPEC, version) as fleet, Fleet(SPEC, version, {"cluster-announce-hostname": ""}) as nameless:
         fleet.start()
-        scenes.run(fleet)
+        cluster_helpers.run(fleet)
         nameless.start(Member(0, 0))
         foreign = nameless.servers[Member(0, 0)].address
         foreign_id = nameless.ids()[Member(0, 0)]
         fleet.ask(Member(0, 0), "CLUSTER", "MEET", foreign, PORT, BUS_PORT)
         await_text(fleet, Member(0, 0), foreign_id)
-        before = scenes.commands_counted(fleet)
+        before = cluster_helpers.commands_counted(fleet)
         with pytest.raises(errors.DeadlineExceededError) as caught:
-            scenes.run(fleet, deadline_s=3)
-        scenes.assert_only_reads(before, scenes.commands_counted(fleet))
+            cluster_helpers.run(fleet, deadline_s=3)
+        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
         assert f"learns the host name of {foreign}:{PORT} (node {foreign_id[:8]})" in str(caught.value)
 
 
-def test_two_strangers_with_keys_for_the_same_slots_never_meet(line: str) -> None:
+def test_two_strangers_with_keys_for_the_same_slots_never_meet(version: str) -> None:
     """After `CLUSTER MEET`, the servers would resolve the conflict by deleting the keys of one side."""
-    spec = scenes.spec_of(2, 0, node_timeout_ms=NODE_TIMEOUT_MS)
-    with Fleet(spec, line) as fleet:
+    spec = cluster_helpers.spec_of(2, 0, node_timeout_ms=NODE_TIMEOUT_MS)
+    with Fleet(spec, version) as fleet:
         fleet.start()
         for member in spec.members:
             fleet.ask(member, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
             fleet.await_state_ok(member)
-            scenes.write(fleet, member, spec.layout[0], 1)
-        before = scenes.commands_counted(fleet)
-        error = scenes.blocked_reason(fleet)
-        scenes.assert_only_reads(before, scenes.commands_counted(fleet))
+            cluster_helpers.write(fleet, member, spec.layout[0], 1)
+        before = cluster_helpers.commands_counted(fleet)
+        error = cluster_helpers.blocked_reason(fleet)
+        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
         assert "s0-0 and s1-0 are not connected, both claim slots 0-16383, and both hold keys" in str(error)
         assert [fleet.ask(member, "DBSIZE") for member in spec.members] == [1, 1]
 
 
-def test_an_empty_stranger_gives_way_to_the_one_that_holds_keys(line: str) -> None:
-    spec = scenes.spec_of(2, 0, node_timeout_ms=NODE_TIMEOUT_MS)
-    with Fleet(spec, line) as fleet:
+def test_an_empty_stranger_gives_way_to_the_one_that_holds_keys(version: str) -> None:
+    spec = cluster_helpers.spec_of(2, 0, node_timeout_ms=NODE_TIMEOUT_MS)
+    with Fleet(spec, version) as fleet:
         fleet.start()
         fleet.ask(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 0, 8191)
         fleet.ask(Member(1, 0), "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         fleet.await_state_ok(Member(0, 0))
-        keys = scenes.write(fleet, Member(0, 0), spec.layout[0], 5)
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.layout_of(view) == dict(enumerate(spec.layout))
-        assert scenes.read(fleet, list(keys)) == keys
+        keys = cluster_helpers.write(fleet, Member(0, 0), spec.layout[0], 5)
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.layout_of(view) == dict(enumerate(spec.layout))
+        assert cluster_helpers.read(fleet, list(keys)) == keys

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from tests.core import core_on
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import View
 
-SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
+SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
 # Forming 3 shards with one replica each takes 3 config epochs, 3 slot assignments, 15 `CLUSTER MEET`s, 3 `CLUSTER
 # REPLICATE`s and a varying number of slot announcements. The range extends past the last step that always occurs.
 STEPS = range(26)
@@ -23,52 +23,52 @@ def write_where_safe(fleet: Fleet, view: View, dropped: Member) -> dict[str, str
     """Write keys to every serving primary, except where `dropped` would hold the only copy."""
     keys: dict[str, str] = {}
     for member, node in view.nodes.items():
-        only_copy = member == dropped and not scenes.replicas_of(view, node)
+        only_copy = member == dropped and not cluster_helpers.replicas_of(view, node)
         if node.slots and node.state_ok and not only_copy:
-            keys |= scenes.write(fleet, member, node.slots, 5)
+            keys |= cluster_helpers.write(fleet, member, node.slots, 5)
     return keys
 
 
-@pytest.mark.parametrize(("line", "steps"), CASES)
-def test_completes_what_was_interrupted_and_lost_a_node(line: str, steps: int) -> None:
+@pytest.mark.parametrize(("version", "steps"), CASES)
+def test_completes_what_was_interrupted_and_lost_a_node(version: str, steps: int) -> None:
     dropped = SPEC.members[steps * 5 % len(SPEC.members)]
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         fleet.start()
-        scenes.take_steps(fleet, steps)
-        keys = write_where_safe(fleet, scenes.look(fleet), dropped)
+        cluster_helpers.take_steps(fleet, steps)
+        keys = write_where_safe(fleet, cluster_helpers.observe_once(fleet), dropped)
         ids = fleet.ids()
         fleet.replace(dropped)
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.layout_of(view) == dict(enumerate(SPEC.layout))
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
         kept = {member: node.node_id for member, node in view.nodes.items() if member != dropped}
         assert kept == {member: node_id for member, node_id in ids.items() if member != dropped}
         assert view.nodes[dropped].node_id != ids[dropped]
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@pytest.mark.parametrize(("line", "rounds"), [("9.1", 1), ("8.1", 3), ("9.1", 4), ("8.1", 6), ("9.1", 8)])
-def test_completes_what_was_interrupted_between_rounds(line: str, rounds: int) -> None:
+@pytest.mark.parametrize(("version", "rounds"), [("9.1", 1), ("8.1", 3), ("9.1", 4), ("8.1", 6), ("9.1", 8)])
+def test_completes_what_was_interrupted_between_rounds(version: str, rounds: int) -> None:
     remaining = iter(range(rounds))
 
     def check_interrupted() -> None:
         if next(remaining, None) is None:
             raise errors.ReconcileInterruptedError("the parent process is gone")
 
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         fleet.start()
         with pytest.raises(errors.ReconcileInterruptedError, match="parent process"):
-            scenes.run(fleet, check_interrupted=check_interrupted)
+            cluster_helpers.run(fleet, check_interrupted=check_interrupted)
         ids = fleet.ids()
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
         assert fleet.ids() == ids
 
 
 @core_on("9.1")
-def test_completes_nodes_that_know_different_parts(line: str) -> None:
+def test_completes_nodes_that_know_different_parts(version: str) -> None:
     """Two halves have met only among themselves, and each has some slots assigned."""
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         fleet.start()
         one, other = SPEC.members[:3], SPEC.members[3:]
         for half in (one, other):
@@ -76,28 +76,28 @@ def test_completes_nodes_that_know_different_parts(line: str) -> None:
                 fleet.meet(half[0], member)
         fleet.ask(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 0, 5460)
         fleet.ask(Member(2, 1), "CLUSTER", "ADDSLOTSRANGE", 10922, 16383)
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.layout_of(view) == dict(enumerate(SPEC.layout))
-        assert scenes.primaries(view) == {0: Member(0, 0), 1: Member(1, 0), 2: Member(2, 1)}
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
+        assert cluster_helpers.primaries(view) == {0: Member(0, 0), 1: Member(1, 0), 2: Member(2, 1)}
 
 
-def test_assigns_what_is_left_of_a_shards_slots(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
+def test_assigns_what_is_left_of_a_shards_slots(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
         fleet.start()
         fleet.ask(Member(1, 0), "CLUSTER", "ADDSLOTSRANGE", 5461, 6000, 7000, 7000)
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.layout_of(view) == dict(enumerate(SPEC.layout))
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
 
 
-def test_attaches_to_the_member_that_owns_the_slots_whatever_its_ordinal(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
+def test_attaches_to_the_member_that_owns_the_slots_whatever_its_ordinal(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
         fleet.start()
         fleet.ask(Member(1, 1), "CLUSTER", "ADDSLOTSRANGE", 5461, 10921)
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.primaries(view)[1] == Member(1, 1)
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.primaries(view)[1] == Member(1, 1)
         assert view.nodes[Member(1, 0)].primary_id == view.nodes[Member(1, 1)].node_id
 
 
@@ -106,10 +106,10 @@ def test_goes_on_without_a_pod_that_never_comes() -> None:
     with Fleet(SPEC, "9.1") as fleet:
         fleet.start(*(member for member in SPEC.members if member != Member(2, 1)))
         with pytest.raises(errors.DeadlineExceededError, match="s2-1: wait until its Pod is running") as caught:
-            scenes.run(fleet, deadline_s=14)
+            cluster_helpers.run(fleet, deadline_s=14)
         view = caught.value.view
         assert view is not None
-        assert scenes.layout_of(view) == dict(enumerate(SPEC.layout))
+        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
         assert all(node.state_ok for node in view.nodes.values())
         fleet.start(Member(2, 1))
-        scenes.assert_ready(fleet, scenes.run(fleet))
+        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))

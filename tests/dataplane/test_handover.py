@@ -10,7 +10,7 @@ import pytest
 import valkey
 
 from tests.core import core_on
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.dataplane.writer import Writer
@@ -25,12 +25,12 @@ from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.steps import ClusterSwitchover
 from valkeyctl.dataplane.view import View
 
-SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
+SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 WANTED = replace(SPEC, primaries={0: 1, 1: 1, 2: 1})
 
 
 def roles(view: View) -> dict[int, int]:
-    return {shard: member.ordinal for shard, member in scenes.primaries(view).items()}
+    return {shard: member.ordinal for shard, member in cluster_helpers.primaries(view).items()}
 
 
 def handed_over(shard: int) -> str:
@@ -38,35 +38,35 @@ def handed_over(shard: int) -> str:
 
 
 @core_on("9.1")
-def test_roles_move_under_a_writer_and_nothing_acknowledged_is_lost(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
-        scenes.run_fresh(fleet)
-        reports = scenes.Told()
+def test_roles_move_under_a_writer_and_nothing_acknowledged_is_lost(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
+        reports = cluster_helpers.ProgressLog()
         with Writer(fleet) as writer:
-            view = scenes.run(fleet, WANTED, told=reports)
-        scenes.assert_ready(fleet, view, WANTED)
+            view = cluster_helpers.run(fleet, WANTED, told=reports)
+        cluster_helpers.assert_ready(fleet, view, WANTED)
         assert roles(view) == {0: 1, 1: 1, 2: 1}
         # On a loaded machine, a switchover may time out and be retried, and shards become ready in any order.
         requested = {line.removesuffix(RETRY_SUFFIX) for line in reports.done if "switch over" in line}
         assert requested == {handed_over(shard) for shard in range(3)}
         assert writer.lost() == []
-        before = scenes.commands_counted(fleet)
-        scenes.run(fleet, WANTED)
-        scenes.assert_only_reads(before, scenes.commands_counted(fleet))
+        before = cluster_helpers.commands_counted(fleet)
+        cluster_helpers.run(fleet, WANTED)
+        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
 
 
-def test_a_replica_that_has_just_come_takes_over_without_a_pause(line: str) -> None:
+def test_a_replica_that_has_just_come_takes_over_without_a_pause(version: str) -> None:
     """As in a rolling update, the replica's Pod is new and is promoted as soon as it is in sync."""
     spec = replace(SPEC, node_timeout_ms=5000)
-    with Fleet(spec, line, {"cluster-node-timeout": "5000"}) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(spec, version, {"cluster-node-timeout": "5000"}) as fleet:
+        cluster_helpers.run_fresh(fleet)
         gaps: list[float] = []
         for shard in range(3):
             fleet.replace(Member(shard, 1))
-            scenes.run(fleet)
+            cluster_helpers.run(fleet)
             with writing(fleet) as written:
                 began = time.monotonic()
-                view = scenes.run(fleet, replace(spec, primaries={shard: 1}))
+                view = cluster_helpers.run(fleet, replace(spec, primaries={shard: 1}))
                 took_s = time.monotonic() - began
             assert roles(view)[shard] == 1
             assert written.errors == []
@@ -77,31 +77,31 @@ def test_a_replica_that_has_just_come_takes_over_without_a_pause(line: str) -> N
         assert sorted(gaps)[1] < 0.5
 
 
-def test_a_role_comes_back_after_an_incident(line: str) -> None:
+def test_a_role_comes_back_after_an_incident(version: str) -> None:
     wanted = replace(SPEC, primaries={1: 0})
-    with Fleet(SPEC, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(SPEC, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         with Writer(fleet) as writer:
-            scenes.fail_over(fleet, Member(1, 1))
-            view = scenes.run(fleet, wanted)
+            cluster_helpers.fail_over(fleet, Member(1, 1))
+            view = cluster_helpers.run(fleet, wanted)
         assert roles(view)[1] == 0
         assert writer.lost() == []
 
 
-def test_a_handover_stopped_after_each_step_is_finished_by_the_next_run(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
-        scenes.run_fresh(fleet)
+def test_a_handover_stopped_after_each_step_is_finished_by_the_next_run(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         with Writer(fleet) as writer:
             for _ in range(3):
-                scenes.take_steps(fleet, 1, WANTED)
-            view = scenes.run(fleet, WANTED)
+                cluster_helpers.take_steps(fleet, 1, WANTED)
+            view = cluster_helpers.run(fleet, WANTED)
         assert roles(view) == {0: 1, 1: 1, 2: 1}
         assert writer.lost() == []
 
 
-def test_a_handover_that_took_place_already_is_no_error(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
-        scenes.run_fresh(fleet)
+def test_a_handover_that_took_place_already_is_no_error(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         apply(ClusterSwitchover(Member(0, 0), Member(0, 1)), fleet.directory(), fleet.dialer)
 
 
@@ -118,12 +118,12 @@ def await_busy(fleet: Fleet, member: Member) -> None:
             time.sleep(0.01)
 
 
-def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(line: str) -> None:
+def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(version: str) -> None:
     """`CLUSTER FAILOVER` returns OK at once and reports a timeout only in the log. Here the primary is blocked."""
     spec = replace(SPEC, node_timeout_ms=5000)
     wanted, primary, replica = replace(spec, primaries={1: 1}), Member(1, 0), Member(1, 1)
-    with Fleet(spec, line, {"cluster-node-timeout": "5000"}) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(spec, version, {"cluster-node-timeout": "5000"}) as fleet:
+        cluster_helpers.run_fresh(fleet)
         fleet.ask(replica, "CONFIG", "SET", "cluster-manual-failover-timeout", 100)
         busy = threading.Thread(target=fleet.ask, args=(primary, "DEBUG", "SLEEP", "2.5"))
         messages: list[str] = []
@@ -149,7 +149,7 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(lin
                 wanted,
                 fleet.directory,
                 fleet.dialer,
-                deadline_s=scenes.DEADLINE_S,
+                deadline_s=cluster_helpers.DEADLINE_S,
                 progress=listen,
                 check_interrupted=lambda: None,
                 planner=decide,
@@ -161,25 +161,25 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(lin
         assert writer.lost() == []
 
 
-def test_a_frozen_replica_takes_nothing_over_and_the_others_do(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
-        scenes.run_fresh(fleet)
+def test_a_frozen_replica_takes_nothing_over_and_the_others_do(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         fleet.servers[Member(0, 1)].freeze()
         try:
             with pytest.raises(errors.DeadlineExceededError):
-                scenes.run(fleet, WANTED, deadline_s=12.0)
-            assert {s: o for s, o in roles(scenes.look(fleet)).items() if s} == {1: 1, 2: 1}
+                cluster_helpers.run(fleet, WANTED, deadline_s=12.0)
+            assert {s: o for s, o in roles(cluster_helpers.observe_once(fleet)).items() if s} == {1: 1, 2: 1}
         finally:
             fleet.servers[Member(0, 1)].thaw()
-        assert roles(scenes.run(fleet, WANTED)) == {0: 1, 1: 1, 2: 1}
+        assert roles(cluster_helpers.run(fleet, WANTED)) == {0: 1, 1: 1, 2: 1}
 
 
 @core_on("8.1")
-def test_primaries_retreat_before_members_go_and_these_are_forgotten(line: str) -> None:
-    wide = scenes.spec_of(3, 2, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
-    with Fleet(wide, line) as fleet:
-        scenes.run_fresh(fleet)
-        view = scenes.run(fleet, replace(wide, primaries={0: 2, 1: 1, 2: 2}))
+def test_primaries_retreat_before_members_go_and_these_are_forgotten(version: str) -> None:
+    wide = cluster_helpers.spec_of(3, 2, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
+    with Fleet(wide, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
+        view = cluster_helpers.run(fleet, replace(wide, primaries={0: 2, 1: 1, 2: 2}))
         assert [str(node.member) for node in leaving_primaries(wide, view, keep=2)] == ["s0-2", "s2-2"]
 
         def retreat(spec: Spec, view: View) -> ClusterPlan:
@@ -187,13 +187,13 @@ def test_primaries_retreat_before_members_go_and_these_are_forgotten(line: str) 
 
         with Writer(fleet) as writer:
             # Simulate a run that stopped between its two switchovers. The next run continues.
-            assert scenes.take_steps(fleet, 1, wide, retreat) == 1
+            assert cluster_helpers.take_steps(fleet, 1, wide, retreat) == 1
             view = reconcile_cluster(
                 wide,
                 fleet.directory,
                 fleet.dialer,
-                deadline_s=scenes.DEADLINE_S,
-                progress=scenes.Told(),
+                deadline_s=cluster_helpers.DEADLINE_S,
+                progress=cluster_helpers.ProgressLog(),
                 check_interrupted=lambda: None,
                 planner=retreat,
             )
@@ -201,8 +201,8 @@ def test_primaries_retreat_before_members_go_and_these_are_forgotten(line: str) 
             assert max(final_roles.values()) < 2
             assert final_roles[1] == 1, "one that stays keeps its role"
             fleet.stop(*(Member(shard, 2) for shard in range(3)))
-            view = scenes.run(fleet, SPEC)
-        scenes.assert_ready(fleet, view, SPEC)
+            view = cluster_helpers.run(fleet, SPEC)
+        cluster_helpers.assert_ready(fleet, view, SPEC)
         assert roles(view) == final_roles
         assert writer.lost() == []
 
@@ -210,24 +210,24 @@ def test_primaries_retreat_before_members_go_and_these_are_forgotten(line: str) 
 def test_roles_alone_are_moved_though_a_former_primary_cannot_follow() -> None:
     """An older server may be unable to replicate from a newer one. The rolling update replaces it next."""
     with Fleet(SPEC, "8.1") as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         with Writer(fleet) as writer:
             fleet.stop(Member(0, 1))
-            fleet.line = "9.1"
+            fleet.version = "9.1"
             fleet.start(Member(0, 1))
-            scenes.run(fleet)
+            cluster_helpers.run(fleet)
             view = reconcile_cluster(
                 replace(SPEC, primaries={0: 1}),
                 fleet.directory,
                 fleet.dialer,
-                deadline_s=scenes.DEADLINE_S,
-                progress=scenes.Told(),
+                deadline_s=cluster_helpers.DEADLINE_S,
+                progress=cluster_helpers.ProgressLog(),
                 check_interrupted=lambda: None,
                 planner=plan_roles,
             )
             assert view.nodes[Member(0, 1)].version.startswith("9.1")
             assert roles(view)[0] == 1
             fleet.replace(Member(0, 0))
-            view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
+            view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
         assert writer.lost() == []

@@ -8,105 +8,105 @@ import time
 import pytest
 
 from tests.core import core_on
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.view import Phase, View
 
-SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
+SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 
 
 def formed(fleet: Fleet) -> tuple[View, dict[str, str]]:
     """Start and form the cluster, and write keys to every shard. Return the observed state and the keys."""
     fleet.start()
-    view = scenes.run(fleet)
+    view = cluster_helpers.run(fleet)
     keys: dict[str, str] = {}
-    for shard, member in scenes.primaries(view).items():
-        keys |= scenes.write(fleet, member, fleet.spec.layout[shard])
+    for shard, member in cluster_helpers.primaries(view).items():
+        keys |= cluster_helpers.write(fleet, member, fleet.spec.layout[shard])
     return view, keys
 
 
 @core_on("9.1")
-def test_keeps_the_roles_after_a_failover(line: str) -> None:
+def test_keeps_the_roles_after_a_failover(version: str) -> None:
     """The promoted member with ordinal 1 stays the primary."""
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         _, keys = formed(fleet)
-        scenes.fail_over(fleet, Member(1, 1))
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.primaries(view)[1] == Member(1, 1)
-        before = scenes.commands_counted(fleet)
-        scenes.run(fleet)
-        scenes.assert_only_reads(before, scenes.commands_counted(fleet))
-        assert scenes.read(fleet, list(keys)) == keys
+        cluster_helpers.fail_over(fleet, Member(1, 1))
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.primaries(view)[1] == Member(1, 1)
+        before = cluster_helpers.commands_counted(fleet)
+        cluster_helpers.run(fleet)
+        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 @core_on("9.1")
-def test_awaits_a_failover_and_attaches_the_empty_successor(line: str) -> None:
+def test_awaits_a_failover_and_attaches_the_empty_successor(version: str) -> None:
     """A primary's Pod returns empty with a new node ID while its replica is being elected."""
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         before, keys = formed(fleet)
         fleet.replace(Member(0, 0))
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.primaries(view)[0] == Member(0, 1)
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.primaries(view)[0] == Member(0, 1)
         assert view.nodes[Member(0, 1)].node_id == before.nodes[Member(0, 1)].node_id
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_attaches_a_replica_to_its_own_shards_primary(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
+def test_attaches_a_replica_to_its_own_shards_primary(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
         before, keys = formed(fleet)
         wrong = before.nodes[Member(2, 0)].node_id
         fleet.ask(Member(0, 1), "CLUSTER", "REPLICATE", wrong)
-        reports = scenes.Told()
-        view = scenes.run(fleet, told=reports)
-        scenes.assert_ready(fleet, view)
+        reports = cluster_helpers.ProgressLog()
+        view = cluster_helpers.run(fleet, told=reports)
+        cluster_helpers.assert_ready(fleet, view)
         assert reports.done == ("s0-1: replicate s0-0 (CLUSTER REPLICATE)",)
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 @core_on("8.1")
-def test_attaches_a_replica_that_was_reset_by_hand(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
+def test_attaches_a_replica_that_was_reset_by_hand(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
         _, keys = formed(fleet)
         fleet.ask(Member(0, 1), "CLUSTER", "RESET", "SOFT")
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.primaries(view)[0] == Member(0, 0)
-        assert scenes.read(fleet, list(keys)) == keys
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.primaries(view)[0] == Member(0, 0)
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 def test_attaches_a_replica_that_was_detached_by_hand() -> None:
     with Fleet(SPEC, "9.1") as fleet:
         _, keys = formed(fleet)
         fleet.ask(Member(0, 1), "CLUSTER", "REPLICATE", "NO", "ONE")
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.primaries(view)[0] == Member(0, 0)
-        assert scenes.read(fleet, list(keys)) == keys
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.primaries(view)[0] == Member(0, 0)
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 @pytest.mark.parametrize("slots", [(5461, 6000), (5461, 10921)])
-def test_assigns_slots_again_that_were_deleted_by_hand(line: str, slots: tuple[int, int]) -> None:
+def test_assigns_slots_again_that_were_deleted_by_hand(version: str, slots: tuple[int, int]) -> None:
     """Whether some or all slots of a shard were deleted, its keys still exist, so no consent is needed."""
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         _, keys = formed(fleet)
         for member in SPEC.members:
             if member.ordinal == 0:
                 fleet.ask(member, "CLUSTER", "DELSLOTSRANGE", *slots)
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.layout_of(view) == dict(enumerate(SPEC.layout))
-        assert scenes.primaries(view) == {shard: Member(shard, 0) for shard in range(3)}
-        assert scenes.read(fleet, list(keys)) == keys
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
+        assert cluster_helpers.primaries(view) == {shard: Member(shard, 0) for shard in range(3)}
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_heals_though_it_was_interrupted_after_any_step(line: str) -> None:
+def test_heals_though_it_was_interrupted_after_any_step(version: str) -> None:
     """Inject three faults, apply one more repair step in each iteration, and finish with a full reconcile."""
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         before, keys = formed(fleet)
         wrong = before.nodes[Member(1, 0)].node_id
         for count in itertools.count(1):
@@ -114,76 +114,76 @@ def test_heals_though_it_was_interrupted_after_any_step(line: str) -> None:
             fleet.ask(Member(2, 1), "CLUSTER", "REPLICATE", wrong)
             for shard in range(3):
                 fleet.ask(Member(shard, 0), "CLUSTER", "DELSLOTSRANGE", 5461, 6000)
-            taken = scenes.take_steps(fleet, count)
-            view = scenes.run(fleet)
-            scenes.assert_ready(fleet, view)
-            assert scenes.layout_of(view) == dict(enumerate(SPEC.layout))
-            assert scenes.primaries(view) == {shard: Member(shard, 0) for shard in range(3)}
-            assert scenes.read(fleet, list(keys)) == keys
+            taken = cluster_helpers.take_steps(fleet, count)
+            view = cluster_helpers.run(fleet)
+            cluster_helpers.assert_ready(fleet, view)
+            assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
+            assert cluster_helpers.primaries(view) == {shard: Member(shard, 0) for shard in range(3)}
+            assert cluster_helpers.read(fleet, list(keys)) == keys
             if taken < count:
                 break
         assert count > 3, "a repair for each, and more than one for who knows nobody"
 
 
-def test_has_a_restarted_replica_elected_that_would_not_ask_for_it(line: str) -> None:
+def test_has_a_restarted_replica_elected_that_would_not_ask_for_it(version: str) -> None:
     """The primary's volume is lost while its replica is down, so Valkey cannot tell the age of the replica's data."""
-    with Fleet(SPEC, line, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
+    with Fleet(SPEC, version, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
         before, keys = formed(fleet)
         fleet.stop(Member(0, 0), Member(0, 1))
         fleet.resume(Member(0, 1))
         fleet.start(Member(0, 0))
-        reports = scenes.Told()
-        view = scenes.run(fleet, told=reports)
-        scenes.assert_ready(fleet, view)
+        reports = cluster_helpers.ProgressLog()
+        view = cluster_helpers.run(fleet, told=reports)
+        cluster_helpers.assert_ready(fleet, view)
         assert "s0-1: start an election because its primary is gone (CLUSTER FAILOVER FORCE)" in reports.done
-        assert scenes.primaries(view)[0] == Member(0, 1)
+        assert cluster_helpers.primaries(view)[0] == Member(0, 1)
         assert view.nodes[Member(0, 1)].node_id == before.nodes[Member(0, 1)].node_id
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_frees_a_member_of_a_shard_all_of_which_replicate_another(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
-        before = scenes.run_fresh(fleet)
-        keys = scenes.write(fleet, Member(0, 0), SPEC.layout[0])
+def test_frees_a_member_of_a_shard_all_of_which_replicate_another(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
+        before = cluster_helpers.run_fresh(fleet)
+        keys = cluster_helpers.write(fleet, Member(0, 0), SPEC.layout[0])
         upstream = before.nodes[Member(0, 0)].node_id
         fleet.ask(Member(2, 0), "CLUSTER", "DELSLOTSRANGE", *SPEC.layout[2].ranges[0])
         for member in (Member(2, 0), Member(2, 1)):
             fleet.ask(member, "CLUSTER", "REPLICATE", upstream)
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.layout_of(view) == dict(enumerate(SPEC.layout))
-        assert scenes.read(fleet, list(keys)) == keys
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_forgets_an_entry_of_a_node_that_is_gone(line: str) -> None:
+def test_forgets_an_entry_of_a_node_that_is_gone(version: str) -> None:
     """All members forget the stale node in one pass, so that gossip cannot reintroduce it."""
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         before, _ = formed(fleet)
         gone = before.nodes[Member(2, 1)].node_id
         fleet.replace(Member(2, 1))
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
         time.sleep(2.0)  # long enough for gossip to reintroduce it
         for member in SPEC.members:
             assert gone not in str(fleet.ask(member, "CLUSTER", "NODES"))
 
 
 @core_on("9.1")
-def test_members_find_each_other_after_all_changed_their_addresses(line: str) -> None:
+def test_members_find_each_other_after_all_changed_their_addresses(version: str) -> None:
     """Every Pod restarts on its data with a new address. Node IDs and keys are preserved."""
-    with Fleet(SPEC, line, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
+    with Fleet(SPEC, version, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
         before, keys = formed(fleet)
         fleet.restart(*SPEC.members)
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
         assert {m: n.node_id for m, n in view.nodes.items()} == {m: n.node_id for m, n in before.nodes.items()}
-        assert scenes.layout_of(view) == dict(enumerate(SPEC.layout))
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_never_meets_an_address_that_now_belongs_to_another(line: str) -> None:
+def test_never_meets_an_address_that_now_belongs_to_another(version: str) -> None:
     """Another instance reuses the address of a former member. The two clusters must not merge."""
-    with Fleet(SPEC, line) as fleet, Fleet(Spec("u", 3, 0, scenes.spec_of(3, 0).layout), line) as other:
+    with Fleet(SPEC, version) as fleet, Fleet(Spec("u", 3, 0, cluster_helpers.spec_of(3, 0).layout), version) as other:
         formed(fleet)
         old = fleet.servers[Member(0, 1)].address
         fleet.stop(Member(0, 1))
@@ -191,85 +191,85 @@ def test_never_meets_an_address_that_now_belongs_to_another(line: str) -> None:
         other.stop(Member(0, 0))
         other.servers[Member(0, 0)].address = old
         other.servers[Member(0, 0)].start()
-        other.servers[Member(0, 0)].await_answer()
-        other_view = scenes.run(other)
+        other.servers[Member(0, 0)].await_ping()
+        other_view = cluster_helpers.run(other)
         fleet.start(Member(0, 1))
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        scenes.assert_ready(other, other_view)
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        cluster_helpers.assert_ready(other, other_view)
         ours, theirs = set(fleet.ids().values()), set(other.ids().values())
         assert not any(node in str(fleet.ask(m, "CLUSTER", "NODES")) for node in theirs for m in fleet.directory())
         assert not any(node in str(other.ask(m, "CLUSTER", "NODES")) for node in ours for m in other.directory())
 
 
 @core_on("9.1")
-def test_asks_for_consent_before_lost_slots_go_to_an_empty_node(line: str) -> None:
+def test_asks_for_consent_before_lost_slots_go_to_an_empty_node(version: str) -> None:
     """A shard of a formed cluster lost every copy. Its slots are not reassigned without `allowDataLoss`."""
-    spec = scenes.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
-    with Fleet(spec, line) as fleet:
+    spec = cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
+    with Fleet(spec, version) as fleet:
         _, keys = formed(fleet)
         fleet.replace(Member(1, 0))
-        error = scenes.blocked_reason(fleet)
+        error = cluster_helpers.blocked_reason(fleet)
         assert "shard 1: t-s1-0" in str(error)
         assert "every copy of its data" in str(error)
         assert "allowDataLoss" in error.remedy
         assert error.view is not None
         assert report(spec, error.view).phase is Phase.FAILED
         assert fleet.ask(Member(1, 0), "DBSIZE") == 0
-        consenting = scenes.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS, formed=True, accept_data_loss=True)
-        view = scenes.run(fleet, consenting)
-        scenes.assert_ready(fleet, view, consenting)
-        assert scenes.layout_of(view) == dict(enumerate(spec.layout))
+        consenting = cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS, formed=True, accept_data_loss=True)
+        view = cluster_helpers.run(fleet, consenting)
+        cluster_helpers.assert_ready(fleet, view, consenting)
+        assert cluster_helpers.layout_of(view) == dict(enumerate(spec.layout))
         kept = {key: value for key, value in keys.items() if fleet.slot(key) not in spec.layout[1]}
-        assert scenes.read(fleet, list(kept)) == kept
+        assert cluster_helpers.read(fleet, list(kept)) == kept
 
 
-def test_slots_of_a_shard_that_came_back_undeclared_take_consent(line: str) -> None:
+def test_slots_of_a_shard_that_came_back_undeclared_take_consent(version: str) -> None:
     """The volumes of a destroyed instance are reused with fewer shards."""
-    with Fleet(scenes.spec_of(4, 0), line) as fleet:
+    with Fleet(cluster_helpers.spec_of(4, 0), version) as fleet:
         fleet.start()
-        scenes.run(fleet)
-        fewer = scenes.spec_of(3, 0, formed=True)
+        cluster_helpers.run(fleet)
+        fewer = cluster_helpers.spec_of(3, 0, formed=True)
         fleet.stop(*fleet.spec.members)
         fleet.resume(*fewer.members)
-        blocked = scenes.blocked_reason(fleet, fewer)
+        blocked = cluster_helpers.blocked_reason(fleet, fewer)
         assert "slots 12288-16383 have no owner" in blocked.what
         assert "Set `shards: 4` again" in blocked.remedy
 
 
-def test_forms_again_when_every_member_came_back_empty(line: str) -> None:
+def test_forms_again_when_every_member_came_back_empty(version: str) -> None:
     """No consent is needed, because no data is left to protect."""
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         formed(fleet)
         fleet.stop(*SPEC.members)
         fleet.start()
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.layout_of(view) == dict(enumerate(SPEC.layout))
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
 
 
-def test_says_that_the_majority_is_lost_for_good(line: str) -> None:
+def test_says_that_the_majority_is_lost_for_good(version: str) -> None:
     """Two of three primaries are replaced by empty nodes at once, so no replica can be elected."""
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         _, keys = formed(fleet)
         fleet.stop(Member(0, 0), Member(1, 0))
         fleet.start(Member(0, 0), Member(1, 0))
-        error = scenes.blocked_reason(fleet)
+        error = cluster_helpers.blocked_reason(fleet)
         assert "2 of 3 primaries are permanently gone" in str(error)
         assert fleet.ask(Member(0, 1), "DBSIZE") == len(keys) // 3, "the copies are kept"
         assert fleet.ask(Member(1, 1), "DBSIZE") == len(keys) // 3
 
 
-def test_one_broken_shard_keeps_no_other_from_being_repaired(line: str) -> None:
+def test_one_broken_shard_keeps_no_other_from_being_repaired(version: str) -> None:
     """Shard 0 is blocked on data loss, and the misattached replica of shard 2 is still repaired."""
-    spec = scenes.spec_of(4, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
-    with Fleet(spec, line) as fleet:
+    spec = cluster_helpers.spec_of(4, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
+    with Fleet(spec, version) as fleet:
         before, _ = formed(fleet)
         fleet.stop(Member(0, 0), Member(0, 1))
         fleet.start(Member(0, 0), Member(0, 1))
         fleet.ask(Member(2, 1), "CLUSTER", "REPLICATE", before.nodes[Member(1, 0)].node_id)
         with pytest.raises(errors.BlockedError, match="shard 0") as caught:
-            scenes.run(fleet)
+            cluster_helpers.run(fleet)
         view = caught.value.view
         assert view is not None
         assert view.nodes[Member(2, 1)].primary_id == view.nodes[Member(2, 0)].node_id
@@ -278,23 +278,23 @@ def test_one_broken_shard_keeps_no_other_from_being_repaired(line: str) -> None:
 
 
 @core_on("9.1")
-def test_closes_slots_that_were_left_open_without_moving_a_key(line: str) -> None:
+def test_closes_slots_that_were_left_open_without_moving_a_key(version: str) -> None:
     """The slots are closed on the primaries and on their replicas."""
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         before, keys = formed(fleet)
         source_id, other = before.nodes[Member(0, 0)].node_id, before.nodes[Member(1, 0)].node_id
         fleet.ask(Member(0, 0), "CLUSTER", "SETSLOT", 77, "MIGRATING", other)
         fleet.ask(Member(1, 0), "CLUSTER", "SETSLOT", 77, "IMPORTING", source_id)
         for member in SPEC.members[:4]:
             await_open(fleet, member)  # replicas open the slot too
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.read(fleet, list(keys)) == keys
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_closes_a_slot_that_only_a_replica_still_has_open(line: str) -> None:
+def test_closes_a_slot_that_only_a_replica_still_has_open(version: str) -> None:
     """The replica was disconnected when its primary closed the slot, and a full sync leaves it open."""
-    with Fleet(SPEC, line, {"repl-backlog-size": "16384"}) as fleet:
+    with Fleet(SPEC, version, {"repl-backlog-size": "16384"}) as fleet:
         before, keys = formed(fleet)
         primary, replica = Member(0, 0), Member(0, 1)
         fleet.ask(primary, "CLUSTER", "SETSLOT", 77, "MIGRATING", before.nodes[Member(1, 0)].node_id)
@@ -304,36 +304,36 @@ def test_closes_a_slot_that_only_a_replica_still_has_open(line: str) -> None:
         fleet.ask(primary, "CLUSTER", "SETSLOT", 77, "STABLE")
         with fleet.client(primary) as client:
             for number in range(200):
-                client.set(scenes.key_in(SPEC.layout[0], number % 20), "x" * 1000)
+                client.set(cluster_helpers.key_in(SPEC.layout[0], number % 20), "x" * 1000)
         fleet.servers[replica].thaw()
-        reports = scenes.Told()
-        view = scenes.run(fleet, told=reports)
-        scenes.assert_ready(fleet, view)
+        reports = cluster_helpers.ProgressLog()
+        view = cluster_helpers.run(fleet, told=reports)
+        cluster_helpers.assert_ready(fleet, view)
         assert "s0-0: close slot 77 (CLUSTER SETSLOT STABLE)" in reports.done
-        assert None not in scenes.read(fleet, list(keys)).values()  # some values were overwritten above
+        assert None not in cluster_helpers.read(fleet, list(keys)).values()  # some values were overwritten above
 
 
 def await_open(fleet: Fleet, member: Member) -> None:
     """Wait until `member` has a slot in the MIGRATING or IMPORTING state."""
     deadline = time.monotonic() + 10
-    while not ((node := scenes.look(fleet).nodes[member]).migrating or node.importing):
+    while not ((node := cluster_helpers.observe_once(fleet).nodes[member]).migrating or node.importing):
         assert time.monotonic() < deadline
         time.sleep(0.05)
 
 
 @core_on("8.1")
-def test_finishes_a_half_moved_slot_and_brings_it_home(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
+def test_finishes_a_half_moved_slot_and_brings_it_home(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
         before, _ = formed(fleet)
         source_id, other = before.nodes[Member(0, 0)].node_id, before.nodes[Member(1, 0)].node_id
         slot = 77
-        key = scenes.key_in(SPEC.layout[0] & scenes.SlotSet.span(slot, slot), 0)
+        key = cluster_helpers.key_in(SPEC.layout[0] & cluster_helpers.SlotSet.span(slot, slot), 0)
         fleet.ask(Member(0, 0), "SET", key, "stays")
         fleet.ask(Member(0, 0), "CLUSTER", "SETSLOT", slot, "MIGRATING", other)
         fleet.ask(Member(1, 0), "CLUSTER", "SETSLOT", slot, "IMPORTING", source_id)
         target = fleet.servers[Member(1, 0)]
         fleet.ask(Member(0, 0), "MIGRATE", target.address, 7379, key, 0, 5000)
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.layout_of(view) == dict(enumerate(SPEC.layout))
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
         assert fleet.ask(Member(0, 0), "GET", key) == "stays"

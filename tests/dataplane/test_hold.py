@@ -10,7 +10,7 @@ from contextlib import suppress
 import valkey
 
 from tests.core import core_on
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster.pause import (
@@ -29,7 +29,7 @@ from valkeyctl.dataplane.view import Role, View
 
 LOG = {"appendonly": "yes", "appendfsync": "everysec"}
 AT_REST = {"cluster-replica-no-failover": "yes", "shutdown-on-sigterm": "default"}
-SPEC = scenes.spec_of(3, 1)
+SPEC = cluster_helpers.spec_of(3, 1)
 
 
 class Writing:
@@ -72,7 +72,7 @@ def come_to_rest(fleet: Fleet, primaries: Collection[Member]) -> View:
         fleet.directory,
         fleet.dialer,
         deadline_s=20,
-        progress=scenes.Told(),
+        progress=cluster_helpers.ProgressLog(),
         check_interrupted=lambda: None,
         planner=decide,
     )
@@ -101,10 +101,10 @@ def keys(fleet: Fleet) -> Mapping[Member, int]:
 
 
 @core_on("9.1")
-def test_every_copy_has_all_that_was_acknowledged_when_all_stop_at_once(line: str) -> None:
-    with Fleet(SPEC, line, LOG) as fleet:
+def test_every_copy_has_all_that_was_acknowledged_when_all_stop_at_once(version: str) -> None:
+    with Fleet(SPEC, version, LOG) as fleet:
         fleet.start()
-        view = scenes.run(fleet)
+        view = cluster_helpers.run(fleet)
         primary = next(member for member, node in view.nodes.items() if member.shard == 0 and node.slots)
         slot = next(str(number) for number in range(1000) if Fleet.slot(str(number)) in view.nodes[primary].slots)
         writing = Writing(fleet, primary, slot)
@@ -120,16 +120,16 @@ def test_every_copy_has_all_that_was_acknowledged_when_all_stop_at_once(line: st
         assert writing.end() == held[primary], "what was held was never acknowledged"
 
         fleet.resume(*SPEC.members)
-        after = scenes.run(fleet)
-        scenes.assert_ready(fleet, after)
+        after = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, after)
         assert keys(fleet) == held
         assert fleet.ids() == ids
 
 
-def test_each_disk_alone_has_everything(line: str) -> None:
-    with Fleet(scenes.spec_of(1, 1), line, LOG) as fleet:
+def test_each_disk_alone_has_everything(version: str) -> None:
+    with Fleet(cluster_helpers.spec_of(1, 1), version, LOG) as fleet:
         fleet.start()
-        view = scenes.run(fleet)
+        view = cluster_helpers.run(fleet)
         primary, replica = sorted(view.nodes, key=lambda member: not view.nodes[member].slots)
         writing = Writing(fleet, primary, "a")
         writing.until(500)
@@ -141,10 +141,10 @@ def test_each_disk_alone_has_everything(line: str) -> None:
         assert fleet.ask(replica, "DBSIZE") == acknowledged
 
 
-def test_writes_go_on_when_they_are_released_or_when_nobody_comes(line: str) -> None:
-    with Fleet(scenes.spec_of(1, 0), line) as fleet:
+def test_writes_go_on_when_they_are_released_or_when_nobody_comes(version: str) -> None:
+    with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
         fleet.start()
-        scenes.run(fleet)
+        cluster_helpers.run(fleet)
         member = Member(0, 0)
         pause_writes(fleet.dialer, fleet.directory(), for_s=60)
         writing = Writing(fleet, member, "a")
@@ -158,8 +158,8 @@ def test_writes_go_on_when_they_are_released_or_when_nobody_comes(line: str) -> 
         writing.end()
 
 
-def test_who_gives_no_answer_for_a_moment_is_told_all_the_same(line: str) -> None:
-    with Fleet(scenes.spec_of(1, 0), line) as fleet:
+def test_who_gives_no_answer_for_a_moment_is_told_all_the_same(version: str) -> None:
+    with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
         fleet.start()
         server = fleet.servers[Member(0, 0)]
         server.freeze()
@@ -172,8 +172,8 @@ def test_who_gives_no_answer_for_a_moment_is_told_all_the_same(line: str) -> Non
             server.thaw()
 
 
-def test_it_needs_no_other_rights_than_those_listed(line: str) -> None:
-    with Fleet(scenes.spec_of(1, 0), line) as fleet:
+def test_it_needs_no_other_rights_than_those_listed(version: str) -> None:
+    with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
         fleet.start()
         acl_rules = [f"+{command}" for command in PAUSE_COMMANDS]
         fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
@@ -185,8 +185,8 @@ def test_it_needs_no_other_rights_than_those_listed(line: str) -> None:
         assert fleet.ask(Member(0, 0), "ACL", "LOG") == []
 
 
-def test_a_setting_that_a_server_refuses_is_told_with_its_name(line: str) -> None:
-    with Fleet(scenes.spec_of(1, 0), line) as fleet:
+def test_a_setting_that_a_server_refuses_is_told_with_its_name(version: str) -> None:
+    with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
         fleet.start()
         refused = set_config(fleet.dialer, fleet.directory(), {"shutdown-on-sigterm": "never"})
         assert list(refused) == [Member(0, 0)]

@@ -9,7 +9,7 @@ import pytest
 import valkey
 
 from tests.core import core_on
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.background import Background
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane.model import Member, Spec
@@ -29,23 +29,23 @@ LONG_S = 120.0
 
 @pytest.mark.parametrize("gone", [Member(2, 0), Member(2, 1)], ids=["primary", "replica"])
 @pytest.mark.parametrize("how", ["killed", "frozen"])
-def test_who_is_out_of_reach_while_its_shard_leaves_is_forgotten(line: str, gone: Member, how: str) -> None:
+def test_who_is_out_of_reach_while_its_shard_leaves_is_forgotten(version: str, gone: Member, how: str) -> None:
     # Before 9.0, `CLUSTER SETSLOT` waits up to 2 s for replicas while the server still considers them connected.
     options = {"repl-timeout": "6", "repl-ping-replica-period": "2"} if how == "frozen" else {}
-    with Fleet(THREE, line, options) as fleet:
-        scenes.run_fresh(fleet)
-        keys = scenes.write(fleet, Member(2, 0), THREE.layout[2])
+    with Fleet(THREE, version, options) as fleet:
+        cluster_helpers.run_fresh(fleet)
+        keys = cluster_helpers.write(fleet, Member(2, 0), THREE.layout[2])
         gone_id = fleet.ids()[gone]
         if how == "killed":
             fleet.stop(gone)
         else:
             fleet.servers[gone].freeze()
         spec = replace(TWO, leaving=THREE.shard_members(2))
-        view = scenes.run(fleet, spec, deadline_s=LONG_S)
-        scenes.assert_ready(fleet, view, spec)
+        view = cluster_helpers.run(fleet, spec, deadline_s=LONG_S)
+        cluster_helpers.assert_ready(fleet, view, spec)
         for member in spec.members:
             assert gone_id not in str(fleet.ask(member, "CLUSTER", "NODES"))
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 @pytest.mark.parametrize(
@@ -53,21 +53,21 @@ def test_who_is_out_of_reach_while_its_shard_leaves_is_forgotten(line: str, gone
     [{"appendonly": "yes", "appendfsync": "always"}, {"save": "3600 1"}],
     ids=["log", "snapshot"],
 )
-def test_the_disks_of_who_has_left_are_empty(line: str, options: dict[str, str]) -> None:
+def test_the_disks_of_who_has_left_are_empty(version: str, options: dict[str, str]) -> None:
     """Retained volumes are reused if the shard is added again, so they must not contain stale keys."""
-    with Fleet(THREE, line, options) as fleet:
-        scenes.run_fresh(fleet)
-        keys = scenes.write(fleet, Member(2, 0), THREE.layout[2])
+    with Fleet(THREE, version, options) as fleet:
+        cluster_helpers.run_fresh(fleet)
+        keys = cluster_helpers.write(fleet, Member(2, 0), THREE.layout[2])
         if "save" in options:
             for member in THREE.shard_members(2):
                 fleet.ask(member, "SAVE")
         spec = replace(TWO, leaving=THREE.shard_members(2))
-        scenes.assert_ready(fleet, scenes.run(fleet, spec, deadline_s=LONG_S), spec)
+        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, spec, deadline_s=LONG_S), spec)
         fleet.restart(*spec.leaving)
         assert [fleet.ask(member, "DBSIZE") for member in spec.leaving] == [0, 0]
-        view = scenes.run(fleet, deadline_s=LONG_S)
-        scenes.assert_ready(fleet, view)
-        assert scenes.read(fleet, list(keys)) == keys
+        view = cluster_helpers.run(fleet, deadline_s=LONG_S)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 class Asking(Background):
@@ -90,14 +90,14 @@ class Asking(Background):
 
 
 @core_on("9.1")
-def test_who_leaves_sends_clients_on_before_it_knows_nobody_any_more(line: str) -> None:
+def test_who_leaves_sends_clients_on_before_it_knows_nobody_any_more(version: str) -> None:
     """After leaving, it replies CLUSTERDOWN, which makes client libraries back off or fail the request."""
-    with Fleet(THREE, line) as fleet:
-        scenes.run_fresh(fleet)
-        (key,) = scenes.write(fleet, Member(2, 0), THREE.layout[2], 1)
+    with Fleet(THREE, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
+        (key,) = cluster_helpers.write(fleet, Member(2, 0), THREE.layout[2], 1)
         spec = replace(TWO, leaving=THREE.shard_members(2))
         with Asking(fleet, Member(2, 0), key) as poller:
-            scenes.assert_ready(fleet, scenes.run(fleet, spec, deadline_s=LONG_S), spec)
+            cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, spec, deadline_s=LONG_S), spec)
         redirected_at = [at for at, reply in poller.told if reply == "MOVED"]
         assert redirected_at[-1] - redirected_at[0] > 0.5, [reply for _, reply in poller.told][-20:]
         assert poller.told[-1][1] == "CLUSTERDOWN"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.client import Reply, Session
 from valkeyctl.dataplane.errors import ReplyTimeoutError, UnreachableError
@@ -14,10 +14,10 @@ from valkeyctl.dataplane.pool import ConnectionPool
 MEMBER = Member(0, 0)
 
 
-def test_a_talk_that_was_given_up_leaves_the_next_one_alone(line: str) -> None:
+def test_a_talk_that_was_given_up_leaves_the_next_one_alone(version: str) -> None:
     # The thread of a timed-out call runs until it notices its closed connection, by which time a new call may have
     # begun.
-    with Fleet(scenes.spec_of(1, 0), line) as fleet:
+    with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
         fleet.start()
         may_end, threads = threading.Event(), list[threading.Thread]()
 

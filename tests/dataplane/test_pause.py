@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.killing import Killer
 from tests.dataplane.test_scale import fill
 from tests.dataplane.writer import Writer
@@ -42,7 +42,7 @@ class Stack:
             if (Member(shard, 0) in self.scene.fleet.directory()) == paused:
                 scale(self.scene, 0 if paused else 1 + REPLICAS, shard)
                 self.killer.step("scale")
-        inputs = self.scene.props(persistent=True, paused=paused, timeout_s=scenes.DEADLINE_S)
+        inputs = self.scene.props(persistent=True, paused=paused, timeout_s=cluster_helpers.DEADLINE_S)
         self.outs = SlotAssignmentProvider().update("valkey/sessions", self.outs, inputs).outs or {}
 
     def assert_is(self, *, paused: bool) -> None:
@@ -64,7 +64,7 @@ class Stack:
     ids=["on the way down", "on the way up"],
 )
 def test_killed_after_any_step_the_next_up_ends_it_and_nothing_is_lost(
-    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, line: str, steps: set[str], *, pauses: bool, revert: bool
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, version: str, steps: set[str], *, pauses: bool, revert: bool
 ) -> None:
     """One Valkey version covers the even steps and the other the odd steps; they swap when reverting.
 
@@ -76,12 +76,12 @@ def test_killed_after_any_step_the_next_up_ends_it_and_nothing_is_lost(
     for module, names in WRITES.items():
         for name in names:
             monkeypatch.setattr(module, name, killer.counting(getattr(module, name)))
-    with running(fake, line, {"appendonly": "yes"}) as scene:
+    with running(fake, version, {"appendonly": "yes"}) as scene:
         scene.publish()
         stack = Stack(scene, killer, scene.create(persistent=True))
         keys, ids, layout = fill(scene.fleet), scene.fleet.ids(), stack.outs["layout"]
         with Writer(scene.fleet) as writer:
-            for after in count(1 if (line == "9.1") == revert else 2, 2):
+            for after in count(1 if (version == "9.1") == revert else 2, 2):
                 stack.up(paused=not pauses)
                 if pauses:
                     writer.await_a_write()
@@ -94,4 +94,4 @@ def test_killed_after_any_step_the_next_up_ends_it_and_nothing_is_lost(
         assert set(killer.steps) == steps
         assert (scene.fleet.ids(), stack.outs["layout"]) == (ids, layout)
         assert writer.lost() == []
-        assert scenes.read(scene.fleet, list(keys)) == keys
+        assert cluster_helpers.read(scene.fleet, list(keys)) == keys

@@ -7,9 +7,9 @@ from contextlib import suppress
 import pytest
 
 from tests.core import core_on
-from tests.dataplane import datasets
-from tests.dataplane.datasets import FIRST, SECOND, THIRD, Dataset, spec_of
-from tests.dataplane.scenes import Told
+from tests.dataplane import replication_group
+from tests.dataplane.cluster_helpers import ProgressLog
+from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, spec_of
 from tests.dataplane.servers import NEWEST, PORT
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials
@@ -23,35 +23,35 @@ from valkeyctl.dataplane.view import Phase, Unreachable, UnreachableReason
 
 @core_on("9.1")
 @pytest.mark.parametrize("replicas", [0, 1, 2])
-def test_members_that_follow_nobody_become_a_primary_and_its_replicas(line: str, replicas: int) -> None:
-    with Dataset(spec_of(replicas), line) as dataset:
-        view = datasets.run_fresh(dataset)
-        assert datasets.primary_of(dataset, view) == FIRST
+def test_members_that_follow_nobody_become_a_primary_and_its_replicas(version: str, replicas: int) -> None:
+    with ReplicationGroup(spec_of(replicas), version) as dataset:
+        view = replication_group.run_fresh(dataset)
+        assert replication_group.primary_of(dataset, view) == FIRST
         keys = dataset.write(FIRST, "a")
         assert all(dataset.holds(member, keys) for member in dataset.spec.members)
-        reports = Told()
-        datasets.run(dataset, told=reports)
+        reports = ProgressLog()
+        replication_group.run(dataset, told=reports)
         assert not reports.done, "at the goal there is nothing to do"
 
 
-def test_the_member_that_is_wished_for_begins(line: str) -> None:
-    with Dataset(spec_of(2, primary=2), line) as dataset:
-        assert datasets.primary_of(dataset, datasets.run_fresh(dataset)) == THIRD
+def test_the_member_that_is_wished_for_begins(version: str) -> None:
+    with ReplicationGroup(spec_of(2, primary=2), version) as dataset:
+        assert replication_group.primary_of(dataset, replication_group.run_fresh(dataset)) == THIRD
 
 
-def test_servers_that_all_started_as_primaries_are_one_dataset_afterwards(line: str) -> None:
-    with Dataset(spec_of(2), line) as dataset:
+def test_servers_that_all_started_as_primaries_are_one_dataset_afterwards(version: str) -> None:
+    with ReplicationGroup(spec_of(2), version) as dataset:
         dataset.start(replicaof=None)
-        assert datasets.primary_of(dataset, datasets.run(dataset)) == FIRST
+        assert replication_group.primary_of(dataset, replication_group.run(dataset)) == FIRST
 
 
-def test_a_run_that_stopped_after_any_step_is_gone_on_with(line: str) -> None:
-    with Dataset(spec_of(2), line) as dataset:
+def test_a_run_that_stopped_after_any_step_is_gone_on_with(version: str) -> None:
+    with ReplicationGroup(spec_of(2), version) as dataset:
         steps = 0
         while True:
             dataset.start()
-            taken = datasets.take_steps(dataset, steps)
-            assert datasets.primary_of(dataset, datasets.run(dataset)) == FIRST
+            taken = replication_group.take_steps(dataset, steps)
+            assert replication_group.primary_of(dataset, replication_group.run(dataset)) == FIRST
             dataset.kill(*dataset.spec.members)
             if taken < steps:
                 break
@@ -60,56 +60,56 @@ def test_a_run_that_stopped_after_any_step_is_gone_on_with(line: str) -> None:
 
 
 @core_on("9.1")
-def test_members_come_and_go_and_the_role_leaves_before_who_has_it(line: str) -> None:
-    with Dataset(spec_of(0), line) as dataset:
-        datasets.run_fresh(dataset)
+def test_members_come_and_go_and_the_role_leaves_before_who_has_it(version: str) -> None:
+    with ReplicationGroup(spec_of(0), version) as dataset:
+        replication_group.run_fresh(dataset)
         keys = dataset.write(FIRST, "a")
         dataset.spec = spec_of(2, formed=True, primary=2)
         dataset.start(SECOND, THIRD)
-        assert datasets.primary_of(dataset, datasets.run(dataset)) == THIRD
+        assert replication_group.primary_of(dataset, replication_group.run(dataset)) == THIRD
         dataset.spec = spec_of(1, formed=True, leaving=(THIRD,))
-        view = datasets.run(dataset)
-        assert datasets.primary_of(dataset, view) == FIRST
+        view = replication_group.run(dataset)
+        assert replication_group.primary_of(dataset, view) == FIRST
         assert all(dataset.holds(member, keys) for member in (FIRST, SECOND))
         dataset.kill(THIRD)
-        assert datasets.what_next(dataset) == Done()
+        assert replication_group.current_plan(dataset) == Done()
 
 
 @core_on("9.1")
-def test_the_commands_named_are_enough(line: str) -> None:
+def test_the_commands_named_are_enough(version: str) -> None:
     """A user with only the listed commands can form the group and switch over without an ACL denial."""
     login = Credentials("operator", "secret")
     acl_rules = [f"+{command}" for command in COMMANDS_NEEDED]
-    with Dataset(spec_of(1), line, login=login) as dataset:
+    with ReplicationGroup(spec_of(1), version, login=login) as dataset:
         dataset.start()
         for member in dataset.spec.members:
             dataset.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
-        datasets.run(dataset)
+        replication_group.run(dataset)
         dataset.spec = spec_of(1, primary=1, formed=True)
-        assert datasets.primary_of(dataset, datasets.run(dataset)) == SECOND
+        assert replication_group.primary_of(dataset, replication_group.run(dataset)) == SECOND
         assert [dataset.ask(member, "ACL", "LOG") for member in dataset.spec.members] == [[], []]
         dataset.ask(FIRST, "ACL", "SETUSER", "operator", "-info")
-        outcome = datasets.look(dataset).outcomes[FIRST]
+        outcome = replication_group.observe_once(dataset).outcomes[FIRST]
         assert isinstance(outcome, Unreachable)
         assert outcome.reason is UnreachableReason.NO_PERMISSION
 
 
 def test_a_server_in_cluster_mode_is_refused_and_left_alone() -> None:
-    with Dataset(spec_of(1), NEWEST) as dataset:
+    with ReplicationGroup(spec_of(1), NEWEST) as dataset:
         dataset.start(FIRST)
         dataset.options = {"cluster-enabled": "yes"}
         dataset.start(SECOND, replicaof=None)
-        error = datasets.blocked(dataset)
+        error = replication_group.blocked(dataset)
         assert "s0-1 runs in cluster mode" in error.problem
         assert not error.done
-        assert dataset.told(FIRST)["role"] == "slave"
+        assert dataset.replication_info(FIRST)["role"] == "slave"
 
 
 def test_a_silent_member_is_unreachable_and_not_absent() -> None:
-    with Dataset(spec_of(1), NEWEST) as dataset:
-        datasets.run_fresh(dataset)
+    with ReplicationGroup(spec_of(1), NEWEST) as dataset:
+        replication_group.run_fresh(dataset)
         dataset.servers[SECOND].freeze()
-        view = datasets.look(dataset)
+        view = replication_group.observe_once(dataset)
         outcome = view.outcomes[SECOND]
         assert isinstance(outcome, Unreachable)
         assert outcome.reason is UnreachableReason.TIMEOUT
@@ -117,7 +117,7 @@ def test_a_silent_member_is_unreachable_and_not_absent() -> None:
         assert (status.phase, status.primary) == (Phase.DEGRADED, "t-s0-0")
         assert status.condition("MembersPresent").reason == "NoReply"
         dataset.servers[SECOND].thaw()
-        assert datasets.primary_of(dataset, datasets.run(dataset)) == Member(0, 0)
+        assert replication_group.primary_of(dataset, replication_group.run(dataset)) == Member(0, 0)
 
 
 @pytest.mark.parametrize("missing", COMMANDS_NEEDED)
@@ -125,7 +125,7 @@ def test_each_of_the_commands_named_is_needed(missing: str) -> None:
     """Without the command `missing`, the ACL log shows denials of that command and no other."""
     login = Credentials("operator", "secret")
     acl_rules = [f"+{command}" for command in COMMANDS_NEEDED if command != missing]
-    with Dataset(spec_of(1, primary=1), NEWEST, login=login) as dataset:
+    with ReplicationGroup(spec_of(1, primary=1), NEWEST, login=login) as dataset:
         dataset.start(FIRST, replicaof=None)
         dataset.start(SECOND, replicaof=dataset.servers[FIRST].host)
         dataset.await_link(SECOND, to=FIRST)
@@ -137,7 +137,7 @@ def test_each_of_the_commands_named_is_needed(missing: str) -> None:
         )
         for member in dataset.spec.members:
             dataset.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
-        datasets.look(dataset)
+        replication_group.observe_once(dataset)
         for step in steps:
             with suppress(errors.NoPermissionError):
                 apply(step, dataset.directory(), dataset.dialer)

@@ -11,9 +11,9 @@ from dataclasses import replace
 import pytest
 
 from tests.core import core_on
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from tests.dataplane.test_weigh import fill
+from tests.dataplane.test_capacity import fill
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.plan import plan
@@ -34,7 +34,7 @@ TAKES = 10_240
 def filled(line: str, part: float, policy: str = "noeviction", slots: int = 4096) -> Iterator[Fleet]:
     """Run four shards, each filled to the fraction `part` of `maxmemory` with keys in `slots` slots."""
     with Fleet(FOUR, line, options={"maxmemory": str(LIMIT), "maxmemory-policy": policy}) as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         for shard in range(4):
             used = int(fleet_info(fleet, shard)["used_memory"])
             fill(fleet, shard, FOUR.layout[shard].lowest(slots), int((part * LIMIT - used) / TAKES))
@@ -54,7 +54,7 @@ def run(fleet: Fleet, spec: Spec, warned: list[str], **settings: str) -> View:
         fleet.directory,
         fleet.dialer,
         deadline_s=LONG_S,
-        progress=scenes.Told(),
+        progress=cluster_helpers.ProgressLog(),
         check_interrupted=lambda: None,
         planner=lambda spec, view: check.filter_plan(spec, view, plan(spec, view)),
     )
@@ -65,44 +65,44 @@ def keys(fleet: Fleet) -> int:
 
 
 @core_on("9.1")
-def test_what_would_stop_writes_is_refused_before_a_slot_moves(line: str) -> None:
-    with filled(line, 0.85) as fleet:
-        before, count = scenes.layout_of(scenes.look(fleet)), keys(fleet)
+def test_what_would_stop_writes_is_refused_before_a_slot_moves(version: str) -> None:
+    with filled(version, 0.85) as fleet:
+        before, count = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet)), keys(fleet)
         with pytest.raises(errors.BlockedError) as refused:
             run(fleet, THREE, [])
         assert "shard 0 would need about 23 of 21 MB of `maxmemory`" in str(refused.value)
         assert "`noeviction` refuses writes" in str(refused.value)
-        assert scenes.layout_of(scenes.look(fleet)) == before
+        assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet)) == before
         assert keys(fleet) == count
         for shard in range(4):
             fill(fleet, shard, FOUR.layout[shard], 10)
 
 
-def test_what_was_moved_in_part_can_go_back(line: str) -> None:
+def test_what_was_moved_in_part_can_go_back(version: str) -> None:
     """A scale-in without the check stops in the middle of a migration, with the remaining shards full."""
-    with filled(line, 0.85, slots=16) as fleet:
+    with filled(version, 0.85, slots=16) as fleet:
         count = keys(fleet)
         with pytest.raises(errors.BlockedError):
-            scenes.run(fleet, THREE)
+            cluster_helpers.run(fleet, THREE)
         run(fleet, FOUR, [])
-        assert scenes.layout_of(scenes.look(fleet)) == dict(enumerate(FOUR.layout))
+        assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet)) == dict(enumerate(FOUR.layout))
         assert keys(fleet) == count
 
 
-def test_a_cache_is_warned_of_and_evicts(line: str) -> None:
-    with filled(line, 0.85, "allkeys-lru") as fleet:
+def test_a_cache_is_warned_of_and_evicts(version: str) -> None:
+    with filled(version, 0.85, "allkeys-lru") as fleet:
         warned: list[str] = []
         view = run(fleet, THREE, warned)
         assert len(warned) == 1
         assert "`allkeys-lru` will evict about 6 MB of keys: shard 0 would need" in warned[0]
-        assert set(scenes.layout_of(view)) == {0, 1, 2}
+        assert set(cluster_helpers.layout_of(view)) == {0, 1, 2}
         for shard in range(3):
             assert int(fleet_info(fleet, shard)["used_memory"]) <= 1.05 * LIMIT
 
 
-def test_what_fits_into_the_declared_memory_waits_until_the_servers_have_it(line: str) -> None:
+def test_what_fits_into_the_declared_memory_waits_until_the_servers_have_it(version: str) -> None:
     larger_limit = str(2 * LIMIT)
-    with filled(line, 0.85) as fleet:
+    with filled(version, 0.85) as fleet:
         count = keys(fleet)
 
         def tell() -> None:
@@ -115,5 +115,5 @@ def test_what_fits_into_the_declared_memory_waits_until_the_servers_have_it(line
         warned: list[str] = []
         view = run(fleet, THREE, warned, maxmemory=larger_limit)
         agents.join()
-        assert set(scenes.layout_of(view)) == {0, 1, 2}
+        assert set(cluster_helpers.layout_of(view)) == {0, 1, 2}
         assert (keys(fleet), warned) == (count, [])

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from tests.core import core_on
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.follower import Written, writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from valkeyctl.dataplane import errors
@@ -23,7 +23,7 @@ from valkeyctl.dataplane.view import View
 LONG_S = 120.0
 #: Pairs of minor version and slot migration method.
 WAYS = [("9.1", "auto"), ("9.1", "keys"), ("8.1", "auto")]
-ways = pytest.mark.parametrize(("line", "method"), WAYS, ids=["9.1 atomic", "9.1 by keys", "8.1"])
+ways = pytest.mark.parametrize(("version", "method"), WAYS, ids=["9.1 atomic", "9.1 by keys", "8.1"])
 
 
 def declared(shards: int, replicas: int = 0, layout: Layout | None = None, method: str = "auto") -> Spec:
@@ -58,14 +58,14 @@ def delete_the_left(fleet: Fleet, spec: Spec) -> None:
     fleet.spec = replace(spec, leaving=())
 
 
-def scale(fleet: Fleet, spec: Spec, told: scenes.Told | None = None) -> View:
+def scale(fleet: Fleet, spec: Spec, told: cluster_helpers.ProgressLog | None = None) -> View:
     """Scale the cluster to `spec`. Unless the layout is explicit, assert that the minimum number of slots moved."""
-    before = scenes.layout_of(scenes.look(fleet))
+    before = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet))
     spec = become(fleet, spec)
-    view = scenes.run(fleet, spec, told=told, deadline_s=LONG_S)
-    scenes.assert_ready(fleet, view, spec)
+    view = cluster_helpers.run(fleet, spec, told=told, deadline_s=LONG_S)
+    cluster_helpers.assert_ready(fleet, view, spec)
     delete_the_left(fleet, spec)
-    after = scenes.layout_of(view)
+    after = cluster_helpers.layout_of(view)
     assert after == dict(enumerate(spec.layout))
     old_layout = tuple(before[shard] for shard in sorted(before))
     fewest = slots_moved(old_layout, planned_layout(spec.shards, old_layout))
@@ -76,34 +76,34 @@ def scale(fleet: Fleet, spec: Spec, told: scenes.Told | None = None) -> View:
 def meet_all(fleet: Fleet, spec: Spec) -> None:
     """Join new members to the cluster without migrating slots."""
     with contextlib.suppress(errors.BlockedError):
-        scenes.run(fleet, replace(spec, allow_migration=False))
+        cluster_helpers.run(fleet, replace(spec, allow_migration=False))
 
 
 def assert_kept(fleet: Fleet, written: Written, keys: dict[str, str]) -> None:
     assert written.errors == []
     assert written.count > 0
-    assert scenes.read(fleet, list(written.keys)) == written.keys
-    assert scenes.read(fleet, list(written.deleted)) == dict.fromkeys(written.deleted)
-    assert scenes.read(fleet, list(keys)) == keys
+    assert cluster_helpers.read(fleet, list(written.keys)) == written.keys
+    assert cluster_helpers.read(fleet, list(written.deleted)) == dict.fromkeys(written.deleted)
+    assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 def fill(fleet: Fleet, count: int = 60) -> dict[str, str]:
     """Write `count` keys to every shard, and return them."""
     keys: dict[str, str] = {}
-    view = scenes.look(fleet)
-    for member in scenes.primaries(view).values():
-        keys |= scenes.write(fleet, member, view.nodes[member].slots, count)
+    view = cluster_helpers.observe_once(fleet)
+    for member in cluster_helpers.primaries(view).values():
+        keys |= cluster_helpers.write(fleet, member, view.nodes[member].slots, count)
     return keys
 
 
 @ways
 @pytest.mark.parametrize("more", [4, pytest.param(6, marks=pytest.mark.core)])
-def test_scales_out_and_in_under_a_writer(line: str, method: str, more: int) -> None:
+def test_scales_out_and_in_under_a_writer(version: str, method: str, more: int) -> None:
     first = declared(3, 1 if more == 4 else 0)
-    with Fleet(first, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(first, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        reports = scenes.Told()
+        reports = cluster_helpers.ProgressLog()
         with writing(fleet) as written:
             many = declared(more, first.replicas, planned_layout(more, first.layout), method)
             scale(fleet, many, reports)
@@ -113,17 +113,17 @@ def test_scales_out_and_in_under_a_writer(line: str, method: str, more: int) -> 
 
 
 @ways
-def test_meets_a_declared_layout_in_which_shards_give_and_take(line: str, method: str) -> None:
+def test_meets_a_declared_layout_in_which_shards_give_and_take(version: str, method: str) -> None:
     first = declared(3)
     layout = parse_layout({0: "5461-10921", 1: "0-99,10922-16383", 2: "100-5460"})
-    with Fleet(first, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(first, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         with writing(fleet) as written:
             spec = replace(declared(3, 0, layout, method), explicit=True)
-            view = scenes.run(fleet, spec, deadline_s=LONG_S)
-        scenes.assert_ready(fleet, view, spec)
-        assert scenes.layout_of(view) == dict(enumerate(layout))
+            view = cluster_helpers.run(fleet, spec, deadline_s=LONG_S)
+        cluster_helpers.assert_ready(fleet, view, spec)
+        assert cluster_helpers.layout_of(view) == dict(enumerate(layout))
         assert_kept(fleet, written, keys)
 
 
@@ -140,7 +140,7 @@ def killed_at(monkeypatch: pytest.MonkeyPatch, fleet: Fleet, spec: Spec, phase: 
     with monkeypatch.context() as patch:
         patch.setattr(migrate._MigrationPass, phase, die)
         with pytest.raises(Killed):
-            scenes.run(fleet, spec)
+            cluster_helpers.run(fleet, spec)
 
 
 #: Kill points: with slots open but no key sent, and with all keys sent but ownership not yet transferred.
@@ -149,22 +149,22 @@ PHASES = ["send", "assign"]
 
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("revert", [False, True], ids=["resumed", "reverted"])
-@pytest.mark.parametrize("line", ["8.1", "9.1"])
+@pytest.mark.parametrize("version", ["8.1", "9.1"])
 def test_ends_what_was_killed_in_the_middle_of_a_slot(
     monkeypatch: pytest.MonkeyPatch,
-    line: str,
+    version: str,
     phase: str,
     revert: bool,  # noqa: FBT001
 ) -> None:
     first = declared(3, 0, method="keys")
-    with Fleet(first, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(first, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         four = declared(4, 0, planned_layout(4, first.layout), "keys")
         spec = become(fleet, four)
         with writing(fleet) as written:
             killed_at(monkeypatch, fleet, spec, phase)
-            assert any(node.migrating for node in scenes.look(fleet, spec).nodes.values())
+            assert any(node.migrating for node in cluster_helpers.observe_once(fleet, spec).nodes.values())
             scale(fleet, first if revert else four)
         assert_kept(fleet, written, keys)
 
@@ -176,18 +176,18 @@ def test_while_slots_stay_one_that_was_on_its_way_to_a_newer_server_is_ended(
     """Sent keys cannot return to an older server, so their slot completes its migration. Other slots stay."""
     first = declared(3)
     with Fleet(first, "8.1") as fleet:
-        scenes.run_fresh(fleet)
-        fleet.line = "9.1"
+        cluster_helpers.run_fresh(fleet)
+        fleet.version = "9.1"
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
-        keys = scenes.write(fleet, Member(0, 0), spec.layout[3] & first.layout[0])
+        keys = cluster_helpers.write(fleet, Member(0, 0), spec.layout[3] & first.layout[0])
         killed_at(monkeypatch, fleet, spec, phase)
-        view = scenes.run(fleet, replace(spec, keep_slots=True))
+        view = cluster_helpers.run(fleet, replace(spec, keep_slots=True))
         assert not any(node.migrating or node.importing for node in view.nodes.values())
         taken = view.nodes[Member(3, 0)].slots
         assert len(taken) == (0 if phase == "send" else 1)
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.read(fleet, list(keys)) == keys
         if taken:
-            error = scenes.blocked_reason(fleet, become(fleet, first))
+            error = cluster_helpers.blocked_reason(fleet, become(fleet, first))
             assert "cannot read the keys of a newer server" in str(error)
             assert '`version: "9.1"` and `shards: 3`' in str(error)
 
@@ -200,24 +200,24 @@ LAYOUTS = {
 
 
 @pytest.mark.parametrize("revert", [False, True], ids=["resumed", "reverted"])
-@pytest.mark.parametrize("line", ["8.1", "9.1"])
+@pytest.mark.parametrize("version", ["8.1", "9.1"])
 @pytest.mark.parametrize(("shards", "to"), [(3, 4), (4, 3)])
-def test_ends_what_was_interrupted_after_any_step(line: str, shards: int, to: int, revert: bool) -> None:  # noqa: FBT001
+def test_ends_what_was_interrupted_after_any_step(version: str, shards: int, to: int, revert: bool) -> None:  # noqa: FBT001
     """Interrupt a scaling after every second step in turn, then reconcile to the former or the same spec.
 
     One Valkey version covers the even steps and the other the odd steps; they swap when reverting. Each version, and
     each of resuming and reverting, therefore covers every step.
     """
     first, target = (replace(declared(number, 0, LAYOUTS[number]), explicit=True) for number in (shards, to))
-    with Fleet(first, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(first, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        steps = -1 if (line == "9.1") == revert else 0
+        steps = -1 if (version == "9.1") == revert else 0
         with writing(fleet) as written:
             while True:
                 spec = become(fleet, target)
                 steps += 2
-                taken = scenes.take_steps(fleet, steps, spec)
+                taken = cluster_helpers.take_steps(fleet, steps, spec)
                 scale(fleet, first if revert else target)
                 if not revert:
                     scale(fleet, first)
@@ -227,20 +227,20 @@ def test_ends_what_was_interrupted_after_any_step(line: str, shards: int, to: in
         assert_kept(fleet, written, keys)
 
 
-@pytest.mark.parametrize("line", ["8.1", "9.1"])
-def test_replicas_come_and_go_though_each_step_is_interrupted(line: str) -> None:
+@pytest.mark.parametrize("version", ["8.1", "9.1"])
+def test_replicas_come_and_go_though_each_step_is_interrupted(version: str) -> None:
     """One Valkey version covers the even steps, and the other the odd steps."""
     without, with_replicas = declared(3), declared(3, 1)
-    with Fleet(without, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(without, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        steps = -1 if line == "9.1" else 0
+        steps = -1 if version == "9.1" else 0
         with writing(fleet) as written:
             while True:
                 steps += 2
                 taken: list[int] = []
                 for wanted in (with_replicas, without):
-                    taken.append(scenes.take_steps(fleet, steps, become(fleet, wanted)))
+                    taken.append(cluster_helpers.take_steps(fleet, steps, become(fleet, wanted)))
                     scale(fleet, wanted)
                 if max(taken) < steps:
                     break
@@ -253,13 +253,13 @@ def test_a_key_that_is_on_both_sides_keeps_the_value_of_its_owner() -> None:
     """After an aborted `MIGRATE`, the target has a stale copy of a key that the source has since updated."""
     first = declared(3)
     with Fleet(first, "8.1") as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
         meet_all(fleet, spec)
         source, target = Member(0, 0), Member(3, 0)
         slot = min(spec.layout[3] & first.layout[0])
-        key = scenes.key_in(first.layout[0] & spec.layout[3], 0)
+        key = cluster_helpers.key_in(first.layout[0] & spec.layout[3], 0)
         ids = fleet.ids()
         fleet.ask(source, "SET", key, "old")
         fleet.ask(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
@@ -267,17 +267,17 @@ def test_a_key_that_is_on_both_sides_keeps_the_value_of_its_owner() -> None:
         host = fleet.servers[target].address
         fleet.ask(source, "MIGRATE", host, PORT, key, 0, 5000, "COPY")
         fleet.ask(source, "SET", key, "new")
-        view = scenes.run(fleet, spec)
-        scenes.assert_ready(fleet, view, spec)
-        assert scenes.read(fleet, [key]) == {key: "new"}
+        view = cluster_helpers.run(fleet, spec)
+        cluster_helpers.assert_ready(fleet, view, spec)
+        assert cluster_helpers.read(fleet, [key]) == {key: "new"}
         keys.pop(key, None)
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 def test_keys_of_a_slot_that_its_holder_does_not_own_are_left_to_a_person() -> None:
     first = declared(3)
     with Fleet(first, "8.1") as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
         source, target = Member(0, 0), Member(3, 0)
         slot = min(spec.layout[3] & first.layout[0])
@@ -287,27 +287,27 @@ def test_keys_of_a_slot_that_its_holder_does_not_own_are_left_to_a_person() -> N
         fleet.ask(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
         with fleet.client(target) as client:
             client.execute_command("ASKING")
-            client.set(scenes.key_in(first.layout[0] & spec.layout[3], 0), "stray")
+            client.set(cluster_helpers.key_in(first.layout[0] & spec.layout[3], 0), "stray")
         fleet.ask(target, "CLUSTER", "SETSLOT", slot, "STABLE")
-        error = scenes.blocked_reason(fleet, spec)
+        error = cluster_helpers.blocked_reason(fleet, spec)
         assert f"holds keys of 1 slots that it does not own, starting at {slot}" in str(error)
 
 
 @pytest.mark.core
 @ways
-def test_large_keys_expiries_and_functions_come_along(line: str, method: str) -> None:
+def test_large_keys_expiries_and_functions_come_along(version: str, method: str) -> None:
     first = replace(declared(3), node_timeout_ms=5000)
-    with Fleet(first, line, {"cluster-node-timeout": "5000"}, password="p w") as fleet:  # noqa: S106
-        scenes.run_fresh(fleet)
+    with Fleet(first, version, {"cluster-node-timeout": "5000"}, password="p w") as fleet:  # noqa: S106
+        cluster_helpers.run_fresh(fleet)
         fleet.ask(Member(0, 0), "FUNCTION", "LOAD", LIBRARY)
         four = replace(declared(4, 0, planned_layout(4, first.layout), method), node_timeout_ms=5000)
         moving_slots = four.layout[3] & first.layout[0]
-        large, brief, many = (scenes.key_in(moving_slots, number) for number in (0, 1, 2))
+        large, brief, many = (cluster_helpers.key_in(moving_slots, number) for number in (0, 1, 2))
         with fleet.client(Member(0, 0)) as client:
             client.set(large, b"x" * (64 << 20))
             client.set(brief, "soon gone", ex=1000)
             client.hset(many, mapping={str(field): "v" * 100 for field in range(20000)})
-        reports = scenes.Told()
+        reports = cluster_helpers.ProgressLog()
         scale(fleet, four, reports)
         with fleet.client(Member(3, 0)) as client:
             assert client.strlen(large) == 64 << 20
@@ -324,15 +324,15 @@ def test_a_key_that_cannot_be_sent_in_time_keeps_its_slot_where_it_is(name: str,
     """The transfer blocks both servers, so both could be failed over, and the key would be lost with the target."""
     first, source = declared(3), Member(0, 0)
     with Fleet(first, "8.1", {"cluster-node-timeout": "5000"}) as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         four = become(fleet, replace(declared(4, 0, planned_layout(4, first.layout)), node_timeout_ms=None))
         slot = min(four.layout[3] & first.layout[0])
-        large = scenes.key_in(scenes.SlotSet.span(slot, slot), 0)
+        large = cluster_helpers.key_in(cluster_helpers.SlotSet.span(slot, slot), 0)
         with fleet.client(source) as client:
             client.set(large, b"x" * (32 << 20))
         for member in four.members:
             fleet.ask(member, "CONFIG", "SET", name, short)
-        error = str(scenes.blocked_reason(fleet, four))
+        error = str(cluster_helpers.blocked_reason(fleet, four))
         assert f"slot {slot} has a key of about 33 MB" in error
         assert f"or set `{name}: " in error
         assert f"[{slot}->-" not in str(fleet.ask(source, "CLUSTER", "NODES"))
@@ -346,13 +346,13 @@ def test_a_key_that_cannot_be_sent_in_time_keeps_its_slot_where_it_is(name: str,
 def test_no_more_keys_go_in_a_batch_than_declared() -> None:
     first, source = declared(3), Member(0, 0)
     with Fleet(first, "8.1") as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         four = replace(declared(4, 0, planned_layout(4, first.layout)), migration=Migration(pipeline=5))
         slot = min(four.layout[3] & first.layout[0])
-        keys = scenes.write(fleet, source, scenes.SlotSet.span(slot, slot), 60)
+        keys = cluster_helpers.write(fleet, source, cluster_helpers.SlotSet.span(slot, slot), 60)
         scale(fleet, four)
-        assert scenes.commands_counted(fleet, [source])[source]["migrate"] >= 12
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.commands_counted(fleet, [source])[source]["migrate"] >= 12
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 LIBRARY = "#!lua name=lib\nserver.register_function('answer', function(keys, args) return 42 end)"
@@ -361,11 +361,11 @@ OLD_LIBRARY = LIBRARY.replace("42", "41")
 
 @ways
 @pytest.mark.parametrize("loaded", [LIBRARY, ""], ids=["replaced", "deleted"])
-def test_a_shard_that_comes_back_gives_up_the_functions_on_its_disk(line: str, method: str, loaded: str) -> None:
+def test_a_shard_that_comes_back_gives_up_the_functions_on_its_disk(version: str, method: str, loaded: str) -> None:
     """Neither `FLUSHALL` nor `CLUSTER RESET` removes the functions of a leaving member."""
     first = declared(3)
-    with Fleet(first, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(first, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout), method))
         # Simulate a library loaded from its retained volume.
         fleet.ask(Member(3, 0), "FUNCTION", "LOAD", OLD_LIBRARY)
@@ -374,7 +374,7 @@ def test_a_shard_that_comes_back_gives_up_the_functions_on_its_disk(line: str, m
         scale(fleet, spec)
         if loaded:
             with fleet.client(Member(3, 0)) as client:
-                assert client.fcall("answer", 1, scenes.key_in(spec.layout[3], 0)) == 42
+                assert client.fcall("answer", 1, cluster_helpers.key_in(spec.layout[3], 0)) == 42
         else:
             assert fleet.ask(Member(3, 0), "FUNCTION", "LIST") == []
 
@@ -383,91 +383,91 @@ def test_a_move_that_servers_fail_is_told_in_their_words_and_tried_again() -> No
     """The server accepts the migration and fails later, here because AUTH at the target fails."""
     first = declared(3)
     with Fleet(first, "9.1", password="right") as fleet:  # noqa: S106
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
         fleet.ask(Member(0, 0), "CONFIG", "SET", "primaryauth", "wrong")
-        reports = scenes.Told()
+        reports = cluster_helpers.ProgressLog()
         with pytest.raises(errors.BlockedError) as caught:
-            scenes.run(fleet, spec, told=reports)
+            cluster_helpers.run(fleet, spec, told=reports)
         assert "s0-0: migrate slots 4096-5460 to s3-0 (CLUSTER MIGRATESLOTS) failed 5 times" in str(caught.value)
         assert "WRONGPASS" in str(caught.value)
         assert "right" not in str(caught.value)
-        moved = scenes.layout_of(scenes.look(fleet, spec))
+        moved = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet, spec))
         assert moved[1] == spec.layout[1], "what the others had to give, they gave"
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.read(fleet, list(keys)) == keys
         fleet.ask(Member(0, 0), "CONFIG", "SET", "primaryauth", "right")
         scale(fleet, spec)
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 @ways
-def test_needs_no_other_rights_than_those_listed(line: str, method: str) -> None:
+def test_needs_no_other_rights_than_those_listed(version: str, method: str) -> None:
     first = declared(3)
-    with Fleet(first, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(first, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         four = declared(4, 0, planned_layout(4, first.layout), method)
         spec = become(fleet, four)
-        names = [*REQUIRED_COMMANDS, *(REQUIRED_COMMANDS_SINCE_9 if line == "9.1" else ())]
+        names = [*REQUIRED_COMMANDS, *(REQUIRED_COMMANDS_SINCE_9 if version == "9.1" else ())]
         for member in spec.members:
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names))
         fleet.login = Credentials("op", "secret")
-        reports = scenes.Told()
+        reports = cluster_helpers.ProgressLog()
         scale(fleet, four, reports)
         scale(fleet, first, reports)
         assert [fleet.ask(member, "ACL", "LOG") for member in fleet.spec.members] == [[]] * 3
         assert "secret" not in repr(reports.lines)
-        assert scenes.read(fleet, list(keys)) == keys
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 @ways
-def test_nobody_gives_slots_to_who_cant_be_given_functions(line: str, method: str) -> None:
+def test_nobody_gives_slots_to_who_cant_be_given_functions(version: str, method: str) -> None:
     """Functions are not checked again once a node owns slots, so clients would call missing functions."""
     first = declared(3)
-    with Fleet(first, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(first, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         fleet.ask(Member(0, 0), "FUNCTION", "LOAD", LIBRARY)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout), method))
         for member in spec.members:
             acl_rules = ["-function|restore"] if member == Member(3, 0) else []
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "+@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
-        error = scenes.blocked_reason(fleet, spec)
+        error = cluster_helpers.blocked_reason(fleet, spec)
         assert "function|restore" in str(error)
-        assert scenes.layout_of(scenes.look(fleet, spec)) == dict(enumerate(first.layout))
+        assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet, spec)) == dict(enumerate(first.layout))
         fleet.ask(Member(3, 0), "ACL", "SETUSER", "op", "+@all")
         scale(fleet, spec)
         assert fleet.ask(Member(3, 0), "FUNCTION", "LIST") != []
 
 
 @core_on("9.1")
-def test_members_that_leave_are_forgotten_with_their_replicas_and_replicate_nobody(line: str) -> None:
+def test_members_that_leave_are_forgotten_with_their_replicas_and_replicate_nobody(version: str) -> None:
     first = declared(4, 1)
-    with Fleet(first, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(first, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         ids = fleet.ids()
         three = become(fleet, declared(3, 1, planned_layout(3, first.layout)))
-        view = scenes.run(fleet, three, deadline_s=LONG_S)
-        scenes.assert_ready(fleet, view, three)
+        view = cluster_helpers.run(fleet, three, deadline_s=LONG_S)
+        cluster_helpers.assert_ready(fleet, view, three)
         for member in three.leaving:
             assert view.nodes[member].node_id != ids[member]
             assert view.nodes[member].peers == {}
             assert view.nodes[member].primary_id == ""
         # Scale out again at once, before the 60 s ban on the forgotten node IDs expires.
-        scenes.assert_ready(fleet, scenes.run(fleet, first, deadline_s=LONG_S), first)
-        assert scenes.read(fleet, list(keys)) == keys
+        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, first, deadline_s=LONG_S), first)
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 def test_an_agent_moves_nothing_and_says_what_is_to_be_moved() -> None:
     first = declared(3)
     with Fleet(first, "9.1") as fleet:
-        scenes.run_fresh(fleet)
+        cluster_helpers.run_fresh(fleet)
         spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
-        error = scenes.blocked_reason(fleet, replace(spec, allow_migration=False))
+        error = cluster_helpers.blocked_reason(fleet, replace(spec, allow_migration=False))
         assert "4096 slots are not on their desired shard" in str(error)
         assert "`pulumi up` to migrate them" in str(error)
-        view = scenes.look(fleet, spec)
-        assert scenes.layout_of(view) == dict(enumerate(first.layout))
+        view = cluster_helpers.observe_once(fleet, spec)
+        assert cluster_helpers.layout_of(view) == dict(enumerate(first.layout))
         assert len(view.nodes[Member(3, 0)].peers) == 3, "but it has joined"

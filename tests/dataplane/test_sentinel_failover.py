@@ -12,8 +12,8 @@ import valkey
 
 from tests.core import core_on
 from tests.dataplane.background import Background
-from tests.dataplane.scenes import Told
-from tests.dataplane.sentinels import APPLICATION, Dataset
+from tests.dataplane.cluster_helpers import ProgressLog
+from tests.dataplane.sentinels import APPLICATION, ReplicationGroup
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import DirectDialer, Session
@@ -27,7 +27,7 @@ FIRST, SECOND, THIRD = Member(0, 0), Member(0, 1), Member(0, 2)
 class StubbornWriter(Background):
     """A writer that ignores the Sentinels and stays on one server for as long as it accepts writes."""
 
-    def __init__(self, dataset: Dataset) -> None:
+    def __init__(self, dataset: ReplicationGroup) -> None:
         super().__init__()
         self._dataset = dataset
         self._first_write = threading.Event()
@@ -66,18 +66,18 @@ class StubbornWriter(Background):
 
 
 @pytest.fixture
-def dataset(line: str) -> Dataset:
-    return Dataset(line)
+def dataset(version: str) -> ReplicationGroup:
+    return ReplicationGroup(version)
 
 
 @core_on("9.1")
-def test_a_failover_is_left_to_the_sentinels(dataset: Dataset) -> None:
+def test_a_failover_is_left_to_the_sentinels(dataset: ReplicationGroup) -> None:
     with dataset:
         dataset.start()
         spec = dataset.spec
         dataset.run(spec)
         dataset.servers[FIRST].kill()
-        reports = Told()
+        reports = ProgressLog()
         view = dataset.run(spec, told=reports)
         assert reports.done == (), "nobody was told anything"
         assert any("may be the primary" in wait for line in reports.lines for wait in line.waiting)
@@ -90,14 +90,14 @@ def test_a_failover_is_left_to_the_sentinels(dataset: Dataset) -> None:
         address = dataset.address(primary)
         server.options = {**server.options, "replicaof": f"{address.host} {address.port}"}
         server.start()
-        server.await_answer()
-        reports = Told()
+        server.await_ping()
+        reports = ProgressLog()
         dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, primary)
         assert reports.done == ()
 
 
-def test_in_a_failover_their_word_is_for_whom_they_have_promoted(dataset: Dataset) -> None:
+def test_in_a_failover_their_word_is_for_whom_they_have_promoted(dataset: ReplicationGroup) -> None:
     """The leading Sentinel still lists the former primary. Trusting that would demote the promoted replica."""
     with dataset:
         dataset.start()
@@ -106,7 +106,7 @@ def test_in_a_failover_their_word_is_for_whom_they_have_promoted(dataset: Datase
         dataset.servers[FIRST].kill()
         reported, promoting = ReportedPrimary(authoritative=True, primary=FIRST), True
         while promoting and reported.primary == FIRST:
-            views = dataset.look(spec).sentinels
+            views = dataset.observe_once(spec).sentinels
             reported = primary_reported_by(spec, views)
             promoting = not any(o.monitored and o.monitored.failover_state == "reconf_slaves" for o in views.values())
         promoted = next(member for member in (SECOND, THIRD) if dataset.role(member) == "master")
@@ -114,14 +114,14 @@ def test_in_a_failover_their_word_is_for_whom_they_have_promoted(dataset: Datase
 
 
 @core_on("8.1")
-def test_the_role_is_handed_over_under_a_writer(dataset: Dataset) -> None:
+def test_the_role_is_handed_over_under_a_writer(dataset: ReplicationGroup) -> None:
     with dataset:
         dataset.start()
         spec = dataset.spec
         dataset.run(spec)
         for wanted in (THIRD, FIRST):
             with StubbornWriter(dataset) as writer:
-                reports = Told()
+                reports = ProgressLog()
                 dataset.run(replace(spec, requested_primary=wanted), told=reports)
                 time.sleep(0.2)
             dataset.assert_as_declared(spec, wanted)
@@ -130,16 +130,16 @@ def test_the_role_is_handed_over_under_a_writer(dataset: Dataset) -> None:
             # The temporary priorities are restored.
             for member in spec.servers:
                 assert dataset.ask(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
-        rerun_reports = Told()
+        rerun_reports = ProgressLog()
         dataset.run(replace(spec, requested_primary=FIRST), told=rerun_reports)
         assert rerun_reports.done == ()
 
 
 def test_newer_sentinels_hand_over_between_older_servers() -> None:
-    with Dataset("8.1", members=2, newer=True) as dataset:
+    with ReplicationGroup("8.1", members=2, newer=True) as dataset:
         dataset.start()
         spec = replace(dataset.spec, requested_primary=SECOND)
-        reports = Told()
+        reports = ProgressLog()
         with StubbornWriter(dataset) as writer:
             dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, SECOND)
@@ -147,7 +147,7 @@ def test_newer_sentinels_hand_over_between_older_servers() -> None:
         assert writer.lost(SECOND) == []
 
 
-def test_a_handover_stopped_after_each_step_is_finished_by_the_next_run(dataset: Dataset) -> None:
+def test_a_handover_stopped_after_each_step_is_finished_by_the_next_run(dataset: ReplicationGroup) -> None:
     with dataset:
         dataset.start()
         spec = dataset.spec
@@ -162,7 +162,7 @@ def test_a_handover_stopped_after_each_step_is_finished_by_the_next_run(dataset:
 
 
 @pytest.mark.parametrize("prepared", [True, False], ids=["priorities set", "by hand"])
-def test_sentinels_follow_a_role_that_moved_without_them(dataset: Dataset, *, prepared: bool) -> None:
+def test_sentinels_follow_a_role_that_moved_without_them(dataset: ReplicationGroup, *, prepared: bool) -> None:
     """This is the state after a run is killed between `FAILOVER TO` and the update of the Sentinels."""
     with dataset:
         dataset.start()
@@ -188,7 +188,7 @@ def test_sentinels_follow_a_role_that_moved_without_them(dataset: Dataset, *, pr
             assert dataset.ask(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
 
 
-def test_a_replica_that_cannot_catch_up_takes_nothing_over_and_writes_go_on(dataset: Dataset) -> None:
+def test_a_replica_that_cannot_catch_up_takes_nothing_over_and_writes_go_on(dataset: ReplicationGroup) -> None:
     with dataset:
         dataset.start()
         spec = dataset.spec

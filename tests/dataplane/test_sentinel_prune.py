@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.core import core_on
-from tests.dataplane.scenes import Told
-from tests.dataplane.sentinels import NAME, Dataset, fixed_id, resized
+from tests.dataplane.cluster_helpers import ProgressLog
+from tests.dataplane.sentinels import NAME, ReplicationGroup, fixed_id, resized
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import sentinel
 
@@ -14,12 +14,12 @@ FIRST, EXTRA = Member(0, 0), Member(0, 7)
 
 
 @pytest.fixture
-def dataset(line: str) -> Dataset:
-    return Dataset(line, members=2)
+def dataset(version: str) -> ReplicationGroup:
+    return ReplicationGroup(version, members=2)
 
 
 @core_on("9.1")
-def test_a_stale_replica_and_a_replaced_sentinel_are_forgotten(dataset: Dataset) -> None:
+def test_a_stale_replica_and_a_replaced_sentinel_are_forgotten(dataset: ReplicationGroup) -> None:
     with dataset:
         dataset.start(sentinels=2)
         dataset.add_sentinel(2, sentinel_id="f" * 40)
@@ -35,17 +35,17 @@ def test_a_stale_replica_and_a_replaced_sentinel_are_forgotten(dataset: Dataset)
         dataset.servers[EXTRA].kill()
         dataset.sentinels[sentinel(2)].kill()
         dataset.add_sentinel(2)
-        reports = Told()
+        reports = ProgressLog()
         dataset.run(spec, told=reports)
         dataset.assert_as_declared(spec, FIRST)
         resets = [line for line in reports.done if "SENTINEL RESET" in line]
         assert {line.partition(":")[0] for line in resets} >= {"sentinel-0", "sentinel-1"}
-        rerun_reports = Told()
+        rerun_reports = ProgressLog()
         dataset.run(spec, told=rerun_reports)
         assert rerun_reports.done == ()
 
 
-def test_from_three_to_five_and_back(dataset: Dataset) -> None:
+def test_from_three_to_five_and_back(dataset: ReplicationGroup) -> None:
     with dataset:
         dataset.start()
         three = dataset.spec
@@ -53,14 +53,14 @@ def test_from_three_to_five_and_back(dataset: Dataset) -> None:
         for ordinal in (3, 4):
             dataset.add_sentinel(ordinal)
         five = resized(three, 5, 3)
-        reports = Told()
+        reports = ProgressLog()
         dataset.run(five, told=reports)
         dataset.assert_as_declared(five, FIRST)
         assert not any("SENTINEL RESET" in line for line in reports.done)
 
         fewer = resized(three, 3, 2, leaving=2)
         dataset.take_steps(fewer, 3)
-        reports = Told()
+        reports = ProgressLog()
         dataset.run(fewer, told=reports)
         for ordinal in (3, 4):
             dataset.sentinels[sentinel(ordinal)].kill()
@@ -70,7 +70,7 @@ def test_from_three_to_five_and_back(dataset: Dataset) -> None:
 
 
 def test_sentinels_that_vanished_are_forgotten() -> None:
-    with Dataset("8.1", members=2) as dataset:
+    with ReplicationGroup("8.1", members=2) as dataset:
         dataset.start(sentinels=5)
         five = resized(dataset.spec, 5, 3)
         dataset.run(five)

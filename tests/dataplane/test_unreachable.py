@@ -12,7 +12,7 @@ import pytest
 import valkey
 
 from tests.core import core_on
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, new_address
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
@@ -22,8 +22,8 @@ from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.view import Absent, Outcome, Phase, Unreachable, UnreachableReason
 
-SPEC = scenes.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
-ONE = scenes.spec_of(1, 0)
+SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
+ONE = cluster_helpers.spec_of(1, 0)
 PORT = 7479
 
 
@@ -152,10 +152,10 @@ def test_nobody_listening_is_unreachable_and_no_endpoint_is_absent() -> None:
     assert view.outcomes == {Member(0, 0): Absent(Member(0, 0))}
 
 
-def test_a_silent_member_holds_up_no_other(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
+def test_a_silent_member_holds_up_no_other(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
         fleet.start()
-        scenes.run(fleet)
+        cluster_helpers.run(fleet)
         fleet.servers[Member(0, 1)].freeze()
         began = time.monotonic()
         view = observe(SPEC, fleet.directory(), fleet.dialer, timeout_s=0.7)
@@ -171,7 +171,7 @@ def test_a_silent_member_holds_up_no_other(line: str) -> None:
 def test_a_member_that_is_busy_for_a_moment_is_asked_once_more() -> None:
     with Fleet(ONE, "9.1") as fleet:
         fleet.start()
-        scenes.run(fleet)
+        cluster_helpers.run(fleet)
         server = fleet.servers[Member(0, 0)]
         server.freeze()
         # Thaw after the first attempt times out at 2 s, and well before the second one does.
@@ -193,62 +193,62 @@ def test_a_member_that_could_not_be_reached_for_a_moment_is_tried_once_more() ->
     tried: list[Endpoint] = []
     with Fleet(ONE, "9.1") as fleet:
         fleet.start()
-        scenes.run(fleet)
+        cluster_helpers.run(fleet)
         view = observe(ONE, fleet.directory(), Late(Credentials(password=fleet.password)))
         assert list(view.nodes) == [Member(0, 0)]
 
 
-def test_a_frozen_replica_is_awaited_and_nothing_is_written_meanwhile(line: str) -> None:
-    with Fleet(SPEC, line) as fleet:
+def test_a_frozen_replica_is_awaited_and_nothing_is_written_meanwhile(version: str) -> None:
+    with Fleet(SPEC, version) as fleet:
         fleet.start()
-        scenes.run(fleet)
+        cluster_helpers.run(fleet)
         fleet.servers[Member(0, 1)].freeze()
         running = {m: e for m, e in fleet.directory().items() if m != Member(0, 1)}
-        before = scenes.commands_counted(fleet, running)
+        before = cluster_helpers.commands_counted(fleet, running)
         with pytest.raises(errors.DeadlineExceededError, match="s0-1: wait until it responds"):
-            scenes.run(fleet, deadline_s=4)
-        scenes.assert_only_reads(before, scenes.commands_counted(fleet, running))
+            cluster_helpers.run(fleet, deadline_s=4)
+        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet, running))
         threading.Timer(1.0, fleet.servers[Member(0, 1)].thaw).start()
-        scenes.assert_ready(fleet, scenes.run(fleet))
+        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
 
 
-def test_a_frozen_primary_is_taken_over_from_and_taken_back(line: str) -> None:
+def test_a_frozen_primary_is_taken_over_from_and_taken_back(version: str) -> None:
     """Valkey fails over by itself. The former primary resumes with its stale claim and becomes a replica."""
-    with Fleet(SPEC, line) as fleet:
+    with Fleet(SPEC, version) as fleet:
         fleet.start()
-        scenes.run(fleet)
-        keys = scenes.write(fleet, Member(0, 0), SPEC.layout[0])
+        cluster_helpers.run(fleet)
+        keys = cluster_helpers.write(fleet, Member(0, 0), SPEC.layout[0])
         fleet.servers[Member(0, 0)].freeze()
         with pytest.raises(errors.DeadlineExceededError) as caught:
-            scenes.run(fleet, deadline_s=9)
+            cluster_helpers.run(fleet, deadline_s=9)
         view = caught.value.view
         assert view is not None
-        assert scenes.primaries(view)[0] == Member(0, 1)
+        assert cluster_helpers.primaries(view)[0] == Member(0, 1)
         assert report(SPEC, view).condition("MembersPresent").reason == "NoReply"
         fleet.servers[Member(0, 0)].thaw()
-        view = scenes.run(fleet)
-        scenes.assert_ready(fleet, view)
-        assert scenes.primaries(view)[0] == Member(0, 1)
-        assert scenes.read(fleet, list(keys)) == keys
+        view = cluster_helpers.run(fleet)
+        cluster_helpers.assert_ready(fleet, view)
+        assert cluster_helpers.primaries(view)[0] == Member(0, 1)
+        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 @core_on("9.1")
-def test_a_wrong_password_needs_a_person(line: str) -> None:
-    with Fleet(SPEC, line, password="right") as fleet:  # noqa: S106
+def test_a_wrong_password_needs_a_person(version: str) -> None:
+    with Fleet(SPEC, version, password="right") as fleet:  # noqa: S106
         fleet.start()
         fleet.password = "wr0ng!"  # noqa: S105
-        error = scenes.blocked_reason(fleet)
+        error = cluster_helpers.blocked_reason(fleet)
         assert "password in the Secret" in str(error)
         assert "wr0ng!" not in str(error) + repr(error)
 
 
-def test_a_loading_member_is_live_and_awaited(line: str) -> None:
+def test_a_loading_member_is_live_and_awaited(version: str) -> None:
     """A server that is loading its dataset reports its node ID, and counts as neither absent nor empty."""
     with Fleet(
-        ONE, line, {"save": "3600 1", "key-load-delay": "5000", "loading-process-events-interval-bytes": "1024"}
+        ONE, version, {"save": "3600 1", "key-load-delay": "5000", "loading-process-events-interval-bytes": "1024"}
     ) as fleet:
         fleet.start()
-        scenes.run(fleet)
+        cluster_helpers.run(fleet)
         member = Member(0, 0)
         fleet.ask(member, "DEBUG", "POPULATE", 800)
         fleet.ask(member, "SAVE")
@@ -259,7 +259,7 @@ def test_a_loading_member_is_live_and_awaited(line: str) -> None:
         assert isinstance(outcome, Unreachable)
         assert outcome.reason is UnreachableReason.LOADING
         assert outcome.node_id == node_id
-        view = scenes.run(fleet)
+        view = cluster_helpers.run(fleet)
         assert view.nodes[member].keys == 800
 
 
@@ -268,7 +268,7 @@ def await_port(fleet: Fleet) -> Outcome:
     deadline = time.monotonic() + 10
     silent = {UnreachableReason.NOT_LISTENING, UnreachableReason.CONNECT_FAILED, UnreachableReason.TIMEOUT}
     while True:
-        outcome = scenes.look(fleet).outcomes[Member(0, 0)]
+        outcome = cluster_helpers.observe_once(fleet).outcomes[Member(0, 0)]
         if not (isinstance(outcome, Unreachable) and outcome.reason in silent):
             return outcome
         assert time.monotonic() < deadline

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.killing import Killer
 from tests.dataplane.test_scale import fill
 from tests.dataplane.writer import Writer
@@ -57,4 +57,4 @@ def test_an_upgrade_that_is_killed_after_each_step_is_finished_and_loses_nothing
         assert (stage.outs["phase"], stage.outs["layout"]) == ("Ready", layout)
         assert lines(stage) == {"9.1."}
         assert writer.lost() == []
-        assert scenes.read(stage.fleet, list(keys)) == keys
+        assert cluster_helpers.read(stage.fleet, list(keys)) == keys

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import time
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.cluster.apply import apply
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.steps import ClusterSwitchover
 
-SPEC = scenes.spec_of(3, 1, node_timeout_ms=5000, formed=True)
+SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=5000, formed=True)
 
 
-def test_a_handover_whose_request_for_votes_is_lost_is_asked_for_again_at_once(line: str) -> None:
+def test_a_handover_whose_request_for_votes_is_lost_is_asked_for_again_at_once(version: str) -> None:
     """A server closes its link to a node that connects on another one, which drops messages in flight."""
-    with Fleet(SPEC, line, {"cluster-node-timeout": "5000"}) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(SPEC, version, {"cluster-node-timeout": "5000"}) as fleet:
+        cluster_helpers.run_fresh(fleet)
         for shard in range(3):
             replica, primary = Member(shard, 1), Member(shard, 0)
             voters = [str(fleet.ask(Member(other, 0), "CLUSTER", "MYID")) for other in range(3) if other != shard]

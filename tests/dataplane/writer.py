@@ -9,7 +9,7 @@ from typing import Self
 import valkey
 import valkey.exceptions
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.background import Background
 from tests.dataplane.servers import Fleet
 
@@ -32,7 +32,7 @@ class Writer(Background):
 
     def lost(self) -> list[str]:
         """Return the acknowledged keys whose value is now missing or different."""
-        values = scenes.read(self._fleet, list(self.acknowledged))
+        values = cluster_helpers.read(self._fleet, list(self.acknowledged))
         return [key for key, value in self.acknowledged.items() if values[key] != value]
 
     def await_a_write(self) -> None:

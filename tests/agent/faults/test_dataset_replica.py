@@ -31,8 +31,8 @@ def promote(pods: DatasetPods) -> None:
         pods.up(deadline_s=MEMBER_TIMEOUT_S + 4)
 
 
-def test_comes_up_read_only_until_up_says_who_is_the_primary(line: str) -> None:
-    with pods_of(line, TWO_REPLICAS) as pods:
+def test_comes_up_read_only_until_up_says_who_is_the_primary(version: str) -> None:
+    with pods_of(version, TWO_REPLICAS) as pods:
         pods.start()
         assert pods.primaries() == []
         pods.up()
@@ -43,8 +43,8 @@ def test_comes_up_read_only_until_up_says_who_is_the_primary(line: str) -> None:
 
 
 @core_on("9.1")
-def test_after_kill_9_of_the_primary_one_with_all_data_takes_writes_again(line: str) -> None:
-    with pods_of(line, TWO_REPLICAS) as pods:
+def test_after_kill_9_of_the_primary_one_with_all_data_takes_writes_again(version: str) -> None:
+    with pods_of(version, TWO_REPLICAS) as pods:
         pods.start()
         pods.up()
         eventually(lambda: pods.settled(FIRST), pods, 90)
@@ -56,9 +56,9 @@ def test_after_kill_9_of_the_primary_one_with_all_data_takes_writes_again(line: 
         assert {path.rpartition("/")[2] for _, path in pods.asked_without_right()} <= {"events"}
 
 
-def test_who_is_stopped_for_a_pause_keeps_its_role(line: str) -> None:
+def test_who_is_stopped_for_a_pause_keeps_its_role(version: str) -> None:
     """Otherwise a replica that stops slightly later would be promoted, and accept writes that no other disk has."""
-    with pods_of(line, TWO_REPLICAS) as pods:
+    with pods_of(version, TWO_REPLICAS) as pods:
         pods.start()
         pods.up()
         eventually(lambda: pods.settled(FIRST), pods, 90)
@@ -69,9 +69,9 @@ def test_who_is_stopped_for_a_pause_keeps_its_role(line: str) -> None:
 
 
 @pytest.mark.parametrize("persistent", [True, False])
-def test_all_pods_at_once(line: str, *, persistent: bool) -> None:
+def test_all_pods_at_once(version: str, *, persistent: bool) -> None:
     declared = group_state(OWNER, INSTANCE, "replica", 2, port=PORT, persistent=persistent)
-    with pods_of(line, declared, **(LOG if persistent else {})) as pods:
+    with pods_of(version, declared, **(LOG if persistent else {})) as pods:
         pods.start()
         pods.up()
         keys = pods.fill()
@@ -82,9 +82,9 @@ def test_all_pods_at_once(line: str, *, persistent: bool) -> None:
 
 
 @pytest.mark.parametrize("disk", ["empty", "older"])
-def test_a_former_primary_that_comes_back_joins_as_a_replica(line: str, disk: str) -> None:
+def test_a_former_primary_that_comes_back_joins_as_a_replica(version: str, disk: str) -> None:
     declared = group_state(OWNER, INSTANCE, "replica", 2, port=PORT, persistent=True)
-    with pods_of(line, declared, **LOG) as pods:
+    with pods_of(version, declared, **LOG) as pods:
         pods.start()
         pods.up()
         pods.fill()
@@ -130,8 +130,8 @@ def test_who_was_promoted_by_hand_in_the_place_of_a_lost_primary_stays() -> None
         assert all(pods.held_by(member, {"since": "then"}) for member in ALL)
 
 
-def test_a_replica_that_was_promoted_by_hand_follows_again(line: str) -> None:
-    with pods_of(line, TWO_REPLICAS) as pods:
+def test_a_replica_that_was_promoted_by_hand_follows_again(version: str) -> None:
+    with pods_of(version, TWO_REPLICAS) as pods:
         pods.start()
         pods.up()
         keys = pods.fill()
@@ -140,8 +140,8 @@ def test_a_replica_that_was_promoted_by_hand_follows_again(line: str) -> None:
         assert all(pods.held_by(member, keys) for member in ALL)
 
 
-def test_a_label_and_endpoints_that_somebody_took_away_come_back(line: str) -> None:
-    with pods_of(line, TWO_REPLICAS) as pods:
+def test_a_label_and_endpoints_that_somebody_took_away_come_back(version: str) -> None:
+    with pods_of(version, TWO_REPLICAS) as pods:
         pods.start()
         pods.up()
         eventually(lambda: all(pods.label(member) for member in ALL), pods)
@@ -154,8 +154,8 @@ def test_a_label_and_endpoints_that_somebody_took_away_come_back(line: str) -> N
 
 
 @core_on("8.1")
-def test_a_primary_that_is_to_stop_hands_over_first(line: str) -> None:
-    with pods_of(line, TWO_REPLICAS) as pods:
+def test_a_primary_that_is_to_stop_hands_over_first(version: str) -> None:
+    with pods_of(version, TWO_REPLICAS) as pods:
         pods.start()
         pods.up()
         eventually(lambda: pods.settled(FIRST), pods, 90)
@@ -168,8 +168,8 @@ def test_a_primary_that_is_to_stop_hands_over_first(line: str) -> None:
         assert all(pods.held_by(member, keys) for member in ALL)
 
 
-def test_a_single_member_needs_nobody(line: str) -> None:
-    with pods_of(line, ALONE, **LOG) as pods:
+def test_a_single_member_needs_nobody(version: str) -> None:
+    with pods_of(version, ALONE, **LOG) as pods:
         pods.start()
         assert pods.primaries() == []
         pods.up()
@@ -179,8 +179,8 @@ def test_a_single_member_needs_nobody(line: str) -> None:
         eventually(lambda: pods.primaries() == [FIRST] and pods.held_by(FIRST, keys), pods, 90)
 
 
-def test_a_full_disk_is_told_and_not_ready(line: str) -> None:
-    with pods_of(line, replace(ALONE, persistent=True), appendonly="yes") as pods:
+def test_a_full_disk_is_told_and_not_ready(version: str) -> None:
+    with pods_of(version, replace(ALONE, persistent=True), appendonly="yes") as pods:
         log = pods.root / str(FIRST) / "data" / "appendonlydir" / "appendonly.aof.1.incr.aof"
         log.parent.mkdir(parents=True)
         log.symlink_to("/dev/full")

@@ -9,7 +9,7 @@ from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, even
 from tests.agent.dataset_sentinels import KEY, NAME, watched
 from tests.agent.pods import NAMESPACE
 from tests.core import core_on
-from tests.dataplane.datasets import Writer
+from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import ReplyError, ServerConnection
 from valkeyctl.dataplane.model import Member
@@ -22,8 +22,8 @@ FAILOVER_TIMEOUT_S = 60.0
 
 
 @core_on("9.1")
-def test_clients_follow_a_failover_and_the_former_primary_comes_back_as_a_replica(line: str) -> None:
-    with watched(line) as (pods, watching):
+def test_clients_follow_a_failover_and_the_former_primary_comes_back_as_a_replica(version: str) -> None:
+    with watched(version) as (pods, watching):
         keys = pods.fill()
         pods.pods[FIRST].kill_server()
         eventually(lambda: pods.rw() != (pods.pods[FIRST].name,), pods, FAILOVER_TIMEOUT_S)
@@ -35,8 +35,8 @@ def test_clients_follow_a_failover_and_the_former_primary_comes_back_as_a_replic
 
 
 @core_on("9.1")
-def test_a_primary_that_is_to_stop_hands_over_first(line: str) -> None:
-    with watched(line) as (pods, watching), pods.connected(FIRST) as client:
+def test_a_primary_that_is_to_stop_hands_over_first(version: str) -> None:
+    with watched(version) as (pods, watching), pods.connected(FIRST) as client:
         keys = pods.fill()
         with Writer(pods) as writer:
             writer.await_more()
@@ -61,9 +61,9 @@ def test_sentinels_that_were_told_to_forget_it_are_not_told_again_by_who_stops()
 
 
 @pytest.mark.parametrize("persistent", [True, False])
-def test_all_pods_at_once(line: str, *, persistent: bool) -> None:
+def test_all_pods_at_once(version: str, *, persistent: bool) -> None:
     settings = {"appendonly": "yes", "appendfsync": "always"} if persistent else {}
-    with watched(line, persistent=persistent, **settings) as (pods, watching):
+    with watched(version, persistent=persistent, **settings) as (pods, watching):
         keys = pods.fill()
         pods.restart_all(empty=() if persistent else ALL)
         eventually(lambda: pods.settled() and watching.named() == pods.primaries()[0], pods, 90)
@@ -73,9 +73,9 @@ def test_all_pods_at_once(line: str, *, persistent: bool) -> None:
 
 @pytest.mark.parametrize("persistent", [True, False])
 @pytest.mark.parametrize("forgetful", [True, False])
-def test_sentinels_and_pods_at_once(line: str, *, persistent: bool, forgetful: bool) -> None:
+def test_sentinels_and_pods_at_once(version: str, *, persistent: bool, forgetful: bool) -> None:
     settings = {"appendonly": "yes", "appendfsync": "always"} if persistent else {}
-    with watched(line, persistent=persistent, **settings) as (pods, watching):
+    with watched(version, persistent=persistent, **settings) as (pods, watching):
         keys = pods.fill()
         watching.kill()
         if forgetful:
@@ -98,8 +98,8 @@ def test_a_single_member_comes_back_by_itself(away_s: float) -> None:
         assert pods.held_by(FIRST, keys)
 
 
-def test_a_replica_that_was_promoted_by_hand_follows_again(line: str) -> None:
-    with watched(line) as (pods, watching):
+def test_a_replica_that_was_promoted_by_hand_follows_again(version: str) -> None:
+    with watched(version) as (pods, watching):
         keys = pods.fill()
         pods.ask(SECOND, "REPLICAOF", "NO", "ONE")
         eventually(lambda: len(pods.primaries()) == 1 and pods.settled(watching.named()), pods, 90)
@@ -107,8 +107,8 @@ def test_a_replica_that_was_promoted_by_hand_follows_again(line: str) -> None:
         assert all(pods.held_by(member, keys) for member in ALL)
 
 
-def test_a_sentinel_that_forgot_the_name_is_told_again(line: str) -> None:
-    with watched(line) as (pods, watching):
+def test_a_sentinel_that_forgot_the_name_is_told_again(version: str) -> None:
+    with watched(version) as (pods, watching):
         with valkey.Valkey(host=watching.addresses[1], port=26379) as client:
             client.execute_command("SENTINEL REMOVE", NAME)
         eventually(lambda: len(watching.asked().monitoring) == 3, pods, 90)

@@ -43,8 +43,8 @@ def taken_over(arbiters: Arbiters, everywhere: Everywhere, since: float) -> floa
     return everywhere.gap_s(since)
 
 
-def test_the_role_is_moved_by_a_wish(line: str) -> None:
-    with Arbiters(line) as arbiters, Everywhere(arbiters) as everywhere:
+def test_the_role_is_moved_by_a_wish(version: str) -> None:
+    with Arbiters(version) as arbiters, Everywhere(arbiters) as everywhere:
         arbiters.eventually(lambda: everywhere.turns() == [ZERO])
         started, api = time.monotonic(), connect(arbiters.api.kubeconfig, None)
 
@@ -67,8 +67,8 @@ def test_the_role_is_moved_by_a_wish(line: str) -> None:
         assert everywhere.lost(TWO, before=time.monotonic() - 1.0) == []
 
 
-def test_a_killed_server_is_replaced_at_once(line: str) -> None:
-    with Arbiters(line) as arbiters, Everywhere(arbiters) as everywhere:
+def test_a_killed_server_is_replaced_at_once(version: str) -> None:
+    with Arbiters(version) as arbiters, Everywhere(arbiters) as everywhere:
         arbiters.eventually(lambda: everywhere.turns() == [ZERO])
         killed = time.monotonic()
         arbiters.pods[ZERO].kill_server()
@@ -77,8 +77,8 @@ def test_a_killed_server_is_replaced_at_once(line: str) -> None:
         assert len(everywhere.turns()) == 2
 
 
-def test_a_lost_node_is_replaced_when_its_lease_has_run_out(line: str) -> None:
-    with Arbiters(line) as arbiters, Everywhere(arbiters) as everywhere:
+def test_a_lost_node_is_replaced_when_its_lease_has_run_out(version: str) -> None:
+    with Arbiters(version) as arbiters, Everywhere(arbiters) as everywhere:
         arbiters.eventually(lambda: everywhere.turns() == [ZERO])
         lost = time.monotonic()
         arbiters.pods[ZERO].stop()
@@ -193,10 +193,10 @@ def test_cut_off_from_everybody_it_stops_in_time(arbiters: Arbiters, everywhere:
     assert len(everywhere.turns()) == 2
 
 
-def test_cut_off_from_the_other_pods_alone_it_gives_its_role_to_them(line: str) -> None:
+def test_cut_off_from_the_other_pods_alone_it_gives_its_role_to_them(version: str) -> None:
     """The primary still reaches the API server, so it could renew its Lease forever while rejecting all writes."""
     settings = {"min-replicas-to-write": "1", "min-replicas-max-lag": str(DURATION_S // 2), "repl-timeout": "60"}
-    with Arbiters(line, settings=settings) as arbiters, Everywhere(arbiters) as everywhere:
+    with Arbiters(version, settings=settings) as arbiters, Everywhere(arbiters) as everywhere:
         arbiters.eventually(lambda: everywhere.turns() == [ZERO])
         cut = time.monotonic()
         arbiters.cut_off(ZERO)

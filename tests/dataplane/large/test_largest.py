@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.follower import writing
 from tests.dataplane.servers import Fleet
 from tests.dataplane.test_scale import assert_kept, declared, fill, scale
@@ -26,7 +26,7 @@ def test_scales_to_the_most_shards_and_back() -> None:
     half = of(MAX_SHARDS // 2)
     with Fleet(half, "9.1", {"cluster-node-timeout": str(NODE_TIMEOUT_MS)}) as fleet:
         fleet.start()
-        scenes.run(fleet, deadline_s=FORMED_S)
+        cluster_helpers.run(fleet, deadline_s=FORMED_S)
         keys = fill(fleet, 20)
         with writing(fleet) as written:
             largest = of(MAX_SHARDS, half)

@@ -13,7 +13,7 @@ from dataclasses import replace
 import pytest
 
 from components.manifests.rbac import rules
-from tests.dataplane.scenes import assert_ready, fail_over, look, run
+from tests.dataplane.cluster_helpers import assert_ready, fail_over, observe_once, run
 from tests.dataplane.servers import NODE_TIMEOUT_MS
 from tests.integration.agent.leader_stage import (
     DECLARED,
@@ -69,15 +69,15 @@ def turn(scene: Scene, agent: Agent) -> ReconcileResult:
 
 
 def ready(scene: Scene, spec: Spec = FORMED) -> bool:
-    return plan(spec, look(scene.fleet, spec)) == Done()
+    return plan(spec, observe_once(scene.fleet, spec)) == Done()
 
 
 def assert_whole(scene: Scene) -> None:
     """As the servers say in their own words; on a busy machine one answers late, or another agent is at it."""
-    until, view = time.monotonic() + 20, look(scene.fleet)
+    until, view = time.monotonic() + 20, observe_once(scene.fleet)
     while plan(FORMED, view) != Done() and time.monotonic() < until:
         time.sleep(0.2)
-        view = look(scene.fleet)
+        view = observe_once(scene.fleet)
     assert_ready(scene.fleet, view)
 
 
@@ -211,7 +211,7 @@ def test_the_declared_takeover_counts_from_when_the_own_server_missed_them(
 ) -> None:
     monkeypatch.setattr(heal, "CLUSTER_TIMEOUT_S", 12.0)
     formed.declare(replace(FORMED, takeover_after_s=3.0))
-    view = look(formed.fleet)
+    view = observe_once(formed.fleet)
     lost = [member for member, node in view.nodes.items() if node.slots][:2]
     heirs = [Member(member.shard, 1 - member.ordinal) for member in lost]
     formed.fleet.stop(*lost)
@@ -220,8 +220,8 @@ def test_the_declared_takeover_counts_from_when_the_own_server_missed_them(
     long_ago = dict.fromkeys(lost, time.monotonic() - 60)
     found = agent.turns(formed.api).try_reconcile(after_others=True, missing_since=long_ago)
     assert found.outcome is Outcome.FAILED, "two Pods are still missing"
-    assert sorted(m for m, node in look(formed.fleet).nodes.items() if node.slots)[:2] != sorted(lost)
-    assert all(look(formed.fleet).nodes[heir].slots for heir in heirs), agent.log
+    assert sorted(m for m, node in observe_once(formed.fleet).nodes.items() if node.slots)[:2] != sorted(lost)
+    assert all(observe_once(formed.fleet).nodes[heir].slots for heir in heirs), agent.log
     assert "WARNING leader" in agent.log
     assert "CLUSTER FAILOVER TAKEOVER" in agent.log
     assert any("CLUSTER FAILOVER TAKEOVER" in text for _, _, text in formed.events())
@@ -436,13 +436,13 @@ def test_shards_that_an_up_was_to_take_out_are_left_alone_and_the_others_healed(
 ) -> None:
     """It has narrowed the Role, and then refused, or was killed, before it told the agents."""
     monkeypatch.setattr(heal, "CLUSTER_TIMEOUT_S", 8.0)
-    before = look(formed.fleet)
+    before = observe_once(formed.fleet)
     _, formed.fake.fault = role(shards=2)
     formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
     found = turn(formed, formed.agent())
     assert found.outcome is Outcome.FAILED
     assert "s2-0, s2-1 may be healthy" in formed.status["failure"]
-    after = look(formed.fleet)
+    after = observe_once(formed.fleet)
     assert after.nodes[REPLICA].primary_id == before.nodes[REPLICA].primary_id
     assert plan(FORMED, after) == Done()
 

@@ -16,7 +16,7 @@ import valkey
 from components import ClusterArgs
 from components.config.render import config_data, start_hash
 from tests.core import core_on
-from tests.dataplane.servers import LINES, binary
+from tests.dataplane.servers import VERSIONS, binary
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 CLI = binary("8.1").parent / "valkey-cli"
@@ -142,23 +142,23 @@ class Pod:
         return valkey.Valkey(port=self.port, password=secret, decode_responses=True)  # type: ignore[arg-type]
 
 
-@pytest.fixture(params=LINES)
-def line(request: pytest.FixtureRequest) -> str:
+@pytest.fixture(params=VERSIONS)
+def version(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
 @pytest.fixture
-def pod(line: str, tmp_path: Path) -> Iterator[Pod]:
-    made = Pod(tmp_path, line, b"hunter2")
+def pod(version: str, tmp_path: Path) -> Iterator[Pod]:
+    made = Pod(tmp_path, version, b"hunter2")
     yield made
     made.end()
 
 
 @core_on("9.1")
 @pytest.mark.parametrize("kind", PASSWORDS)
-def test_password(kind: str, line: str, tmp_path: Path) -> None:
+def test_password(kind: str, version: str, tmp_path: Path) -> None:
     password = PASSWORDS[kind].encode()
-    pod = Pod(tmp_path, line, password)
+    pod = Pod(tmp_path, version, password)
     try:
         pod.start()
         assert pod.client().ping()
@@ -312,10 +312,10 @@ def test_a_loading_server_is_live_and_not_ready(pod: Pod) -> None:
 
 
 @core_on("9.1")
-def test_a_replica_is_ready_when_it_is_in_sync(line: str, tmp_path: Path) -> None:
+def test_a_replica_is_ready_when_it_is_in_sync(version: str, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "b").mkdir()
-    primary, replica = Pod(tmp_path / "a", line, b"hunter2"), Pod(tmp_path / "b", line, b"hunter2")
+    primary, replica = Pod(tmp_path / "a", version, b"hunter2"), Pod(tmp_path / "b", version, b"hunter2")
     try:
         primary.start()
         replica.start()

@@ -16,10 +16,10 @@ import pytest
 from tests.integration.components.test_sentinel_script import (
     DEADLINE_S,
     HOST,
-    LINES,
     NAME,
     OPERATORS,
     PORT,
+    VERSIONS,
     SentinelPod,
     data_server,
     quorum,
@@ -186,18 +186,18 @@ class Resolver:
 _MOUNTS = 'mount --bind "$0" /etc/resolv.conf && mount --bind "$1" /etc/hosts && shift && exec "$@"'
 
 
-@pytest.mark.parametrize("line", LINES)
-def test_they_fail_over_while_dns_is_away(tmp_path: Path, line: str) -> None:
+@pytest.mark.parametrize("version", VERSIONS)
+def test_they_fail_over_while_dns_is_away(tmp_path: Path, version: str) -> None:
     """Without the names they stand still again and again, and never do: they wait for DNS in whatever they do."""
     addresses = [f"127.{os.getpid() % 250 + 1}.{number}.8" for number in range(1, 7)]
-    pods = [SentinelPod(tmp_path / f"pod-{n}", line, n, addresses[2 + n]) for n in range(3)]
+    pods = [SentinelPod(tmp_path / f"pod-{n}", version, n, addresses[2 + n]) for n in range(3)]
     dns = Resolver(addresses[5], dict(zip([FIRST, SECOND, *(pod.host for pod in pods)], addresses, strict=False)))
     resolving = tmp_path / "resolv.conf"
     resolving.write_text(f"nameserver {addresses[5]}\nsearch data.svc.cluster.local svc.cluster.local cluster.local\n")
     with resolving.open("a") as more:
         more.write("options ndots:5\n")
     servers = [
-        data_server(tmp_path / f"server-{n}", line, addresses[n], addresses[0] if n else "", HOST.format(n))
+        data_server(tmp_path / f"server-{n}", version, addresses[n], addresses[0] if n else "", HOST.format(n))
         for n in range(2)
     ]
     beside: list[subprocess.Popen[bytes]] = []

@@ -13,7 +13,7 @@ import pytest
 import valkey
 
 from components.manifests.sentinel import config_data, sentinel_id
-from tests.dataplane.servers import LINES, binary
+from tests.dataplane.servers import VERSIONS, binary
 from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
 
 CLI = binary("8.1").parent / "valkey-cli"
@@ -164,7 +164,7 @@ def test_what_is_known_to_be_good_is_kept_and_signs_in_anew(pod: SentinelPod) ->
 
 
 @pytest.mark.parametrize(
-    "line",
+    "version",
     [
         # Addresses that Pods had once.
         f"sentinel known-replica {NAME} 10.0.0.7 6379",
@@ -201,10 +201,10 @@ def test_what_is_known_to_be_good_is_kept_and_signs_in_anew(pod: SentinelPod) ->
         "\x00\x01",
     ],
 )
-def test_what_is_not_is_dropped(pod: SentinelPod, line: str) -> None:
-    pod.kept.write_text("\n".join([*GOOD, line]) + "\n")
+def test_what_is_not_is_dropped(pod: SentinelPod, version: str) -> None:
+    pod.kept.write_text("\n".join([*GOOD, version]) + "\n")
     written = pod.written()
-    assert line not in written
+    assert version not in written
     assert [good for good in GOOD if good not in written] == []
 
 
@@ -222,9 +222,9 @@ def test_without_a_password_it_does_not_start(pod: SentinelPod, password: str) -
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("line", LINES)
-def test_a_sentinel_keeps_its_id_and_its_epochs(tmp_path: Path, line: str) -> None:
-    pod = SentinelPod(tmp_path / "pod", line)
+@pytest.mark.parametrize("version", VERSIONS)
+def test_a_sentinel_keeps_its_id_and_its_epochs(tmp_path: Path, version: str) -> None:
+    pod = SentinelPod(tmp_path / "pod", version)
     pod.kept.write_text("\n".join(GOOD) + "\n")
     try:
         # None of those names resolves here, as when all Pods start at once.
@@ -244,9 +244,9 @@ def test_a_sentinel_keeps_its_id_and_its_epochs(tmp_path: Path, line: str) -> No
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("line", LINES)
-def test_clients_may_ask_and_nothing_else(tmp_path: Path, line: str) -> None:
-    pod = SentinelPod(tmp_path / "pod", line)
+@pytest.mark.parametrize("version", VERSIONS)
+def test_clients_may_ask_and_nothing_else(tmp_path: Path, version: str) -> None:
+    pod = SentinelPod(tmp_path / "pod", version)
     try:
         assert pod.probe() == 1
         pod.start()
@@ -277,12 +277,14 @@ def test_clients_may_ask_and_nothing_else(tmp_path: Path, line: str) -> None:
         pod.stop()
 
 
-@pytest.mark.parametrize("line", LINES)
-def test_three_of_them_elect_another_primary_with_just_these_rights(tmp_path: Path, line: str) -> None:
+@pytest.mark.parametrize("version", VERSIONS)
+def test_three_of_them_elect_another_primary_with_just_these_rights(tmp_path: Path, version: str) -> None:
     """Addresses in the place of names, which nobody could resolve here; passwords, users and rights are real."""
     addresses = [f"127.{os.getpid() % 250 + 1}.{number}.9" for number in range(1, 6)]
-    servers = [data_server(tmp_path / f"server-{n}", line, addresses[n], addresses[0] if n else "") for n in range(2)]
-    pods = [SentinelPod(tmp_path / f"pod-{n}", line, n, addresses[2 + n], addresses[2 + n]) for n in range(3)]
+    servers = [
+        data_server(tmp_path / f"server-{n}", version, addresses[n], addresses[0] if n else "") for n in range(2)
+    ]
+    pods = [SentinelPod(tmp_path / f"pod-{n}", version, n, addresses[2 + n], addresses[2 + n]) for n in range(3)]
     try:
         until(lambda: role(addresses[1]) == "slave", (tmp_path / "server-1" / "log").read_text)
         for pod in pods:

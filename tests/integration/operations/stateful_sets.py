@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, Self
 
-from tests.dataplane.datasets import Dataset
+from tests.dataplane.replication_group import ReplicationGroup
 from tests.dataplane.servers import Fleet
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, waiting, workload
@@ -28,7 +28,7 @@ class StatefulSets:
     """
 
     fake: FakeApi
-    fleet: Fleet | Dataset
+    fleet: Fleet | ReplicationGroup
     broken: Callable[[str], tuple[str, str]] = lambda _revision: ("", "")
     nodes: dict[str, str] = field(default_factory=dict[str, str])
     gone: set[Member] = field(default_factory=set[Member])
@@ -104,7 +104,7 @@ class StatefulSets:
 
     def _start(self, member: Member) -> None:
         if self.volumes:
-            self.fleet.servers[member].line = self.fleet.line
+            self.fleet.servers[member].version = self.fleet.version
             self.fleet.resume(member)
         else:
             self.fleet.start(member)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.dataplane.test_weigh import fill
+from tests.dataplane.test_capacity import fill
 from tests.integration.operations.test_rollout import STATUS, RolloutEnv, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster import capacity

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.dataplane.servers import LINES, PORT, Fleet
+from tests.dataplane.servers import PORT, VERSIONS, Fleet
 from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
@@ -27,7 +27,7 @@ SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a pat
 BEFORE = {"hz": "10", "locale-collate": ""}
 
 
-@pytest.fixture(scope="module", params=LINES)
+@pytest.fixture(scope="module", params=VERSIONS)
 def fleet(request: pytest.FixtureRequest) -> Iterator[Fleet]:
     with Fleet(SPEC, request.param, password=PASSWORD) as running:
         running.start()
@@ -71,7 +71,7 @@ def sets(fleet: Fleet) -> int:
 
 def test_a_setting_that_servers_take_is_set_back_at_once(fake: FakeApi, servers: Fleet) -> None:
     before = sets(servers)
-    changed(fake, servers.line, {"hz": "50", "locale-collate": "C"})
+    changed(fake, servers.version, {"hz": "50", "locale-collate": "C"})
     assert sets(servers) == before + 2, "one server was told, and told back"
     for member in SPEC.members:
         assert servers.ask(member, "CONFIG", "GET", "hz") == ["hz", "10"]
@@ -83,7 +83,7 @@ def test_one_that_they_refuse_ends_the_update_in_their_words_with_nothing_writte
 ) -> None:
     objects = set(fake.objects)
     with pytest.raises(ConfigRejectedError) as raised:
-        changed(fake, servers.line, {"hz": "50", "locale-collate": "xx_NOWHERE"})
+        changed(fake, servers.version, {"hz": "50", "locale-collate": "xx_NOWHERE"})
     assert "'locale-collate'" in str(raised.value)
     assert PASSWORD not in str(raised.value)
     assert set(fake.objects) == objects
@@ -93,14 +93,14 @@ def test_one_that_they_refuse_ends_the_update_in_their_words_with_nothing_writte
 
 def test_unchanged_settings_are_not_tried(fake: FakeApi, servers: Fleet) -> None:
     before = sets(servers)
-    changed(fake, servers.line, BEFORE)
+    changed(fake, servers.version, BEFORE)
     assert sets(servers) == before
 
 
 def test_what_leaves_traces_is_not_tried(fake: FakeApi, servers: Fleet) -> None:
     before = sets(servers)
-    changed(fake, servers.line, {**BEFORE, "maxmemory": "1000", "save": "1 1", "appendonly": "yes"})
-    changed(fake, servers.line, {**BEFORE, "min-replicas-to-write": "1"})
+    changed(fake, servers.version, {**BEFORE, "maxmemory": "1000", "save": "1 1", "appendonly": "yes"})
+    changed(fake, servers.version, {**BEFORE, "min-replicas-to-write": "1"})
     assert sets(servers) == before
     assert servers.ask(Member(0, 0), "CONFIG", "GET", "maxmemory") == ["maxmemory", "0"]
 
@@ -111,7 +111,7 @@ def test_a_server_of_another_line_is_no_judge(fake: FakeApi, servers: Fleet) -> 
 
 def test_where_nobody_answers_nothing_is_said(fake: FakeApi, servers: Fleet) -> None:
     fake.put(SECRET, {"data": {"password": base64.b64encode(b"another one").decode()}})
-    changed(fake, servers.line, {"locale-collate": "xx_NOWHERE"})
+    changed(fake, servers.version, {"locale-collate": "xx_NOWHERE"})
 
 
 def starting(
@@ -122,9 +122,9 @@ def starting(
     return {**props(fake, version.rpartition(".")[0], live or BEFORE), "start": start}
 
 
-@pytest.mark.parametrize("line", LINES)
-def test_what_takes_a_start_is_tried_on_a_server_that_is_started(fake: FakeApi, tmp_path: Path, line: str) -> None:
-    node = DryRunNode(fake, real_server(line, tmp_path))
+@pytest.mark.parametrize("version", VERSIONS)
+def test_what_takes_a_start_is_tried_on_a_server_that_is_started(fake: FakeApi, tmp_path: Path, version: str) -> None:
+    node = DryRunNode(fake, real_server(version, tmp_path))
     olds, news = starting(fake), starting(fake, **{"io-threads": "1000"})
     with pytest.raises(
         ConfigRejectedError, match=r"nothing was written: 'io-threads \"1000\"' argument must be between"
@@ -170,7 +170,7 @@ def test_its_pod_runs_where_the_instance_s_do_which_is_no_reason_to_start_one(fa
 
 def test_none_is_started_for_what_a_running_one_takes(fake: FakeApi, servers: Fleet) -> None:
     node = DryRunNode(fake, lambda _spec: ended(0))
-    version = f"{servers.line}.2"
+    version = f"{servers.version}.2"
     PreflightProvider().update(
         "valkey/sessions", starting(fake, version), starting(fake, version, live={**BEFORE, "hz": "50"})
     )

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.dataplane.servers import LINES
+from tests.dataplane.servers import VERSIONS
 from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode
@@ -17,7 +17,7 @@ from valkeyctl.operations.config_check import run_dry_run_job
 pytestmark = pytest.mark.core
 
 
-@pytest.fixture(params=LINES)
+@pytest.fixture(params=VERSIONS)
 def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> DryRunNode:
     return DryRunNode(fake, real_server(request.param, tmp_path))
 

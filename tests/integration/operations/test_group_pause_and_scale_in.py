@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import valkey
 
-from tests.dataplane.datasets import Writer
+from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
 from tests.integration.providers.replication_env import (
     DECLARED,
@@ -272,7 +272,7 @@ def test_no_member_goes_while_none_that_stays_is_in_sync(env: GroupEnv, monkeypa
     with pytest.raises(BlockedError, match="no replica was removed") as raised:
         run_preflight(env, replicas=0.0)
     assert "`replicas: 0`" in str(raised.value)
-    assert env.dataset.told(THIRD)["role"] == "master"
+    assert env.dataset.replication_info(THIRD)["role"] == "master"
 
 
 def test_who_stays_and_follows_nobody_is_attached_before_others_go(
@@ -284,7 +284,7 @@ def test_who_stays_and_follows_nobody_is_attached_before_others_go(
     env.dataset.kill(FIRST)
     env.dataset.start(FIRST)
     assert run_preflight(env, replicas=0.0)
-    assert env.dataset.told(FIRST)["role"] == "master"
+    assert env.dataset.replication_info(FIRST)["role"] == "master"
 
 
 def test_members_come_and_go(env: GroupEnv) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.dataplane.scenes import fail_over
+from tests.dataplane.cluster_helpers import fail_over
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.dataplane.writer import Writer
 from tests.integration.operations.stateful_sets import StatefulSets
@@ -226,9 +226,9 @@ def test_a_roll_that_was_stopped_goes_on(env: RolloutEnv) -> None:
     assert set(env.sets.revisions().values()) == {"r2"}
 
 
-@pytest.mark.parametrize("line", ["8.1", "9.1"])
+@pytest.mark.parametrize("version", ["8.1", "9.1"])
 def test_a_roll_that_is_stopped_after_each_step_is_finished(
-    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, line: str
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, version: str
 ) -> None:
     keep = ProgressReporter.record_steps
 
@@ -237,7 +237,7 @@ def test_a_roll_that_is_stopped_after_each_step_is_finished(
         if any("replaced Pod" in step.message or "switch over" in step.message for step in steps):
             raise ReconcileInterruptedError("pulumi is gone")
 
-    for env in rollout_envs(fake, 3, 1, line):
+    for env in rollout_envs(fake, 3, 1, version):
         env.sets.declare("r2")
         stops = 0
         with Writer(env.fleet) as writer:

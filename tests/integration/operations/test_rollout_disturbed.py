@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.integration.operations.test_rollout import RolloutEnv, preflight_inputs, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
@@ -41,7 +41,7 @@ def come_back_empty(env: RolloutEnv, *members: Member) -> None:
 
 
 def test_the_last_copy_is_not_evicted_where_the_primary_is_lost_while_a_budget_refuses(env: RolloutEnv) -> None:
-    written = scenes.write(env.fleet, Member(1, 0), env.fleet.spec.layout[1])
+    written = cluster_helpers.write(env.fleet, Member(1, 0), env.fleet.spec.layout[1])
     lost: list[str] = []
 
     def budget(path: str) -> str:
@@ -55,7 +55,7 @@ def test_the_last_copy_is_not_evicted_where_the_primary_is_lost_while_a_budget_r
     env.sets.declare("r2")
     assert env.update(workload_revision="r2")["phase"] == "Ready"
     assert lost
-    assert scenes.read(env.fleet, list(written)) == written
+    assert cluster_helpers.read(env.fleet, list(written)) == written
 
 
 def test_who_came_back_empty_is_attached_while_a_budget_waits_for_it(
@@ -99,8 +99,8 @@ def test_members_that_stay_and_came_back_empty_are_healed_before_others_go(
 ) -> None:
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 20.0)
     wide.update(primary_ordinals={"1": 2.0})
-    written = scenes.write(wide.fleet, Member(1, 2), wide.fleet.spec.layout[1])
+    written = cluster_helpers.write(wide.fleet, Member(1, 2), wide.fleet.spec.layout[1])
     come_back_empty(wide, Member(1, 0), Member(1, 1))
     PreflightProvider().update("id", preflight_inputs(wide, replicas=2.0), preflight_inputs(wide, replicas=1.0))
     assert "role:slave" in str(wide.fleet.ask(Member(1, 2), "INFO", "replication"))
-    assert scenes.read(wide.fleet, list(written)) == written
+    assert cluster_helpers.read(wide.fleet, list(written)) == written

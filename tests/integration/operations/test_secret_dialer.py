@@ -6,7 +6,7 @@ from base64 import b64encode
 
 import pytest
 
-from tests.dataplane.datasets import Dataset, spec_of
+from tests.dataplane.replication_group import ReplicationGroup, spec_of
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.errors import AuthFailedError
 from valkeyctl.dataplane.model import Member
@@ -27,7 +27,7 @@ def put(fake: FakeApi, password: str) -> None:
 def test_each_server_is_told_the_password_that_it_takes(fake: FakeApi) -> None:
     put(fake, "former")
     reference = {"user": None, "secretName": "sessions-auth", "key": "password"}
-    with Dataset(spec_of(1), "9.1", password="former") as dataset:  # noqa: S106 - of these servers alone
+    with ReplicationGroup(spec_of(1), "9.1", password="former") as dataset:  # noqa: S106 - of these servers alone
         dataset.start()
         at = dataset.directory()
         dialer = dialer_by_secret(DIRECT, connect(fake.kubeconfig, None), "valkey", reference, instance="sessions")

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.writer import Writer
 from tests.integration.operations.test_rollout import GOOD, STATUS, RolloutEnv, preflight_inputs, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
@@ -33,7 +33,7 @@ def older(fake: FakeApi) -> Iterator[RolloutEnv]:
 def declare_newer(env: RolloutEnv, shards: int) -> Spec:
     """What Pulumi writes before the topology's turn: templates of 9.1, by which new shards start."""
     fleet = env.fleet
-    fleet.line = "9.1"
+    fleet.version = "9.1"
     spec = Spec("sessions", shards, 1, planned_layout(shards, fleet.spec.layout), formed=True)
     new = [member for member in spec.members if member not in fleet.servers]
     if new:
@@ -47,7 +47,7 @@ def declare_newer(env: RolloutEnv, shards: int) -> Spec:
 
 def lines(env: RolloutEnv) -> set[str]:
     """The lines that the declared members run."""
-    view = scenes.look(env.fleet)
+    view = cluster_helpers.observe_once(env.fleet)
     return {view.nodes[member].version[:4] for member in env.fleet.spec.members}
 
 
@@ -83,7 +83,7 @@ def moved_first(env: RolloutEnv) -> dict[str, str]:
     """
     before = env.fleet.spec.layout
     spec = declare_newer(env, 3)
-    keys = scenes.write(env.fleet, Member(0, 0), spec.layout[2] & before[0])
+    keys = cluster_helpers.write(env.fleet, Member(0, 0), spec.layout[2] & before[0])
 
     def until_it_has_some(spec: Spec, view: View) -> ClusterPlan:
         return Done() if view.nodes[Member(2, 0)].slots else plan(spec, view)
@@ -92,8 +92,8 @@ def moved_first(env: RolloutEnv) -> dict[str, str]:
         spec,
         env.fleet.directory,
         env.fleet.dialer,
-        deadline_s=scenes.DEADLINE_S,
-        progress=scenes.Told(),
+        deadline_s=cluster_helpers.DEADLINE_S,
+        progress=cluster_helpers.ProgressLog(),
         check_interrupted=lambda: None,
         planner=until_it_has_some,
     )
@@ -108,11 +108,11 @@ def test_a_newer_shard_that_has_slots_keeps_nobody_from_being_upgraded(older: Ro
     assert outs["phase"] == "Ready"
     assert len(outs["layout"]) == shards
     assert lines(older) == {"9.1."}
-    assert scenes.read(older.fleet, list(keys)) == keys
+    assert cluster_helpers.read(older.fleet, list(keys)) == keys
 
 
 def test_all_of_it_can_be_taken_back_until_somebody_else_is_upgraded(older: RolloutEnv) -> None:
-    scenes.run(older.fleet, replace(declare_newer(older, 3), keep_slots=True))
+    cluster_helpers.run(older.fleet, replace(declare_newer(older, 3), keep_slots=True))
     older.fake.objects[STATUS]["data"]["serverVersion"] = "8.1.8, 9.1.2"
     wanted = preflight_inputs(older, version="8.1.8", shards=2.0)
     assert PreflightProvider().check({}, wanted).failures == []

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests.dataplane.datasets import Dataset, spec_of
+from tests.dataplane.replication_group import ReplicationGroup, spec_of
 from tests.dataplane.servers import PORT
 from tests.integration.operations.stateful_sets import StatefulSets
 from tests.unit.kube.fake_api import FakeApi
@@ -35,7 +35,7 @@ class GroupEnv:
     """A replication group with its Pods, the resource's outputs, and a simulated StatefulSet controller."""
 
     fake: FakeApi
-    dataset: Dataset
+    dataset: ReplicationGroup
     sets: StatefulSets
     outs: dict[str, Any] = field(default_factory=dict[str, Any])
     more: dict[str, Any] = field(default_factory=dict[str, Any])
@@ -88,10 +88,10 @@ class GroupEnv:
 
     def roles(self) -> dict[Member, str]:
         """Return the role that each server reports."""
-        return {member: str(self.dataset.told(member)["role"]) for member in self.dataset.servers}
+        return {member: str(self.dataset.replication_info(member)["role"]) for member in self.dataset.servers}
 
 
-def named_by_address(monkeypatch: pytest.MonkeyPatch, dataset: Dataset) -> None:
+def named_by_address(monkeypatch: pytest.MonkeyPatch, dataset: ReplicationGroup) -> None:
     """Patch `pod_host` to return server IP addresses, because Pod DNS names do not resolve here."""
 
     def host(_instance: str, _namespace: str, pod: str) -> str:
@@ -105,7 +105,7 @@ def named_by_address(monkeypatch: pytest.MonkeyPatch, dataset: Dataset) -> None:
 @contextmanager
 def group_env(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, replicas: int, line: str = "9.1") -> Iterator[GroupEnv]:
     fake.put(SECRET, {"data": {"password": base64.b64encode(PASSWORD.encode()).decode()}})
-    with Dataset(spec_of(replicas), line, password=PASSWORD) as dataset:
+    with ReplicationGroup(spec_of(replicas), line, password=PASSWORD) as dataset:
         named_by_address(monkeypatch, dataset)
         dataset.start()
         sets = StatefulSets(fake, dataset)

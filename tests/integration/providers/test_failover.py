@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.dataplane.datasets import NOBODY, Writer
+from tests.dataplane.replication_group import UNUSED_ADDRESS, Writer
 from tests.dataplane.servers import PORT, READY_S
 from tests.integration.providers.replication_env import (
     DECLARED,
@@ -127,7 +127,7 @@ def test_another_plan_is_made_where_a_replica_is_lost_while_a_budget_refuses(env
         if refused:
             return ""
         refused.append(path)
-        env.dataset.ask(SECOND, "REPLICAOF", NOBODY, 1)
+        env.dataset.ask(SECOND, "REPLICAOF", UNUSED_ADDRESS, 1)
         return "The disruption budget sessions needs 2 healthy pods and has 2 currently"
 
     env.fake.budget = budget
@@ -241,7 +241,7 @@ def test_writers_are_led_to_who_is_promoted_though_the_former_primary_stays_away
         env.update(timeout_s=MEMBER_TIMEOUT_S + 3)
     (now,) = env.endpoint_pods("rw")
     assert now in ("sessions-s0-1", "sessions-s0-2")
-    assert env.dataset.told(Member(0, int(now[-1])))["role"] == "master"
+    assert env.dataset.replication_info(Member(0, int(now[-1])))["role"] == "master"
 
 
 def test_a_former_primary_that_comes_back_during_an_up_follows_who_was_promoted(env: GroupEnv) -> None:

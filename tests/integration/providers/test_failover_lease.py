@@ -9,7 +9,7 @@ import pytest
 from valkey.exceptions import ConnectionError as ValkeyConnectionError
 
 from tests.dataplane.background import Background
-from tests.dataplane.datasets import NOBODY, Writer
+from tests.dataplane.replication_group import UNUSED_ADDRESS, Writer
 from tests.dataplane.servers import PORT
 from tests.integration.providers.replication_env import FIRST, SECOND, THIRD, GroupEnv, group_env
 from tests.unit.kube.fake_api import FakeApi
@@ -68,7 +68,10 @@ class Agents(Background):
             return
         if holder not in dataset.directory():
             return
-        if dataset.told(holder)["role"] == "slave" and dataset.told(holder)["master_host"] == NOBODY:
+        if (
+            dataset.replication_info(holder)["role"] == "slave"
+            and dataset.replication_info(holder)["master_host"] == UNUSED_ADDRESS
+        ):
             dataset.ask(holder, "REPLICAOF", "NO", "ONE")
             self.promoted.append(holder)
         if lease.switchover_target is not None and lease.switchover_target != holder:
@@ -143,7 +146,7 @@ def test_who_took_over_meanwhile_hands_on(env: GroupEnv) -> None:
         agents.overtaking = THIRD
         assert env.update(primary_ordinal=1.0, timeout_s=30.0)["primary"] == "sessions-s0-1"
         assert agents.overtaking is None
-    assert env.dataset.told(SECOND)["role"] == "master"
+    assert env.dataset.replication_info(SECOND)["role"] == "master"
 
 
 def test_a_handover_that_failed_is_wished_for_again(env: GroupEnv) -> None:
@@ -170,7 +173,7 @@ def test_nobody_is_promoted_past_the_holder(env: GroupEnv) -> None:
     env.dataset.kill(FIRST)
     with pytest.raises(UpdateFailedError, match="a primary is elected"):
         env.update(timeout_s=2.0)
-    assert {env.dataset.told(member)["role"] for member in (SECOND, THIRD)} == {"slave"}
+    assert {env.dataset.replication_info(member)["role"] for member in (SECOND, THIRD)} == {"slave"}
 
 
 def test_newer_writes_of_a_lost_primary_are_given_up_by_consent_alone(
@@ -187,7 +190,7 @@ def test_newer_writes_of_a_lost_primary_are_given_up_by_consent_alone(
         with pytest.raises(UpdateFailedError, match="s0-0: wait until it responds"):
             env.update(timeout_s=5.0, allow_data_loss=True)
         assert agents.promoted == [FIRST, SECOND]
-    assert env.dataset.told(THIRD)["master_host"] == env.dataset.servers[SECOND].host
+    assert env.dataset.replication_info(THIRD)["master_host"] == env.dataset.servers[SECOND].host
 
 
 def test_an_only_candidate_is_replaced_by_consent_and_when_no_node_has_its_pod(
@@ -229,7 +232,7 @@ def test_a_primary_whose_agent_knows_no_lease_is_replaced_by_the_servers(env: Gr
         env.create()
     ignore_leases(env, FIRST)
     assert env.update(primary_ordinal=1.0)["primary"] == "sessions-s0-1"
-    assert env.dataset.told(SECOND)["role"] == "master"
+    assert env.dataset.replication_info(SECOND)["role"] == "master"
     assert env.fake.objects[LEASE]["spec"]["holderIdentity"] == ""
 
 
@@ -295,7 +298,7 @@ def test_a_lease_of_former_times_moves_no_role(env: GroupEnv) -> None:
     env.dataset.ask(FIRST, "FAILOVER", "TO", env.dataset.servers[SECOND].host, PORT)
     env.dataset.await_link(FIRST, to=SECOND)
     assert env.update(primary_ordinal=0.0, timeout_s=30.0)["primary"] == "sessions-s0-0"
-    assert env.dataset.told(FIRST)["role"] == "master"
+    assert env.dataset.replication_info(FIRST)["role"] == "master"
 
 
 def test_without_it_the_lease_goes(env: GroupEnv) -> None:
@@ -332,7 +335,7 @@ def test_who_is_promoted_without_it_keeps_the_role_when_the_change_is_taken_back
     env.dataset.kill(FIRST)
     with pytest.raises(UpdateFailedError, match="s0-0"):
         env.update(automatic_failover_s=None, timeout_s=15.0)
-    assert "master" in {env.dataset.told(member)["role"] for member in (SECOND, THIRD)}
+    assert "master" in {env.dataset.replication_info(member)["role"] for member in (SECOND, THIRD)}
     assert env.fake.objects[LEASE]["spec"]["holderIdentity"] == ""
     # Where an agent has promoted it, the Lease is as it was.
     env.fake.objects[LEASE]["spec"]["holderIdentity"] = "sessions-s0-0/token"

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from tests.dataplane.datasets import Writer
-from tests.dataplane.sentinels import HURRY, OPERATOR, SENTINEL_PORT, SentinelServer, fixed_id
+from tests.dataplane.replication_group import Writer
+from tests.dataplane.sentinels import OPERATOR, SENTINEL_PORT, SHORTEN_PERIODS, SentinelServer, fixed_id
 from tests.dataplane.servers import PORT, READY_S, new_address
 from tests.integration.operations.test_group_pause_and_scale_in import preflight_inputs
 from tests.integration.providers.replication_env import FIRST, SECOND, STATUS, THIRD, GroupEnv, group_env
@@ -68,9 +68,9 @@ class Sentinels:
         directory = Path(tempfile.mkdtemp(dir=self.root))
         server = SentinelServer(self.line, "", new_address(), directory, {}, sentinel_id=fixed_id(ordinal))
         server.start()
-        server.await_answer()
+        server.await_ping()
         with server.client() as client:
-            client.execute_command(*HURRY)
+            client.execute_command(*SHORTEN_PERIODS)
         self.servers[ordinal] = server
         name = f"sessions-sentinel-{ordinal}"
         owner = {"kind": "StatefulSet", "name": "sessions-sentinel", "controller": True}

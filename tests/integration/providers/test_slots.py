@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.dataplane.scenes import write
+from tests.dataplane.cluster_helpers import write
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi

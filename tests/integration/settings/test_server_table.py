@@ -10,7 +10,7 @@ from components import ClusterArgs
 from components.config.render import base_file, live_file, settings_input
 from components.config.validate import UNLISTED_DIRECTIVES, reserved_directives, reserved_reason, value_problem
 from components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
-from tests.dataplane.servers import LINES, binary
+from tests.dataplane.servers import VERSIONS, binary
 from tools.generate_catalog import TARGET, WHEELS, VersionCatalog, probe, render, running
 from valkeyctl.dataplane.info import changed_settings, directive
 
@@ -22,19 +22,19 @@ TABLES = {line: VersionCatalog(SETTINGS[line], START_ONLY[line], DEFAULTS[line])
 
 
 def test_there_is_a_server_for_each_version_line() -> None:
-    assert set(LINES) == set(WHEELS) == set(SETTINGS) == set(RELEASES)
+    assert set(VERSIONS) == set(WHEELS) == set(SETTINGS) == set(RELEASES)
 
 
-@pytest.mark.parametrize("line", LINES)
-def test_table_is_what_the_server_says(line: str) -> None:
-    assert probe(line) == TABLES[line]
+@pytest.mark.parametrize("version", VERSIONS)
+def test_table_is_what_the_server_says(version: str) -> None:
+    assert probe(version) == TABLES[version]
 
 
 def test_file_is_what_its_writer_writes() -> None:
     assert TARGET.read_text() == render(TABLES)
 
 
-@pytest.mark.parametrize("line", LINES)
+@pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize(
     ("name", "value"),
     [
@@ -50,12 +50,12 @@ def test_file_is_what_its_writer_writes() -> None:
         ("maxmemory-policy", "Allkeys-LRU"),
     ],
 )
-def test_what_is_accepted_here_the_server_accepts(line: str, name: str, value: str, tmp_path: Path) -> None:
-    assert value_problem(name, SETTINGS[line][name], value) == ""
-    assert complaint(line, directive(name, value), tmp_path) is None
+def test_what_is_accepted_here_the_server_accepts(version: str, name: str, value: str, tmp_path: Path) -> None:
+    assert value_problem(name, SETTINGS[version][name], value) == ""
+    assert complaint(version, directive(name, value), tmp_path) is None
 
 
-@pytest.mark.parametrize("line", LINES)
+@pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize(
     ("name", "value"),
     [
@@ -72,24 +72,24 @@ def test_what_is_accepted_here_the_server_accepts(line: str, name: str, value: s
         ("activerehashing", "true"),
     ],
 )
-def test_what_is_refused_here_the_server_refuses(line: str, name: str, value: str, tmp_path: Path) -> None:
-    assert value_problem(name, SETTINGS[line][name], value) != ""
-    assert complaint(line, directive(name, value), tmp_path) is not None
+def test_what_is_refused_here_the_server_refuses(version: str, name: str, value: str, tmp_path: Path) -> None:
+    assert value_problem(name, SETTINGS[version][name], value) != ""
+    assert complaint(version, directive(name, value), tmp_path) is not None
 
 
-@pytest.mark.parametrize("line", LINES)
+@pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("persistent", [False, True])
-def test_the_server_accepts_every_line_that_is_written(line: str, persistent: bool, tmp_path: Path) -> None:  # noqa: FBT001
+def test_the_server_accepts_every_line_that_is_written(version: str, persistent: bool, tmp_path: Path) -> None:  # noqa: FBT001
     args = ClusterArgs.model_validate(
         {
-            "version": line,
+            "version": version,
             "config": {"maxmemory-policy": "allkeys-lfu", "hz": 25},
             **({"persistence": {"size": "1Gi"}} if persistent else {}),
         }
     )
     # Its folder is the one thing that only a Pod has.
     text = base_file(args) + live_file(args)
-    assert complaint(line, text.replace('dir "/data"', f'dir "{tmp_path}"'), tmp_path) is None
+    assert complaint(version, text.replace('dir "/data"', f'dir "{tmp_path}"'), tmp_path) is None
 
 
 @pytest.mark.parametrize("pattern", [pattern for pattern, _ in reserved_directives()])
@@ -105,12 +105,12 @@ def test_what_is_written_as_owned_is_owned() -> None:
         assert [name for name in owned if not reserved_reason(name)] == []
 
 
-@pytest.mark.parametrize("line", LINES)
-def test_what_is_applied_live_is_what_a_running_server_takes(line: str) -> None:
-    args = ClusterArgs.model_validate({"version": line, "config": {"maxclients": 500, "tcp-backlog": 100}})
+@pytest.mark.parametrize("version", VERSIONS)
+def test_what_is_applied_live_is_what_a_running_server_takes(version: str) -> None:
+    args = ClusterArgs.model_validate({"version": version, "config": {"maxclients": 500, "tcp-backlog": 100}})
     names = {text.split(" ")[0] for text in live_file(args).splitlines() if text and not text.startswith("#")}
     assert {"maxclients", "maxmemory", "cluster-node-timeout", "repl-diskless-load"} <= names
-    assert names & START_ONLY[line] == set()
+    assert names & START_ONLY[version] == set()
     assert "tcp-backlog" in base_file(args)
 
 
@@ -138,17 +138,17 @@ CANONICAL = {
 }
 
 
-@pytest.mark.parametrize("line", LINES)
-def test_declared_values_are_what_the_server_tells_after_it_was_told_them(line: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", VERSIONS)
+def test_declared_values_are_what_the_server_tells_after_it_was_told_them(version: str, tmp_path: Path) -> None:
     live = settings_input(
-        ClusterArgs.model_validate({"version": line, "config": CANONICAL, "persistence": {"size": "1Gi"}})
+        ClusterArgs.model_validate({"version": version, "config": CANONICAL, "persistence": {"size": "1Gi"}})
     )["live"]
-    with running(binary(line), str(tmp_path)) as client:
+    with running(binary(version), str(tmp_path)) as client:
         client.execute_command("CONFIG", "SET", *(word for name in CANONICAL for word in (name, live[name])))
         found = client.config_get(*CANONICAL)
     assert changed_settings({name: live[name] for name in CANONICAL}, found) == {}
     for name in CANONICAL:
-        assert changed_settings({name: live[name]}, {**found, name: DEFAULTS[line][name]}) != {}, (
+        assert changed_settings({name: live[name]}, {**found, name: DEFAULTS[version][name]}) != {}, (
             "and not at its default"
         )
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from tests.core import core_on
-from tests.dataplane import scenes
+from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import progress
 from valkeyctl.dataplane.client import Credentials
@@ -36,12 +36,12 @@ def fill(fleet: Fleet, shard: int, slots: SlotSet, count: int) -> None:
     with fleet.client(Member(shard, 0)) as client, client.pipeline(transaction=False) as pipe:
         for number in range(count):
             slot = first + number * 37 % (last - first + 1)
-            pipe.set(f"{scenes.key_in(SlotSet.span(slot, slot), 0)}:{number}", VALUE)
+            pipe.set(f"{cluster_helpers.key_in(SlotSet.span(slot, slot), 0)}:{number}", VALUE)
         pipe.execute()
 
 
 def weighed(fleet: Fleet, spec: Spec) -> SlotSizes:
-    state = ClusterState(spec, scenes.look(fleet, spec))
+    state = ClusterState(spec, cluster_helpers.observe_once(fleet, spec))
     with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as pool:
         return measure_slots(pool, outgoing_slots(state), fleet.directory())
 
@@ -51,9 +51,9 @@ def assert_about(size: float, count: int) -> None:
 
 
 @core_on("9.1")
-def test_keys_are_counted_and_bytes_are_about_right(line: str) -> None:
-    with Fleet(THREE, line) as fleet:
-        scenes.run_fresh(fleet)
+def test_keys_are_counted_and_bytes_are_about_right(version: str) -> None:
+    with Fleet(THREE, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         for shard, moves in ((0, 100), (1, 200), (2, 300)):
             fill(fleet, shard, THREE.layout[shard] & FOUR.layout[3], moves)
             fill(fleet, shard, THREE.layout[shard] - FOUR.layout[3], 200)
@@ -68,10 +68,10 @@ def test_keys_are_counted_and_bytes_are_about_right(line: str) -> None:
         assert not weight.unknown
 
 
-def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unknown(line: str) -> None:
+def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unknown(version: str) -> None:
     two = replace(THREE, shards=1, layout=planned_layout(1), leaving=(Member(1, 0), Member(2, 0)))
-    with Fleet(THREE, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(THREE, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         fill(fleet, 1, THREE.layout[1], 150)
         weight = weighed(fleet, two)
         assert sum(weight.keys.values()) == fleet.ask(Member(1, 0), "DBSIZE") == 150
@@ -79,7 +79,7 @@ def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unk
         assert weight.size_of(THREE.layout[2]) == 0
         assert_about(sum(weight.sizes.values()), 150)
 
-        state = ClusterState(two, scenes.look(fleet, two))
+        state = ClusterState(two, cluster_helpers.observe_once(fleet, two))
         fleet.servers[Member(2, 0)].freeze()
         with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as pool:
             weight = measure_slots(pool, outgoing_slots(state), fleet.directory())
@@ -97,20 +97,20 @@ def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unk
         assert weight.keys == {}
 
 
-def test_progress_tells_slots_and_bytes_and_the_time_left(line: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_tells_slots_and_bytes_and_the_time_left(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The migration uses small batches, and reports progress after each."""
     monkeypatch.setattr(rebalance, "MAX_KEYS_PER_JOB", 50)
     monkeypatch.setattr(rebalance, "MAX_OPEN_SLOTS", 256)
     monkeypatch.setattr(progress, "MEASURE_AFTER_S", 0.0)
     monkeypatch.setattr(progress, "REPORT_INTERVAL_S", 0.0)
-    with Fleet(THREE, line) as fleet:
-        scenes.run_fresh(fleet)
+    with Fleet(THREE, version) as fleet:
+        cluster_helpers.run_fresh(fleet)
         for shard in range(3):
             fill(fleet, shard, THREE.layout[shard] & FOUR.layout[3], 400)
             fill(fleet, shard, THREE.layout[shard] - FOUR.layout[3], 400)
         fleet.start(Member(3, 0))
-        reports = scenes.Told()
-        scenes.assert_ready(fleet, scenes.run(fleet, FOUR, told=reports), FOUR)
+        reports = cluster_helpers.ProgressLog()
+        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, FOUR, told=reports), FOUR)
     pattern = (
         r"(\d+) of (\d+) slots migrated, about (\d+) of (\d+) MB(, about \d+ (?:s|min) left)?; 4 of 4 members reachable"
     )

@@ -19,7 +19,7 @@ from typing import Protocol, Self
 import valkey
 
 from tests.dataplane.background import Background
-from tests.dataplane.scenes import Told
+from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.servers import PORT, READY_S, Server, kill_at_once, new_address
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials, DirectDialer
@@ -35,16 +35,16 @@ from valkeyctl.dataplane.view import Phase
 DEADLINE_S = 30.0
 SETTLE_S, TIMEOUT_S = 0.3, 1.0
 FIRST, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
-NOBODY = "127.0.0.1"
+UNUSED_ADDRESS = "127.0.0.1"
 """An address where no server listens. A new server replicates from it so that it accepts no writes."""
 
 
 @dataclass
-class Dataset:
+class ReplicationGroup:
     """The servers of one replication group. As a context manager, it kills them and deletes their files on exit."""
 
     spec: ReplicationSpec
-    line: str
+    version: str
     options: Mapping[str, str] = field(default_factory=dict[str, str])
     password: str | None = None
     login: Credentials | None = None
@@ -64,7 +64,7 @@ class Dataset:
             if server.process is not None
         }
 
-    def start(self, *members: Member, replicaof: str | None = NOBODY) -> None:
+    def start(self, *members: Member, replicaof: str | None = UNUSED_ADDRESS) -> None:
         """Start empty servers for `members` (default: all). With `replicaof=None`, they start as primaries."""
         wanted = members or self.spec.members
         for member in wanted:
@@ -75,10 +75,10 @@ class Dataset:
                 options |= {"requirepass": self.password, "primaryauth": self.password}
             if replicaof is not None:
                 options["replicaof"] = f"{replicaof} {PORT}"
-            self.servers[member] = Server(self.line, address, address, folder, options, cluster_mode=False)
+            self.servers[member] = Server(self.version, address, address, folder, options, cluster_mode=False)
             self.servers[member].start()
         for member in wanted:
-            self.servers[member].await_answer()
+            self.servers[member].await_ping()
 
     def kill(self, *members: Member) -> None:
         """Kill the servers of `members` simultaneously with SIGKILL."""
@@ -89,7 +89,7 @@ class Dataset:
         for member in members:
             self.servers[member].start()
         for member in members:
-            self.servers[member].await_answer()
+            self.servers[member].await_ping()
 
     def client(self, member: Member) -> valkey.Valkey:
         """Return a new client for the server of `member`."""
@@ -100,7 +100,7 @@ class Dataset:
         with self.client(member) as client:
             return client.execute_command(*command)
 
-    def told(self, member: Member) -> Mapping[str, object]:
+    def replication_info(self, member: Member) -> Mapping[str, object]:
         """Return the parsed `INFO replication` of `member`."""
         with self.client(member) as client:
             info: Mapping[str, object] = client.info("replication")
@@ -120,7 +120,7 @@ class Dataset:
         """Wait until the replication link from `member` to `to` is up."""
         deadline = time.monotonic() + READY_S
         while True:
-            info = self.told(member)
+            info = self.replication_info(member)
             if info.get("master_link_status") == "up" and info["master_host"] == self.servers[to].host:
                 return
             assert time.monotonic() < deadline, info
@@ -145,7 +145,7 @@ class Dataset:
         with self.client(member) as client:
             for key, value in keys.items():
                 client.set(key, value)
-            replicas = int(self.told(member)["connected_slaves"])  # type: ignore[call-overload]
+            replicas = int(self.replication_info(member)["connected_slaves"])  # type: ignore[call-overload]
             assert not replicas or client.wait(replicas, 5000) == replicas
         return keys
 
@@ -170,40 +170,42 @@ def spec_of(replicas: int, **fields: object) -> ReplicationSpec:
     return ReplicationSpec("t", replicas, **{"member_timeout_s": 0.3, **fields})  # type: ignore[arg-type]
 
 
-def run(dataset: Dataset, spec: ReplicationSpec | None = None, told: Told | None = None) -> ReplicationView:
+def run(
+    dataset: ReplicationGroup, spec: ReplicationSpec | None = None, told: ProgressLog | None = None
+) -> ReplicationView:
     """Reconcile the replication group to `spec` (default: its own), and return the final observed state."""
     return reconcile_replication(
         spec or dataset.spec,
         dataset.directory,
         dataset.dialer,
         deadline_s=DEADLINE_S,
-        progress=told or Told(),
+        progress=told or ProgressLog(),
         check_interrupted=lambda: None,
         settle_s=SETTLE_S,
     )
 
 
-def look(dataset: Dataset, spec: ReplicationSpec | None = None) -> ReplicationView:
+def observe_once(dataset: ReplicationGroup, spec: ReplicationSpec | None = None) -> ReplicationView:
     """Observe the replication group once, with a short timeout so that a frozen server does not stall the test."""
     return observe(spec or dataset.spec, dataset.directory(), dataset.dialer, timeout_s=TIMEOUT_S)
 
 
-def what_next(dataset: Dataset, spec: ReplicationSpec | None = None) -> Plan[Action]:
+def current_plan(dataset: ReplicationGroup, spec: ReplicationSpec | None = None) -> Plan[Action]:
     """Return the plan for the current state."""
-    return plan(spec or dataset.spec, look(dataset, spec))
+    return plan(spec or dataset.spec, observe_once(dataset, spec))
 
 
-def run_fresh(dataset: Dataset) -> ReplicationView:
+def run_fresh(dataset: ReplicationGroup) -> ReplicationView:
     """Start the servers and form the replication group."""
     dataset.start()
     return run(dataset)
 
 
-def take_steps(dataset: Dataset, count: int, spec: ReplicationSpec | None = None) -> int:
+def take_steps(dataset: ReplicationGroup, count: int, spec: ReplicationSpec | None = None) -> int:
     """Apply up to `count` steps, with a new plan before each. Return the number of steps applied."""
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:
-        next_plan = what_next(dataset, spec)
+        next_plan = current_plan(dataset, spec)
         if not isinstance(next_plan, Steps):
             break
         assert time.monotonic() < deadline, next_plan.describe()
@@ -215,7 +217,7 @@ def take_steps(dataset: Dataset, count: int, spec: ReplicationSpec | None = None
     return taken
 
 
-def blocked(dataset: Dataset, spec: ReplicationSpec | None = None) -> errors.BlockedError:
+def blocked(dataset: ReplicationGroup, spec: ReplicationSpec | None = None) -> errors.BlockedError:
     """Reconcile, expecting a state that needs manual intervention, and return the `Blocked` error."""
     try:
         run(dataset, spec)
@@ -224,18 +226,18 @@ def blocked(dataset: Dataset, spec: ReplicationSpec | None = None) -> errors.Blo
     raise AssertionError("the converge wasn't blocked")
 
 
-def primary_of(dataset: Dataset, view: ReplicationView, spec: ReplicationSpec | None = None) -> Member:
+def primary_of(dataset: ReplicationGroup, view: ReplicationView, spec: ReplicationSpec | None = None) -> Member:
     """Assert that the group is ready according to both the status report and `INFO`, and return its primary."""
     spec = spec or dataset.spec
     status = report(spec, view)
     assert status.phase is Phase.READY, status.conditions
     assert [str(condition.status) for condition in status.conditions] == ["True"] * len(status.conditions)
-    primaries = [member for member in dataset.directory() if dataset.told(member)["role"] == "master"]
+    primaries = [member for member in dataset.directory() if dataset.replication_info(member)["role"] == "master"]
     assert len(primaries) == 1
     (primary,) = primaries
     assert status.primary == pod_name(spec.instance, primary)
     for member in set(spec.members) - {primary}:
-        info = dataset.told(member)
+        info = dataset.replication_info(member)
         assert (info["role"], info["master_link_status"]) == ("slave", "up")
         assert info["master_host"] == dataset.servers[primary].host
     return primary

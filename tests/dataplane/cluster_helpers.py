@@ -45,7 +45,7 @@ def other_spec(shards: int, replicas: int) -> Spec:
 
 
 @dataclass
-class Told:
+class ProgressLog:
     """A progress callback that records the reports of a reconcile."""
 
     lines: list[Progress] = field(default_factory=list[Progress])
@@ -63,7 +63,7 @@ def run(
     fleet: Fleet,
     spec: Spec | None = None,
     *,
-    told: Told | None = None,
+    told: ProgressLog | None = None,
     deadline_s: float = DEADLINE_S,
     check_interrupted: Callable[[], None] = lambda: None,
 ) -> View:
@@ -74,7 +74,7 @@ def run(
         fleet.dialer,
         deadline_s=float("inf"),
         deadline=Deadline(time.monotonic() + deadline_s, deadline_s),
-        progress=told or Told(),
+        progress=told or ProgressLog(),
         check_interrupted=check_interrupted,
     )
 
@@ -85,7 +85,7 @@ def run_fresh(fleet: Fleet) -> View:
     return run(fleet)
 
 
-def look(fleet: Fleet, spec: Spec | None = None) -> View:
+def observe_once(fleet: Fleet, spec: Spec | None = None) -> View:
     """Observe the cluster once."""
     return observe(spec or fleet.spec, fleet.directory(), fleet.dialer)
 
@@ -99,7 +99,7 @@ def take_steps(
     taken_at: dict[object, float] = {}
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:
-        next_plan = decide(spec, View(tracker.mark(look(fleet, spec).outcomes)))
+        next_plan = decide(spec, View(tracker.mark(observe_once(fleet, spec).outcomes)))
         if not isinstance(next_plan, Steps):
             break
         now = time.monotonic()
