@@ -1,7 +1,7 @@
 """Simulated Pods: for each member, an agent process and a "container" that runs start.sh, on their own IP address.
 
 The two share directories as the containers of a Pod share volumes, and the container is restarted when it exits.
-There is no API server; `dataset_pods` adds a fake one.
+There is no API server; `group_pods` adds a fake one.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from http.client import HTTPConnection
 from pathlib import Path
 from types import TracebackType
-from typing import Any
+from typing import Any, Self
 
 import valkey
 
@@ -37,7 +37,7 @@ NODE_TIMEOUT_MS = 2000
 NAMESPACE = "test"
 # The simulated delay before the kubelet restarts a container.
 RESTART_S = 0.3
-GUARD = ("setpriv", "--pdeathsig", "KILL") if shutil.which("setpriv") else ()
+DIE_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL") if shutil.which("setpriv") else ()
 
 
 @dataclass
@@ -98,7 +98,7 @@ class Pod:
         return "start.sh"
 
     @property
-    def wrapping(self) -> tuple[str, ...]:
+    def command_prefix(self) -> tuple[str, ...]:
         """The command prefix for both the agent and the container."""
         return ()
 
@@ -142,7 +142,7 @@ class Pod:
         """Start only the agent."""
         with (self.folder / "agent.log").open("ab") as log:
             self.agent = subprocess.Popen(
-                [*GUARD, *self.wrapping, sys.executable, "-m", "valkeyctl.agent"],
+                [*DIE_WITH_PARENT, *self.command_prefix, sys.executable, "-m", "valkeyctl.agent"],
                 cwd=CHECKOUT,
                 env=self.environment,
                 stdout=log,
@@ -159,7 +159,7 @@ class Pod:
     def _run_container(self) -> None:
         with (self.folder / "server.log").open("ab") as log:
             self.container = subprocess.Popen(
-                [*GUARD, *self.wrapping, "sh", str(CHECKOUT / "components" / "scripts" / self.script)],
+                [*DIE_WITH_PARENT, *self.command_prefix, "sh", str(CHECKOUT / "components" / "scripts" / self.script)],
                 env=self.environment,
                 stdout=log,
                 stderr=log,
@@ -197,7 +197,7 @@ class Pod:
         self.agent.kill()
         self.agent.wait()
 
-    def end(self) -> None:
+    def terminate(self) -> None:
         """Terminate the Pod as the kubelet does: SIGTERM to the server, then to the agent once the server exits."""
         assert self.container is not None
         assert self.agent is not None
@@ -230,7 +230,7 @@ class Pod:
             host=self.address, port=PORT, password=PASSWORD.decode(), decode_responses=True, socket_timeout=5
         )
 
-    def listens(self) -> bool:
+    def is_listening(self) -> bool:
         """Return whether the server's port accepts connections."""
         with socket.socket() as probe:
             return probe.connect_ex((self.address, PORT)) == 0
@@ -281,11 +281,11 @@ class Pods:
 
     def replace(self, member: Member) -> None:
         """Kill a Pod, and start a replacement with an empty disk and a new address."""
-        former = self.pods[member]
-        former.stop()
+        previous = self.pods[member]
+        previous.stop()
         for name in ("run", "run-kept", "data"):
-            shutil.rmtree(former.folder / name)
-        self.pods[member] = Pod(self.spec, member, self.line, former.folder, new_address(), self.settings)
+            shutil.rmtree(previous.folder / name)
+        self.pods[member] = Pod(self.spec, member, self.line, previous.folder, new_address(), self.settings)
         self.pods[member].start()
 
     def client(self, member: Member) -> valkey.Valkey:
@@ -302,7 +302,7 @@ class Pods:
         """Return the logs of all agents, with each line prefixed by its member."""
         return "\n".join(f"{member}: {line}" for member, pod in self.pods.items() for line in pod.log().splitlines())
 
-    def __enter__(self) -> Pods:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(
@@ -315,12 +315,12 @@ class Pods:
         shutil.rmtree(self.root, ignore_errors=True)
 
 
-def eventually(holds: Callable[[], object], pods: Pods, timeout_s: float = 60.0) -> None:
-    """Wait until `holds` returns true, ignoring socket and Valkey errors. Fails with the agents' logs on timeout."""
+def eventually(condition: Callable[[], object], pods: Pods, timeout_s: float = 60.0) -> None:
+    """Wait until `condition` returns true, ignoring socket and Valkey errors. Fails with the logs on timeout."""
     deadline = time.monotonic() + timeout_s
     while True:
         try:
-            if holds():
+            if condition():
                 return
         except (OSError, valkey.ValkeyError):
             pass

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from tests.agent import scenes
+from tests.agent import cluster
 from tests.agent.pods import Pods, eventually
 from tests.agent.writer import Writer
 from tests.core import core_on
@@ -14,26 +14,26 @@ from tests.dataplane import cluster_helpers as dataplane
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane.model import Member
 
-SPEC = scenes.SPEC
-SNAPSHOTS = {"save": "3600 1"}
-LOG = {"appendonly": "yes"}
+SPEC = cluster.SPEC
+RDB = {"save": "3600 1"}
+AOF = {"appendonly": "yes"}
 
 
-@pytest.mark.parametrize("settings", [{}, SNAPSHOTS], ids=["empty", "old snapshot"])
-def test_primary(version: str, settings: dict[str, str]) -> None:
+@pytest.mark.parametrize("settings", [{}, RDB], ids=["empty", "old RDB"])
+def test_killed_primary_fails_over_and_rejoins_as_replica(version: str, settings: dict[str, str]) -> None:
     """Kill one primary that has no data or an old RDB on disk. Its replica takes over, and it rejoins as a replica."""
     with Pods(SPEC, version, settings) as pods:
-        scenes.formed(pods)
-        keys = scenes.fill(pods, 0)
+        cluster.form(pods)
+        keys = cluster.fill(pods, 0)
         if settings:
             pods.ask(Member(0, 0), "SAVE")
         with Writer(pods, 0) as writer:
             time.sleep(1.0)
             pods.pods[Member(0, 0)].kill_server()
-            eventually(lambda: scenes.is_primary(pods, Member(0, 1)), pods)
-            eventually(lambda: not scenes.is_primary(pods, Member(0, 0)) and scenes.ready(pods), pods)
+            eventually(lambda: cluster.is_primary(pods, Member(0, 1)), pods)
+            eventually(lambda: not cluster.is_primary(pods, Member(0, 0)) and cluster.ready(pods), pods)
         print(f"gap {writer.gap_s * 1000:.0f} ms, {len(writer.acked)} writes")  # noqa: T201
-        assert scenes.held_by(pods, Member(0, 1), keys)
+        assert cluster.has_keys(pods, Member(0, 1), keys)
         assert len(writer.acked) > 10
         assert writer.lost(Member(0, 1)) == []
         assert writer.gap_s < TIMEOUT_S, pods.logs()
@@ -41,58 +41,58 @@ def test_primary(version: str, settings: dict[str, str]) -> None:
 
 @core_on("9.1")
 @pytest.mark.parametrize("shards", [(0, 1), (0, 1, 2)], ids=["two", "all"])
-def test_primaries(version: str, shards: tuple[int, ...]) -> None:
+def test_agents_promote_replicas_when_most_primaries_are_killed(version: str, shards: tuple[int, ...]) -> None:
     """Kill most or all primaries at once. No majority can vote, so the agents must promote the replicas."""
     with Pods(SPEC, version) as pods:
-        scenes.formed(pods)
-        keys = {shard: scenes.fill(pods, shard) for shard in range(3)}
+        cluster.form(pods)
+        keys = {shard: cluster.fill(pods, shard) for shard in range(3)}
         with Writer(pods, 0) as writer:
             time.sleep(0.5)
             for shard in shards:
                 pods.pods[Member(shard, 0)].kill_server()
             for shard in shards:
-                eventually(lambda shard=shard: scenes.is_primary(pods, Member(shard, 1)), pods)
-            eventually(lambda: scenes.ready(pods), pods)
+                eventually(lambda shard=shard: cluster.is_primary(pods, Member(shard, 1)), pods)
+            eventually(lambda: cluster.ready(pods), pods)
         print(f"gap {writer.gap_s * 1000:.0f} ms, {len(writer.acked)} writes")  # noqa: T201
         for shard in range(3):
-            assert scenes.held_by(pods, Member(shard, 1 if shard in shards else 0), keys[shard])
-            assert scenes.is_primary(pods, Member(shard, 1 if shard in shards else 0))
+            assert cluster.has_keys(pods, Member(shard, 1 if shard in shards else 0), keys[shard])
+            assert cluster.is_primary(pods, Member(shard, 1 if shard in shards else 0))
         assert writer.lost(Member(0, 1)) == []
         assert writer.gap_s < TIMEOUT_S, pods.logs()
 
 
-@pytest.mark.parametrize("raised", [False, True], ids=["as another's", "raised last"])
-def test_a_primary_that_comes_back_never_wins_its_slots_from_who_took_over(version: str, *, raised: bool) -> None:
+@pytest.mark.parametrize("bumped", [False, True], ids=["epoch collision", "highest epoch"])
+def test_restarted_primary_cannot_reclaim_slots_with_higher_epoch(version: str, *, bumped: bool) -> None:
     """Check that a restarted, empty primary cannot reclaim its slots through a higher config epoch.
 
     Two primaries can share an epoch after takeovers without a majority. The one with the smaller node ID then bumps
     its epoch above all others and would win. So would a primary that bumped its epoch just before it died.
     """
     with Pods(SPEC, version) as pods:
-        scenes.formed(pods)
+        cluster.form(pods)
         ids = {str(pods.ask(Member(shard, 0), "CLUSTER", "MYID")): shard for shard in range(3)}
         shard, other = ids[min(ids)], ids[max(ids)]
-        keys = scenes.fill(pods, shard)
-        table = pods.pods[Member(shard, 0)].folder / "data" / "nodes.conf"
-        lines = [line.split(" ") for line in table.read_text().splitlines()]
-        (mine,) = [line for line in lines if line[0] == min(ids)]
-        mine[6] = "9" if raised else next(line[6] for line in lines if line[0] == max(ids))
-        table.write_text("".join(" ".join(line) + "\n" for line in lines))
+        keys = cluster.fill(pods, shard)
+        nodes_conf = pods.pods[Member(shard, 0)].folder / "data" / "nodes.conf"
+        lines = [line.split(" ") for line in nodes_conf.read_text().splitlines()]
+        (own_line,) = [line for line in lines if line[0] == min(ids)]
+        own_line[6] = "9" if bumped else next(line[6] for line in lines if line[0] == max(ids))
+        nodes_conf.write_text("".join(" ".join(line) + "\n" for line in lines))
         pods.pods[Member(shard, 0)].kill_server()
-        eventually(lambda: scenes.is_primary(pods, Member(shard, 1)), pods)
-        eventually(lambda: not scenes.is_primary(pods, Member(shard, 0)) and scenes.ready(pods), pods)
-        assert scenes.held_by(pods, Member(shard, 1), keys)
-        assert scenes.is_primary(pods, Member(other, 0))
+        eventually(lambda: cluster.is_primary(pods, Member(shard, 1)), pods)
+        eventually(lambda: not cluster.is_primary(pods, Member(shard, 0)) and cluster.ready(pods), pods)
+        assert cluster.has_keys(pods, Member(shard, 1), keys)
+        assert cluster.is_primary(pods, Member(other, 0))
 
 
 @core_on("9.1")
-@pytest.mark.parametrize("settings", [SNAPSHOTS, LOG], ids=["snapshots", "log"])
-def test_all_servers(version: str, settings: dict[str, str]) -> None:
+@pytest.mark.parametrize("settings", [RDB, AOF], ids=["RDB", "AOF"])
+def test_data_on_disk_survives_kill_of_all_servers(version: str, settings: dict[str, str]) -> None:
     """Kill all servers at once. Each shard must resume from its most recent copy on disk."""
     with Pods(SPEC, version, settings) as pods:
-        scenes.formed(pods)
-        keys = {shard: scenes.fill(pods, shard) for shard in range(3)}
-        if settings is SNAPSHOTS:
+        cluster.form(pods)
+        keys = {shard: cluster.fill(pods, shard) for shard in range(3)}
+        if settings is RDB:
             for member in SPEC.members:
                 pods.ask(member, "SAVE")
         else:
@@ -102,40 +102,40 @@ def test_all_servers(version: str, settings: dict[str, str]) -> None:
         eventually(
             lambda: all("cluster_state:ok" in str(pods.ask(m, "CLUSTER", "INFO")) for m in SPEC.members), pods, 60
         )
-        eventually(lambda: scenes.ready(pods), pods, 60)
+        eventually(lambda: cluster.ready(pods), pods, 60)
         for shard in range(3):
-            (primary,) = [m for m in SPEC.shard_members(shard) if scenes.is_primary(pods, m)]
-            assert scenes.held_by(pods, primary, keys[shard])
+            (primary,) = [m for m in SPEC.shard_members(shard) if cluster.is_primary(pods, m)]
+            assert cluster.has_keys(pods, primary, keys[shard])
 
 
-def test_a_replica_that_fell_behind_leaves_it_to_the_log(version: str) -> None:
+def test_primary_aof_is_preferred_over_lagging_replica(version: str) -> None:
     """The replica is connected but lags by more than the socket buffers hold, so the primary's AOF has more data."""
-    with Pods(SPEC, version, LOG) as pods:
-        scenes.formed(pods)
+    with Pods(SPEC, version, AOF) as pods:
+        cluster.form(pods)
         keys = {dataplane.key_in(SPEC.layout[0], number): str(number) * 1_000_000 for number in range(40)}
         pods.pods[Member(0, 1)].freeze_server()
         with pods.client(Member(0, 0)) as client:
             for key, value in keys.items():
                 client.set(key, value)
         time.sleep(3.0)  # let the lag persist long enough to be observed
-        first = scenes.run_id(pods, Member(0, 0))
+        first = cluster.run_id(pods, Member(0, 0))
         pods.pods[Member(0, 0)].kill_server()
         pods.pods[Member(0, 1)].thaw_server()
-        eventually(lambda: scenes.run_id(pods, Member(0, 0)) != first and scenes.ready(pods), pods)
-        (primary,) = [m for m in SPEC.shard_members(0) if scenes.is_primary(pods, m)]
-        assert scenes.held_by(pods, primary, keys), pods.logs()
+        eventually(lambda: cluster.run_id(pods, Member(0, 0)) != first and cluster.ready(pods), pods)
+        (primary,) = [m for m in SPEC.shard_members(0) if cluster.is_primary(pods, m)]
+        assert cluster.has_keys(pods, primary, keys), pods.logs()
 
 
 @core_on("8.1")
-def test_replica(version: str) -> None:
+def test_killed_replica_restarts_without_failover(version: str) -> None:
     """A killed replica restarts immediately and causes no failover."""
     with Pods(SPEC, version) as pods:
-        scenes.formed(pods)
-        first = scenes.run_id(pods, Member(0, 1))
+        cluster.form(pods)
+        first = cluster.run_id(pods, Member(0, 1))
         with Writer(pods, 0) as writer:
             pods.pods[Member(0, 1)].kill_server()
             # The readiness probe may still reflect the killed process, so check the run ID too.
-            eventually(lambda: scenes.run_id(pods, Member(0, 1)) != first and scenes.ready(pods), pods)
-        assert scenes.is_primary(pods, Member(0, 0))
+            eventually(lambda: cluster.run_id(pods, Member(0, 1)) != first and cluster.ready(pods), pods)
+        assert cluster.is_primary(pods, Member(0, 0))
         assert "promoting self" not in pods.logs()
         assert writer.lost(Member(0, 1)) == []

@@ -6,11 +6,11 @@ import time
 
 import pytest
 
-from tests.agent import scenes
-from tests.agent.dataset_pods import FIRST, SECOND, THIRD, DatasetPods, pods_of
-from tests.agent.dataset_sentinels import watched
+from tests.agent import cluster
+from tests.agent.group_pods import FIRST, SECOND, THIRD, GroupPods, group_pods
+from tests.agent.group_sentinels import sentinel_group
 from tests.agent.pods import Pods, eventually
-from tests.agent.test_dataset_lease import BY_LEASE, form
+from tests.agent.test_lease_failover import LEASE_STATE, form
 from tests.dataplane.servers import NEWEST
 from valkeyctl.dataplane.model import Member
 
@@ -27,7 +27,7 @@ def unready_until_promoted(pods: Pods, member: Member) -> set[str]:
 
     def promoted() -> bool:
         results.append((time.monotonic(), *pods.pods[member].probe("/ready")))
-        return scenes.is_primary(pods, member)
+        return cluster.is_primary(pods, member)
 
     eventually(promoted, pods)
     assert len(results) > 10
@@ -35,28 +35,28 @@ def unready_until_promoted(pods: Pods, member: Member) -> set[str]:
     return {reason for at, _, reason in results if not any(abs(at - ready_at) < UNREADY_S for ready_at in ready_times)}
 
 
-def lose_all_but_the_third(pods: DatasetPods) -> None:
+def kill_all_but_third(pods: GroupPods) -> None:
     """Stop one replica, as a drain does, and then the primary before a new replica has synced."""
-    pods.take_away(SECOND)
-    pods.take_away(FIRST)
+    pods.kill_pod(SECOND)
+    pods.kill_pod(FIRST)
 
 
-def test_in_a_cluster() -> None:
-    with Pods(scenes.SPEC, NEWEST) as pods:
-        scenes.formed(pods)
+def test_last_copy_stays_ready_in_cluster() -> None:
+    with Pods(cluster.SPEC, NEWEST) as pods:
+        cluster.form(pods)
         pods.pods[Member(0, 0)].stop()
         assert unready_until_promoted(pods, Member(0, 1)) == set()
 
 
 @pytest.mark.core
-def test_where_a_lease_decides() -> None:
-    with pods_of(NEWEST, BY_LEASE) as pods:
+def test_last_copy_stays_ready_with_lease_failover() -> None:
+    with group_pods(NEWEST, LEASE_STATE) as pods:
         form(pods)
-        lose_all_but_the_third(pods)
+        kill_all_but_third(pods)
         assert unready_until_promoted(pods, THIRD) == set()
 
 
-def test_where_sentinels_decide() -> None:
-    with watched(NEWEST) as (pods, _):
-        lose_all_but_the_third(pods)
+def test_last_copy_stays_ready_with_sentinel_failover() -> None:
+    with sentinel_group(NEWEST) as (pods, _):
+        kill_all_but_third(pods)
         assert unready_until_promoted(pods, THIRD) == set()

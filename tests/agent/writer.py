@@ -38,14 +38,14 @@ class Writer(Background):
         # Start above the key numbers that the tests use.
         number, last_at = 10_000, time.monotonic()
         clients = {member: self._pods.client(member) for member in self._members}
-        first = self._members[0]
+        preferred = self._members[0]
         while not self._ending.is_set():
             number += 1
             key = cluster_helpers.key_in(self._slots, number)
-            for member in sorted(self._members, key=lambda member: member != first):
+            for member in sorted(self._members, key=lambda member: member != preferred):
                 if self._write(clients[member], key, str(number)):
                     self.gap_s, last_at = max(self.gap_s, time.monotonic() - last_at), time.monotonic()
-                    first = member
+                    preferred = member
                     break
             time.sleep(PAUSE_S)
         self.gap_s = max(self.gap_s, time.monotonic() - last_at)  # include a gap that is still open

@@ -1,4 +1,4 @@
-"""What `valkeyctl status` tells of a dataset: with a kubeconfig alone."""
+"""`valkeyctl status` for a replication group, given only a kubeconfig."""
 
 from __future__ import annotations
 
@@ -19,23 +19,23 @@ from valkeyctl.kube.client import connect
 
 @pytest.fixture
 def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[GroupEnv]:
-    with group_env(fake, monkeypatch, 2) as made:
-        yield made
+    with group_env(fake, monkeypatch, 2) as created:
+        yield created
 
 
 @pytest.fixture
 def sentinels(fake: FakeApi, stage: GroupEnv, tmp_path: Path) -> Iterator[Sentinels]:
-    with monitored_by_sentinels(fake, stage, tmp_path) as made:
-        yield made
+    with monitored_by_sentinels(fake, stage, tmp_path) as created:
+        yield created
 
 
-def seen(stage: GroupEnv) -> Overview:
+def collect_overview(stage: GroupEnv) -> Overview:
     api = connect(stage.fake.kubeconfig, None)
-    (found,) = find_instances(api, "valkey", "sessions")
-    return overview(api, found, "direct")
+    (instance,) = find_instances(api, "valkey", "sessions")
+    return overview(api, instance, "direct")
 
 
-def shown(stage: GroupEnv, tmp_path: Path) -> str:
+def status_output(stage: GroupEnv, tmp_path: Path) -> str:
     file = tmp_path / "kubeconfig"
     file.write_text(stage.fake.kubeconfig)
     return (
@@ -44,63 +44,65 @@ def shown(stage: GroupEnv, tmp_path: Path) -> str:
 
 
 @pytest.mark.core
-def test_a_dataset_is_asked_and_shown(stage: GroupEnv, tmp_path: Path) -> None:
+def test_status_shows_healthy_replication_group(stage: GroupEnv, tmp_path: Path) -> None:
     stage.create()
-    told = seen(stage)
-    assert (told.phase, told.architecture, told.problem, told.failure) == ("Ready", "replica", "", "")
-    assert [(one.pod, one.role) for one in told.members] == [
+    result = collect_overview(stage)
+    assert (result.phase, result.architecture, result.problem, result.failure) == ("Ready", "replica", "", "")
+    assert [(item.pod, item.role) for item in result.members] == [
         ("sessions-s0-0", "primary"),
         ("sessions-s0-1", "replica"),
         ("sessions-s0-2", "replica"),
     ]
-    assert told.members[1].lag is not None
-    assert told.sentinels == ()
-    assert told.todo == ()
-    printed = shown(stage, tmp_path)
+    assert result.members[1].lag is not None
+    assert result.sentinels == ()
+    assert result.todo == ()
+    printed = status_output(stage, tmp_path)
     assert "valkey/sessions  Ready  replica" in printed
     assert "slots" not in printed
     assert PASSWORD not in printed
 
 
-def test_what_is_wrong_is_told_with_what_to_do(stage: GroupEnv) -> None:
+def test_status_shows_problems_and_planned_steps(stage: GroupEnv) -> None:
     stage.create()
     stage.dataset.ask(THIRD, "REPLICAOF", "NO", "ONE")
     stage.dataset.kill(SECOND)
     stage.fake.objects[f"{SLICES}/sessions-rw"]["endpoints"] = []
-    told = seen(stage)
-    assert told.phase == "Degraded"
-    by_pod = {one.pod: one for one in told.members}
+    result = collect_overview(stage)
+    assert result.phase == "Degraded"
+    by_pod = {item.pod: item for item in result.members}
     assert "a second primary besides s0-0" in by_pod["sessions-s0-2"].problem
     assert by_pod["sessions-s0-1"].role == "unreachable"
-    assert any("s0-2: demote extra primary" in line.text for line in told.todo)
-    assert next(one.reason for one in told.conditions if one.type == "EndpointsSynced") == "EndpointsOutdated"
+    assert any("s0-2: demote extra primary" in line.text for line in result.todo)
+    assert next(item.reason for item in result.conditions if item.type == "EndpointsSynced") == "EndpointsOutdated"
 
 
 @pytest.mark.core
-def test_sentinels_are_shown_with_whom_they_watch(stage: GroupEnv, sentinels: Sentinels, tmp_path: Path) -> None:
+def test_status_shows_primary_that_each_sentinel_monitors(
+    stage: GroupEnv, sentinels: Sentinels, tmp_path: Path
+) -> None:
     stage.create()
     sentinels.servers[2].kill()
-    told = seen(stage)
-    assert told.architecture == "failover"
-    assert told.phase == "Degraded"
-    assert [(one.pod, one.watches) for one in told.sentinels] == [
+    result = collect_overview(stage)
+    assert result.architecture == "failover"
+    assert result.phase == "Degraded"
+    assert [(item.pod, item.watches) for item in result.sentinels] == [
         ("sessions-sentinel-0", str(FIRST)),
         ("sessions-sentinel-1", str(FIRST)),
         ("sessions-sentinel-2", ""),
     ]
-    assert told.sentinels[2].problem
-    printed = shown(stage, tmp_path)
+    assert result.sentinels[2].problem
+    printed = status_output(stage, tmp_path)
     assert "sessions-sentinel-0" in printed
     assert "SentinelsPresent is False" in printed
 
 
-def condition(told: Overview, kind: str) -> tuple[str, str]:
-    """Its reason and its message."""
-    return next((one.reason, one.message) for one in told.conditions if one.type == kind)
+def condition(result: Overview, kind: str) -> tuple[str, str]:
+    """Return the reason and message of the condition of this type."""
+    return next((item.reason, item.message) for item in result.conditions if item.type == kind)
 
 
 def break_pods(fake: FakeApi) -> None:
-    """The node of the first Sentinel is lost, the second one's image doesn't exist, the third fits nowhere."""
+    """Break the three Sentinel Pods: a NotReady node, a missing image, and an unschedulable Pod."""
     pods: list[Object] = [fake.objects[f"{PODS}/sessions-sentinel-{ordinal}"] for ordinal in range(3)]
     pods[0]["spec"]["nodeName"] = "node7"
     lost = {"type": "Ready", "status": "Unknown", "message": "Kubelet stopped posting node status."}
@@ -113,54 +115,50 @@ def break_pods(fake: FakeApi) -> None:
     pods[2]["status"] = {"phase": "Pending", "conditions": [unschedulable]}
 
 
-def test_the_pods_of_sentinels_are_told_of_as_those_of_servers(
-    stage: GroupEnv, sentinels: Sentinels, tmp_path: Path
-) -> None:
+def test_status_diagnoses_sentinel_pods_like_server_pods(stage: GroupEnv, sentinels: Sentinels, tmp_path: Path) -> None:
     stage.create()
     break_pods(stage.fake)
-    told = seen(stage)
-    assert [(one.pod, one.node, one.zone, one.problem) for one in told.sentinels] == [
+    result = collect_overview(stage)
+    assert [(item.pod, item.node, item.zone, item.problem) for item in result.sentinels] == [
         ("sessions-sentinel-0", "node7", "north", "NodeNotReady"),
         ("sessions-sentinel-1", "node1", "", "ErrImagePull"),
         ("sessions-sentinel-2", "", "", "PodUnschedulable"),
     ]
-    assert condition(told, "PodsScheduled") == (
+    assert condition(result, "PodsScheduled") == (
         "PodUnschedulable",
         "sessions-sentinel-2: PodUnschedulable (Too many pods)",
     )
-    assert "sessions-sentinel-0: NodeNotReady (node node7 is NotReady" in condition(told, "PodsStarted")[1]
-    assert "sessions-sentinel-1: ErrImagePull (not found)" in condition(told, "PodsStarted")[1]
-    assert [line.partition(" (")[0].partition(";")[0] for line in told.advice] == [
+    assert "sessions-sentinel-0: NodeNotReady (node node7 is NotReady" in condition(result, "PodsStarted")[1]
+    assert "sessions-sentinel-1: ErrImagePull (not found)" in condition(result, "PodsStarted")[1]
+    assert [line.partition(" (")[0].partition(";")[0] for line in result.advice] == [
         "restore node node7",
         "check the Sentinels' `image`: valkey/valkey:9.9.9",
         "add node capacity, or lower `resources`",
     ]
-    (line,) = (line for line in shown(stage, tmp_path).splitlines() if line.startswith("sessions-sentinel-0 "))
-    assert line.split()[-4:] == ["node7", "north", told.sentinels[0].version, "NodeNotReady"]
+    (line,) = (line for line in status_output(stage, tmp_path).splitlines() if line.startswith("sessions-sentinel-0 "))
+    assert line.split()[-4:] == ["node7", "north", result.sentinels[0].version, "NodeNotReady"]
 
 
-def test_sentinels_of_a_former_template_are_told_where_this_instance_replaces_them(
-    stage: GroupEnv, sentinels: Sentinels
-) -> None:
+def test_outdated_sentinel_pods_are_reported_only_for_own_sentinels(stage: GroupEnv, sentinels: Sentinels) -> None:
     stage.create()
     stage.fake.objects[f"{SETS}/sessions-sentinel"]["status"]["updateRevision"] = "r2"
-    told = seen(stage)
+    result = collect_overview(stage)
     names = ", ".join(f"sessions-sentinel-{ordinal}" for ordinal in range(3))
-    assert condition(told, "PodsOutdated") == ("RevisionBehind", f"still on the previous template: {names}")
-    assert {one.problem for one in told.sentinels} == {"old Pod template"}
-    assert [line.text for line in told.todo] == [f"replace outdated Pods: {names}"]
+    assert condition(result, "PodsOutdated") == ("RevisionBehind", f"still on the previous template: {names}")
+    assert {item.problem for item in result.sentinels} == {"old Pod template"}
+    assert [line.text for line in result.todo] == [f"replace outdated Pods: {names}"]
     stage.update(sentinel={**sentinel(), "own": False})
-    assert condition(seen(stage), "PodsOutdated") == ("AllCurrent", "")
+    assert condition(collect_overview(stage), "PodsOutdated") == ("AllCurrent", "")
 
 
-def test_a_sentinel_that_has_no_pod_is_told_with_the_reason(stage: GroupEnv, sentinels: Sentinels) -> None:
+def test_missing_sentinel_pod_is_reported_with_reason(stage: GroupEnv, sentinels: Sentinels) -> None:
     stage.create()
     sentinels.declare(2)
-    told = seen(stage)
-    why = "StatefulSet sessions-sentinel is scaled to 2 Pods instead of 3"
-    assert condition(told, "PodsScheduled") == ("ScaledDown", f"sessions-sentinel-2: ScaledDown ({why})")
-    assert told.sentinels[2].problem == "ScaledDown"
+    result = collect_overview(stage)
+    cause = "StatefulSet sessions-sentinel is scaled to 2 Pods instead of 3"
+    assert condition(result, "PodsScheduled") == ("ScaledDown", f"sessions-sentinel-2: ScaledDown ({cause})")
+    assert result.sentinels[2].problem == "ScaledDown"
     stage.fake.remove(f"{SETS}/sessions-sentinel")
-    told = seen(stage)
-    assert {one.problem for one in told.sentinels} == {"NoStatefulSet"}
-    assert told.advice == ("run `pulumi up --refresh` to restore the StatefulSet",)
+    result = collect_overview(stage)
+    assert {item.problem for item in result.sentinels} == {"NoStatefulSet"}
+    assert result.advice == ("run `pulumi up --refresh` to restore the StatefulSet",)

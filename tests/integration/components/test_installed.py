@@ -1,4 +1,4 @@
-"""The components as another program has them: installed by pip, under their own name, beside its own `components`."""
+"""The pip-installed `valkey_components` package, used by a program that has its own `components` package."""
 
 import os
 import shutil
@@ -45,7 +45,7 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     folder = tmp_path_factory.mktemp("program")
     source = folder / "source"
     source.mkdir()
-    # A copy, since building leaves files beside the sources.
+    # Build from a copy, because the build leaves files in the source tree.
     for name in ("components", "valkeyctl"):
         shutil.copytree(CHECKOUT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("pyproject.toml", "README.md"):
@@ -61,8 +61,8 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     shutil.rmtree(folder)
 
 
-def test_another_program_uses_the_component(program: Path) -> None:
-    done = subprocess.run(
+def test_installed_package_works_in_another_program(program: Path) -> None:
+    result = subprocess.run(
         [sys.executable, "program.py"],
         cwd=program,
         env={**os.environ, "PYTHONPATH": str(program / "site")},
@@ -71,15 +71,18 @@ def test_another_program_uses_the_component(program: Path) -> None:
         timeout=120,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
-    kind, files, modules = done.stdout.splitlines()
+    assert result.returncode == 0, result.stderr
+    kind, files, modules = result.stdout.splitlines()
     assert kind == "valkey:index:Cluster"
-    scripts, told = ["cli.sh", "handover.sh", "probe.sh", "start.sh"], ["defaults.json", "memory-limit", "newer.json"]
-    assert files == str(sorted([*scripts, *told, "live.conf", "valkey.conf"]))
+    scripts, metadata = (
+        ["cli.sh", "handover.sh", "probe.sh", "start.sh"],
+        ["defaults.json", "memory-limit", "newer.json"],
+    )
+    assert files == str(sorted([*scripts, *metadata, "live.conf", "valkey.conf"]))
     assert modules == "valkey_components.args.instance valkey_components.cluster"
 
 
-def test_what_is_installed(program: Path) -> None:
+def test_installed_package_contains_all_source_files(program: Path) -> None:
     site = program / "site"
     installed = {path.name for path in site.iterdir() if path.is_dir() and not path.name.endswith(".dist-info")}
     assert installed == {"valkey_components", "valkeyctl"}

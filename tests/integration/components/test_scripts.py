@@ -1,4 +1,4 @@
-"""The Pod's scripts and its agent with real servers of both version lines; with passwords of every kind."""
+"""The Pod's scripts and agent with real servers of each minor version, including unusual passwords."""
 
 import os
 import secrets
@@ -36,7 +36,7 @@ PASSWORDS = {
 
 
 class Pod:
-    """A folder in place of a Pod's file system, and the environment that the Pod template gives."""
+    """A simulated Pod: a directory for its volumes, and the environment variables of the Pod template."""
 
     def __init__(self, folder: Path, line: str, password: bytes) -> None:
         self.folder, self.line = folder, line
@@ -44,10 +44,10 @@ class Pod:
             (folder / name).mkdir()
         self.port = _free_port()
         files = config_data(ClusterArgs(version=line, replicas=0))
-        own = {'dir "/data"': f'dir "{folder / "data"}"', 'port "6379"': f'port "{self.port}"'}
-        for text, instead in own.items():
+        replacements = {'dir "/data"': f'dir "{folder / "data"}"', 'port "6379"': f'port "{self.port}"'}
+        for text, replacement in replacements.items():
             assert text in files["valkey.conf"]
-            files["valkey.conf"] = files["valkey.conf"].replace(text, instead)
+            files["valkey.conf"] = files["valkey.conf"].replace(text, replacement)
         for name, text in files.items():
             (folder / "config" / name).write_text(text)
         self.secret = folder / "password"
@@ -98,14 +98,14 @@ class Pod:
             with (self.folder / "agent.log").open("ab") as log:
                 command = [sys.executable, "-m", "valkeyctl.agent"]
                 self.agent = subprocess.Popen(command, cwd=CHECKOUT, env=self.environment, stdout=log, stderr=log)
-            _eventually(self._agent_answers)
+            _eventually(self._agent_is_listening)
 
     def stop(self) -> None:
         if self.process:
             self.process.kill()
             self.process.wait(10)
 
-    def end(self) -> None:
+    def kill_all(self) -> None:
         self.stop()
         if self.agent:
             self.agent.kill()
@@ -114,12 +114,12 @@ class Pod:
     def probe(self, path: str) -> tuple[int, str]:
         connection = HTTPConnection("127.0.0.1", self.agent_port, timeout=5)
         connection.request("GET", path)
-        answer = connection.getresponse()
-        text = answer.read().decode().strip()
+        response = connection.getresponse()
+        text = response.read().decode().strip()
         connection.close()
-        return answer.status, text
+        return response.status, text
 
-    def _agent_answers(self) -> bool:
+    def _agent_is_listening(self) -> bool:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", self.agent_port)) == 0
 
@@ -149,14 +149,14 @@ def version(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def pod(version: str, tmp_path: Path) -> Iterator[Pod]:
-    made = Pod(tmp_path, version, b"hunter2")
-    yield made
-    made.end()
+    created = Pod(tmp_path, version, b"hunter2")
+    yield created
+    created.kill_all()
 
 
 @core_on("9.1")
 @pytest.mark.parametrize("kind", PASSWORDS)
-def test_password(kind: str, version: str, tmp_path: Path) -> None:
+def test_any_password_works_and_is_not_leaked(kind: str, version: str, tmp_path: Path) -> None:
     password = PASSWORDS[kind].encode()
     pod = Pod(tmp_path, version, password)
     try:
@@ -165,7 +165,7 @@ def test_password(kind: str, version: str, tmp_path: Path) -> None:
         for wrong in (password + b"x", password[:-1], b""):
             with pytest.raises((valkey.AuthenticationError, valkey.ResponseError)):
                 pod.client(wrong).ping()
-        # Replicas sign in to their primary with the same bytes.
+        # Replicas authenticate to their primary with the same bytes.
         assert pod.client().config_get("primaryauth") == {"primaryauth": password.decode()}
         assert pod.sh("probe.sh", "live").returncode == 0
         assert pod.sh("cli.sh", "ping").stdout == "PONG\n"
@@ -177,13 +177,13 @@ def test_password(kind: str, version: str, tmp_path: Path) -> None:
         assert pod.agent is not None
         assert password not in Path(f"/proc/{pod.agent.pid}/environ").read_bytes()
     finally:
-        pod.end()
+        pod.kill_all()
     assert password not in (tmp_path / "log").read_bytes()
     assert password not in (tmp_path / "agent.log").read_bytes()
 
 
 @core_on("9.1")
-def test_files_with_the_password_are_for_the_server_alone(pod: Pod) -> None:
+def test_runtime_files_are_accessible_only_to_owner(pod: Pod) -> None:
     pod.start()
     paths = list((pod.folder / "run").rglob("*"))
     assert {"password", "users.acl", "valkey.conf"} <= {path.name for path in paths}
@@ -192,60 +192,60 @@ def test_files_with_the_password_are_for_the_server_alone(pod: Pod) -> None:
 
 
 @core_on("9.1")
-def test_announces_what_the_pod_is_called(pod: Pod) -> None:
+def test_server_announces_pod_address_and_names(pod: Pod) -> None:
     pod.start()
-    told = pod.client().config_get("cluster-announce-*")
-    assert told["cluster-announce-ip"] == "127.0.0.1"
-    assert told["cluster-announce-hostname"] == "sessions-s0-0.sessions-headless.data.svc"
-    assert told["cluster-announce-human-nodename"] == "sessions-s0-0"
+    config = pod.client().config_get("cluster-announce-*")
+    assert config["cluster-announce-ip"] == "127.0.0.1"
+    assert config["cluster-announce-hostname"] == "sessions-s0-0.sessions-headless.data.svc"
+    assert config["cluster-announce-human-nodename"] == "sessions-s0-0"
 
 
-def test_settings_are_in_effect(pod: Pod) -> None:
+def test_default_settings_are_in_effect(pod: Pod) -> None:
     pod.start()
     client = pod.client()
-    told = client.config_get("*")
-    assert told["cluster-enabled"] == "yes"
-    assert told["cluster-allow-replica-migration"] == "no"
-    assert told["repl-diskless-sync-delay"] == "0"
-    assert told["repl-diskless-load"] == "on-empty-db"
-    assert told["replica-ignore-disk-write-errors"] == "yes"
-    assert told.get("cluster-config-save-behavior") == ("best-effort" if pod.line == "9.1" else None)
-    assert told["rdb-del-sync-files"] == "yes"
-    assert told["repl-backlog-ttl"] == "0"
-    assert told["appendonly"] == "no"
-    assert told["save"] == ""
-    assert told["maxmemory"] == str(256 * 2**20 * 75 // 100)
-    assert told["shutdown-on-sigterm"] == ("failover" if pod.line == "9.1" else "default")
-    assert told.get("slot-migration-max-failover-repl-bytes") == (str(8 << 20) if pod.line == "9.1" else None)
-    assert told["bind"] == "* -::*"
+    config = client.config_get("*")
+    assert config["cluster-enabled"] == "yes"
+    assert config["cluster-allow-replica-migration"] == "no"
+    assert config["repl-diskless-sync-delay"] == "0"
+    assert config["repl-diskless-load"] == "on-empty-db"
+    assert config["replica-ignore-disk-write-errors"] == "yes"
+    assert config.get("cluster-config-save-behavior") == ("best-effort" if pod.line == "9.1" else None)
+    assert config["rdb-del-sync-files"] == "yes"
+    assert config["repl-backlog-ttl"] == "0"
+    assert config["appendonly"] == "no"
+    assert config["save"] == ""
+    assert config["maxmemory"] == str(256 * 2**20 * 75 // 100)
+    assert config["shutdown-on-sigterm"] == ("failover" if pod.line == "9.1" else "default")
+    assert config.get("slot-migration-max-failover-repl-bytes") == (str(8 << 20) if pod.line == "9.1" else None)
+    assert config["bind"] == "* -::*"
 
 
 @core_on("9.1")
-def test_a_restarted_container_finds_its_files(pod: Pod) -> None:
+def test_restarted_container_keeps_node_id(pod: Pod) -> None:
     pod.start()
     node = pod.client().execute_command("CLUSTER MYID")
     pod.stop()
     pod.start()
-    # A container that restarts keeps the Pod's volumes; the node is the same one.
+    # A restarted container keeps the Pod's volumes, and with them nodes.conf.
     assert pod.client().execute_command("CLUSTER MYID") == node
 
 
 @core_on("9.1")
-@pytest.mark.parametrize(("content", "why"), [(b"", "the password is empty"), (None, "a file is missing")])
-def test_without_a_password_no_server_starts(pod: Pod, content: bytes | None, why: str) -> None:
+@pytest.mark.parametrize(("content", "reason"), [(b"", "the password is empty"), (None, "a file is missing")])
+def test_server_does_not_start_without_password(pod: Pod, content: bytes | None, reason: str) -> None:
     pod.secret.chmod(0o640)
     if content is None:
         pod.secret.unlink()
     else:
         pod.secret.write_bytes(content)
     pod.start_agent()
-    done = pod.sh("start.sh")
-    assert done.returncode == 1
-    assert done.stderr == f"start.sh: {why}: {pod.secret}\n"
+    result = pod.sh("start.sh")
+    assert result.returncode == 1
+    assert result.stderr == f"start.sh: {reason}: {pod.secret}\n"
 
 
 @core_on("9.1")
-def test_live_before_it_is_ready(pod: Pod) -> None:
+def test_server_is_live_before_it_is_ready(pod: Pod) -> None:
     assert pod.sh("probe.sh", "live").returncode == 1
     pod.start_agent()
     assert pod.probe("/started") == (503, "the server is down")
@@ -258,40 +258,40 @@ def test_live_before_it_is_ready(pod: Pod) -> None:
     assert pod.probe("/alive") == (200, "all threads are running")
 
 
-def test_probes_keep_to_the_password_that_the_server_has(pod: Pod) -> None:
+def test_probes_use_server_password_after_secret_changes(pod: Pod) -> None:
     pod.start()
     pod.client().execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
-    # A Secret that somebody changes reaches the Pod's files, but no running server.
+    # A changed Secret updates the mounted file, but not the running server.
     pod.secret.chmod(0o640)
     pod.secret.write_bytes(b"another")
     _eventually(pod.ready)
 
 
-def test_a_server_that_refuses_the_password_is_live_and_not_ready(pod: Pod) -> None:
+def test_server_rejecting_password_is_live_but_not_ready(pod: Pod) -> None:
     pod.start()
     pod.client().config_set("requirepass", "another")
     assert pod.sh("probe.sh", "live").returncode == 0
     assert pod.agent is not None
-    pod.agent.kill()  # its connection is signed in already; that of another agent isn't
+    pod.agent.kill()  # its connection is already authenticated, but a new agent must send AUTH
     pod.agent.wait()
     pod.agent = None
     pod.start_agent()
     _eventually(lambda: pod.probe("/started")[0] == 200)
-    status, why = pod.probe("/ready")
+    status, reason = pod.probe("/ready")
     assert status == 503
-    assert "WRONGPASS" in why
+    assert "WRONGPASS" in reason
 
 
-def test_a_server_without_room_for_another_client_is_live(pod: Pod) -> None:
-    """Were it killed for that, its clients would go to the next one, and that would have no room either."""
+def test_server_at_maxclients_is_live(pod: Pod) -> None:
+    """Killing it would move its clients to the next server, which would then reach `maxclients` too."""
     pod.start()
     client = pod.client()
     client.config_set("maxclients", 1)
-    done = pod.sh("probe.sh", "live")
-    assert done.returncode == 0, done.stdout
+    result = pod.sh("probe.sh", "live")
+    assert result.returncode == 0, result.stdout
 
 
-def test_a_loading_server_is_live_and_not_ready(pod: Pod) -> None:
+def test_loading_server_is_live_but_not_ready(pod: Pod) -> None:
     pod.start()
     client = pod.client()
     client.execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
@@ -299,20 +299,20 @@ def test_a_loading_server_is_live_and_not_ready(pod: Pod) -> None:
     client.mset({f"{{a}}{n}": "x" * 100 for n in range(2000)})
     client.save()
     pod.stop()
-    # Loading is slowed down, and interrupted for clients often, so that it can be watched.
+    # Slow down loading and serve clients frequently, so that the probes can observe it.
     config = pod.folder / "run-kept" / "live.conf"
     slow = "key-load-delay 3000\nloading-process-events-interval-bytes 1024\n"
     config.write_text(f"{config.read_text()}{slow}")
     pod.start()
     assert pod.sh("probe.sh", "live").returncode == 0
     _eventually(lambda: pod.probe("/started") == (200, "the server is loading"))
-    status, why = pod.probe("/ready")
+    status, reason = pod.probe("/ready")
     assert status == 503
-    assert "loading" in why
+    assert "loading" in reason
 
 
 @core_on("9.1")
-def test_a_replica_is_ready_when_it_is_in_sync(version: str, tmp_path: Path) -> None:
+def test_replica_is_ready_once_synced_and_stays_ready_without_primary(version: str, tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "b").mkdir()
     primary, replica = Pod(tmp_path / "a", version, b"hunter2"), Pod(tmp_path / "b", version, b"hunter2")
@@ -324,28 +324,28 @@ def test_a_replica_is_ready_when_it_is_in_sync(version: str, tmp_path: Path) -> 
         replica.client().execute_command("CLUSTER MEET", "127.0.0.1", primary.port)
         _eventually(lambda: node in str(replica.client().execute_command("CLUSTER NODES")))
         replica.client().config_set("masterauth", "another")
-        _eventually(lambda: _done(lambda: replica.client().execute_command("CLUSTER REPLICATE", node)))
+        _eventually(lambda: _succeeds(lambda: replica.client().execute_command("CLUSTER REPLICATE", node)))
         _eventually(lambda: replica.probe("/ready") == (503, "is a replica whose link to its primary is down"))
         assert replica.sh("probe.sh", "live").returncode == 0
         replica.client().config_set("masterauth", "hunter2")
         _eventually(replica.ready)
-        primary.end()
+        primary.kill_all()
         _eventually(lambda: replica.client().info("replication")["master_link_status"] == "down")
-        time.sleep(1.5)  # until its agent has looked again
+        time.sleep(1.5)  # wait for the agent's next poll
         assert replica.ready(), "it may be the last copy"
     finally:
-        primary.end()
-        replica.end()
+        primary.kill_all()
+        replica.kill_all()
 
 
-@pytest.mark.parametrize("question", [[], ["ready"]])
-def test_probe_says_how_it_is_used(pod: Pod, question: list[str]) -> None:
+@pytest.mark.parametrize("arguments", [[], ["ready"]])
+def test_probe_prints_usage_for_invalid_arguments(pod: Pod, arguments: list[str]) -> None:
     pod.start()
-    done = pod.sh("probe.sh", *question)
-    assert (done.returncode, done.stdout) == (1, "usage: probe.sh live\n")
+    result = pod.sh("probe.sh", *arguments)
+    assert (result.returncode, result.stdout) == (1, "usage: probe.sh live\n")
 
 
-def test_cli_takes_commands_from_its_input(pod: Pod) -> None:
+def test_cli_reads_commands_from_stdin(pod: Pod) -> None:
     pod.start()
     assert "cluster_state:fail" in pod.sh("cli.sh", stdin="cluster info\n").stdout
 
@@ -355,26 +355,26 @@ def test_cli_takes_commands_from_its_input(pod: Pod) -> None:
     ("change", "differs"),
     [({"config": {"tcp-backlog": "100"}}, True), ({"config": {"hz": "20"}}, False), ({"timeoutSeconds": 60}, False)],
 )
-def test_hash_changes_when_a_start_would_be_another(change: dict[str, object], differs: bool) -> None:  # noqa: FBT001
+def test_start_hash_changes_only_for_settings_that_need_restart(change: dict[str, object], differs: bool) -> None:  # noqa: FBT001
     plain, other = (start_hash(config_data(ClusterArgs.model_validate(args))) for args in ({}, change))
     assert (plain != other) == differs
 
 
 @pytest.mark.core
-def test_hash_leaves_out_what_is_read_on_each_run() -> None:
+def test_start_hash_ignores_scripts_read_on_each_invocation() -> None:
     data = config_data(ClusterArgs())
     assert start_hash(data) == start_hash(data | {"probe.sh": "exit 0", "cli.sh": ""})
     assert start_hash(data) != start_hash(data | {"start.sh": "exit 0"})
 
 
-def _eventually(holds: Callable[[], bool], timeout_s: float = 15) -> None:
+def _eventually(condition: Callable[[], bool], timeout_s: float = 15) -> None:
     deadline = time.monotonic() + timeout_s
-    while not holds():
-        assert time.monotonic() < deadline, "never came true"
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
         time.sleep(0.1)
 
 
-def _done(command: Callable[[], object]) -> bool:
+def _succeeds(command: Callable[[], object]) -> bool:
     try:
         command()
     except valkey.ResponseError:
@@ -383,9 +383,9 @@ def _done(command: Callable[[], object]) -> bool:
 
 
 def _free_port() -> int:
-    """A port whose bus port (10,000 above) is free too.
+    """Return a free port whose cluster bus port (10,000 higher) is also free.
 
-    Both are below those of outgoing connections: others open such ones at any time until the server listens.
+    Both are below the ephemeral range, so no outgoing connection can take them before the server listens.
     """
     for _ in range(100):
         port = 11_000 + secrets.randbelow(11_000)

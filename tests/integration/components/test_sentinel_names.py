@@ -1,4 +1,4 @@
-"""The script that keeps the Sentinels' /etc/hosts, and that they fail over with it while DNS is away."""
+"""sentinel_names.sh, which maintains the Sentinels' /etc/hosts so that they can fail over during a DNS outage."""
 
 import os
 import shutil
@@ -17,28 +17,28 @@ from tests.integration.components.test_sentinel_script import (
     DEADLINE_S,
     HOST,
     NAME,
-    OPERATORS,
+    OPERATOR_PASSWORD,
     PORT,
     VERSIONS,
     SentinelPod,
     data_server,
-    quorum,
+    has_quorum,
     role,
-    until,
+    wait_until,
 )
 from valkeyctl.dataplane.sentinel.model import SENTINEL
 
 SCRIPT = Path("components/scripts/sentinel_names.sh").resolve()
 OWN, OTHER = "sessions-sentinel-0.sessions-sentinel.data.svc", "sessions-sentinel-1.sessions-sentinel.data.svc"
-#: A getent that finds what stands in a file, and notes what it was asked.
+#: A fake getent that resolves names from a file and records each query.
 GETENT = """#!/bin/sh
 echo "$2" >>"$DNS/asked"
 grep "^[^ ]* *$2" "$DNS/hosts"
 """
 
 
-class Names:
-    """The script in a folder in place of a Pod, with a DNS of its own."""
+class HostsScript:
+    """A runner for the script, with a directory as the Pod file system and a fake DNS."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -49,17 +49,17 @@ class Names:
         (folder / "resolv.conf").write_text(
             "nameserver 10.0.0.1\nsearch data.svc.here svc.here here\noptions ndots:5\n"
         )
-        self.dns({})
+        self.set_dns_records({})
         self.process: subprocess.Popen[bytes] | None = None
 
-    def dns(self, known: dict[str, str]) -> None:
-        """From now on it knows these: name → address."""
+    def set_dns_records(self, known: dict[str, str]) -> None:
+        """Replace the DNS records with this map from name to address."""
         new = self.folder / "new"
         new.write_text("".join(f"{address}   {name}.here. {name}\n" for name, address in known.items()))
         new.replace(self.folder / "hosts")
 
-    def monitor(self, *hosts: str) -> None:
-        """The Sentinel monitors the first, and has met the others."""
+    def write_sentinel_conf(self, *hosts: str) -> None:
+        """Write a sentinel.conf with the first host as the primary and the others as known replicas."""
         first, *others = hosts
         lines = [
             f"sentinel monitor {NAME} {first} 6379 2",
@@ -67,7 +67,7 @@ class Names:
         ]
         (self.folder / "data" / "sentinel.conf").write_text("\n".join(lines) + "\n")
 
-    def start(self, *words: str) -> subprocess.Popen[bytes]:
+    def start(self, *arguments: str) -> subprocess.Popen[bytes]:
         environment = {
             "PATH": f"{self.folder / 'bin'}:{os.environ['PATH']}",
             "DNS": str(self.folder),
@@ -77,74 +77,74 @@ class Names:
             "VALKEY_NAMES_EVERY_S": "0.05",
             "VALKEY_RESOLV_CONF": str(self.folder / "resolv.conf"),
         }
-        self.process = subprocess.Popen(["sh", str(SCRIPT), *words], env=environment)
+        self.process = subprocess.Popen(["sh", str(SCRIPT), *arguments], env=environment)
         return self.process
 
-    def written(self) -> dict[str, str]:
-        """What stands there beside what every Pod's file has."""
+    def entries(self) -> dict[str, str]:
+        """Return the entries that the script added to the hosts file, as a map from name to address."""
         lines = (self.folder / "names" / "hosts").read_text().removeprefix(Path("/etc/hosts").read_text()).splitlines()
         return {name: address for address, name in (line.split() for line in lines if line.strip())}
 
-    def comes_to(self, known: dict[str, str]) -> None:
-        until(lambda: self.written() == known, self.written)
+    def await_entries(self, known: dict[str, str]) -> None:
+        wait_until(lambda: self.entries() == known, self.entries)
 
 
 @pytest.fixture
-def names(tmp_path: Path) -> Iterator[Names]:
-    made = Names(tmp_path)
-    yield made
-    if made.process is not None:
-        made.process.kill()
-        made.process.wait(timeout=DEADLINE_S)
+def script(tmp_path: Path) -> Iterator[HostsScript]:
+    created = HostsScript(tmp_path)
+    yield created
+    if created.process is not None:
+        created.process.kill()
+        created.process.wait(timeout=DEADLINE_S)
 
 
 FIRST, SECOND = HOST.format(0), HOST.format(1)
 
 
-def test_the_file_is_there_before_the_sentinel_starts(names: Names) -> None:
-    assert names.start("init").wait(timeout=DEADLINE_S) == 0
-    assert (names.folder / "names" / "hosts").read_text() == Path("/etc/hosts").read_text()
+def test_init_creates_hosts_file(script: HostsScript) -> None:
+    assert script.start("init").wait(timeout=DEADLINE_S) == 0
+    assert (script.folder / "names" / "hosts").read_text() == Path("/etc/hosts").read_text()
 
 
 @pytest.mark.core
-def test_names_are_found_and_stay_while_dns_is_away(names: Names) -> None:
-    names.start("init").wait(timeout=DEADLINE_S)
-    before = (names.folder / "names" / "hosts").stat().st_ino
+def test_resolved_names_are_kept_during_dns_outage(script: HostsScript) -> None:
+    script.start("init").wait(timeout=DEADLINE_S)
+    before = (script.folder / "names" / "hosts").stat().st_ino
     known = {OWN: "10.0.0.2", FIRST: "10.0.0.3", SECOND: "fd00::4"}
-    names.dns(known)
-    names.start()
-    names.comes_to({OWN: "10.0.0.2"})
-    names.monitor(FIRST, SECOND, "10.0.0.9", "elsewhere.example.com")
-    names.comes_to(known)
-    # Each is asked for once, by its whole name, and nobody else is.
-    assert set((names.folder / "asked").read_text().split()) == {f"{name}.here." for name in known}
-    names.dns({})
-    (names.folder / "asked").write_text("")
-    until(lambda: (names.folder / "asked").read_text().count(FIRST) > 2)
-    assert names.written() == known
-    names.dns(known | {FIRST: "10.0.0.7"})
-    names.comes_to(known | {FIRST: "10.0.0.7"})
-    # The Sentinel's container has this very file, not one of that name.
-    assert (names.folder / "names" / "hosts").stat().st_ino == before
+    script.set_dns_records(known)
+    script.start()
+    script.await_entries({OWN: "10.0.0.2"})
+    script.write_sentinel_conf(FIRST, SECOND, "10.0.0.9", "elsewhere.example.com")
+    script.await_entries(known)
+    # Only these hosts are queried, each by its fully qualified name.
+    assert set((script.folder / "asked").read_text().split()) == {f"{name}.here." for name in known}
+    script.set_dns_records({})
+    (script.folder / "asked").write_text("")
+    wait_until(lambda: (script.folder / "asked").read_text().count(FIRST) > 2)
+    assert script.entries() == known
+    script.set_dns_records(known | {FIRST: "10.0.0.7"})
+    script.await_entries(known | {FIRST: "10.0.0.7"})
+    # The Sentinel container bind-mounts this inode, so the file must be updated in place.
+    assert (script.folder / "names" / "hosts").stat().st_ino == before
 
 
-def test_an_address_that_two_have_is_nobodys(names: Names) -> None:
-    names.monitor(FIRST, OTHER)
-    names.dns({OWN: "10.0.0.2", FIRST: "10.0.0.3", OTHER: "10.0.0.2"})
-    names.start("init").wait(timeout=DEADLINE_S)
-    names.start()
-    names.comes_to({FIRST: "10.0.0.3"})
+def test_address_shared_by_two_names_is_omitted(script: HostsScript) -> None:
+    script.write_sentinel_conf(FIRST, OTHER)
+    script.set_dns_records({OWN: "10.0.0.2", FIRST: "10.0.0.3", OTHER: "10.0.0.2"})
+    script.start("init").wait(timeout=DEADLINE_S)
+    script.start()
+    script.await_entries({FIRST: "10.0.0.3"})
 
 
-def test_it_ends_when_asked_to(names: Names) -> None:
-    process = names.start()
-    until((names.folder / "asked").exists)
+def test_script_exits_on_sigterm(script: HostsScript) -> None:
+    process = script.start()
+    wait_until((script.folder / "asked").exists)
     process.send_signal(signal.SIGTERM)
     assert process.wait(timeout=DEADLINE_S) == 0
 
 
 class Resolver:
-    """A DNS server that can fall silent, as one behind a Service whose node is lost."""
+    """A DNS server that can stop responding, as when the node of the cluster DNS Pod is lost."""
 
     def __init__(self, address: str, known: dict[str, str]) -> None:
         self.silent = False
@@ -154,8 +154,8 @@ class Resolver:
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
-    def end(self) -> None:
-        """Leave the address to others."""
+    def close(self) -> None:
+        """Stop the server and release its address."""
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
             other.sendto(b"", self._socket.getsockname())
         self._thread.join(DEADLINE_S)
@@ -163,22 +163,22 @@ class Resolver:
     def _run(self) -> None:
         with self._socket:
             while True:
-                asked, sender = self._socket.recvfrom(512)
-                if not asked:
+                query, sender = self._socket.recvfrom(512)
+                if not query:
                     return
                 if not self.silent:
-                    self._socket.sendto(self._answer(asked), sender)
+                    self._socket.sendto(self._answer(query), sender)
 
-    def _answer(self, asked: bytes) -> bytes:
+    def _answer(self, query: bytes) -> bytes:
         labels, at = list[str](), 12
-        while length := asked[at]:
-            labels.append(asked[at + 1 : at + 1 + length].decode())
+        while length := query[at]:
+            labels.append(query[at + 1 : at + 1 + length].decode())
             at += 1 + length
         address = self._known.get(".".join(labels).removesuffix(".cluster.local"))
         found = address is not None and labels[-1] == "local"
-        has_it = found and asked[at + 1 : at + 3] == b"\0\1"
-        answer = asked[:2] + struct.pack(">5H", 0x8580 if found else 0x8583, 1, has_it, 0, 0) + asked[12 : at + 5]
-        if has_it and address is not None:
+        has_record = found and query[at + 1 : at + 3] == b"\0\1"
+        answer = query[:2] + struct.pack(">5H", 0x8580 if found else 0x8583, 1, has_record, 0, 0) + query[12 : at + 5]
+        if has_record and address is not None:
             answer += b"\xc0\x0c" + struct.pack(">HHIH", 1, 1, 5, 4) + socket.inet_aton(address)
         return answer
 
@@ -187,64 +187,66 @@ _MOUNTS = 'mount --bind "$0" /etc/resolv.conf && mount --bind "$1" /etc/hosts &&
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_they_fail_over_while_dns_is_away(tmp_path: Path, version: str) -> None:
-    """Without the names they stand still again and again, and never do: they wait for DNS in whatever they do."""
+def test_sentinels_fail_over_during_dns_outage(tmp_path: Path, version: str) -> None:
+    """Without the hosts file, blocking DNS lookups stall the Sentinels so often that they never fail over."""
     addresses = [f"127.{os.getpid() % 250 + 1}.{number}.8" for number in range(1, 7)]
     pods = [SentinelPod(tmp_path / f"pod-{n}", version, n, addresses[2 + n]) for n in range(3)]
     dns = Resolver(addresses[5], dict(zip([FIRST, SECOND, *(pod.host for pod in pods)], addresses, strict=False)))
-    resolving = tmp_path / "resolv.conf"
-    resolving.write_text(f"nameserver {addresses[5]}\nsearch data.svc.cluster.local svc.cluster.local cluster.local\n")
-    with resolving.open("a") as more:
+    resolv_conf = tmp_path / "resolv.conf"
+    resolv_conf.write_text(
+        f"nameserver {addresses[5]}\nsearch data.svc.cluster.local svc.cluster.local cluster.local\n"
+    )
+    with resolv_conf.open("a") as more:
         more.write("options ndots:5\n")
     servers = [
         data_server(tmp_path / f"server-{n}", version, addresses[n], addresses[0] if n else "", HOST.format(n))
         for n in range(2)
     ]
-    beside: list[subprocess.Popen[bytes]] = []
+    sidecars: list[subprocess.Popen[bytes]] = []
     logs: Callable[[], object] = lambda: [(pod.folder / "log").read_text() for pod in pods]  # noqa: E731
     try:
-        until(lambda: role(addresses[1]) == "slave", (tmp_path / "server-1" / "log").read_text)
+        wait_until(lambda: role(addresses[1]) == "slave", (tmp_path / "server-1" / "log").read_text)
         for pod in pods:
-            own = pod.folder / "names"
-            own.mkdir()
-            shutil.copy("/etc/hosts", own / "hosts")
-            beside.append(_beside(pod, resolving))
-            pod.wrapping = ("unshare", "--mount", "sh", "-c", _MOUNTS, str(resolving), str(own / "hosts"))
+            hosts_dir = pod.folder / "names"
+            hosts_dir.mkdir()
+            shutil.copy("/etc/hosts", hosts_dir / "hosts")
+            sidecars.append(_start_sidecar(pod, resolv_conf))
+            pod.command_prefix = ("unshare", "--mount", "sh", "-c", _MOUNTS, str(resolv_conf), str(hosts_dir / "hosts"))
             pod.start()
             pod.ask("SENTINEL", "MONITOR", NAME, FIRST, PORT, 2)
             for setting in ("down-after-milliseconds", "failover-timeout"):
                 pod.ask("SENTINEL", "SET", NAME, setting, 1500)
-            pod.ask("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", OPERATORS)
-        until(lambda: all(quorum(pod) for pod in pods), logs)
-        until(lambda: all(_has_all(pod, [FIRST, SECOND, *(one.host for one in pods)]) for pod in pods), logs)
+            pod.ask("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", OPERATOR_PASSWORD)
+        wait_until(lambda: all(has_quorum(pod) for pod in pods), logs)
+        wait_until(lambda: all(_has_all(pod, [FIRST, SECOND, *(peer.host for peer in pods)]) for pod in pods), logs)
         dns.silent = True
         servers[0].kill()
         killed = time.monotonic()
-        until(lambda: role(addresses[1]) == "master", logs)
+        wait_until(lambda: role(addresses[1]) == "master", logs)
         assert time.monotonic() - killed < DEADLINE_S
     finally:
-        dns.end()
-        _end([*beside, *servers])
+        dns.close()
+        _kill_all([*sidecars, *servers])
         for pod in pods:
             pod.stop()
 
 
-def _beside(pod: SentinelPod, resolving: Path) -> subprocess.Popen[bytes]:
+def _start_sidecar(pod: SentinelPod, resolv_conf: Path) -> subprocess.Popen[bytes]:
     more = {
         "VALKEY_NAMES": str(pod.folder / "names"),
         "VALKEY_NAMES_EVERY_S": "0.2",
         "RES_OPTIONS": "timeout:1 attempts:2",
     }
-    command = ["unshare", "--mount", "sh", "-c", _MOUNTS, str(resolving), "/etc/hosts", "sh", str(SCRIPT)]
+    command = ["unshare", "--mount", "sh", "-c", _MOUNTS, str(resolv_conf), "/etc/hosts", "sh", str(SCRIPT)]
     return subprocess.Popen(command, env=pod.environment("") | more)
 
 
 def _has_all(pod: SentinelPod, hosts: Sequence[str]) -> bool:
-    written = (pod.folder / "names" / "hosts").read_text()
-    return all(host in written for host in hosts)
+    entries = (pod.folder / "names" / "hosts").read_text()
+    return all(host in entries for host in hosts)
 
 
-def _end(processes: Sequence[subprocess.Popen[bytes]]) -> None:
+def _kill_all(processes: Sequence[subprocess.Popen[bytes]]) -> None:
     for process in processes:
         process.kill()
         process.wait(timeout=DEADLINE_S)

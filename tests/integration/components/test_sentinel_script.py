@@ -1,4 +1,4 @@
-"""The Sentinels' script, with real Sentinels of both lines: what is kept over a restart, and who may do what."""
+"""sentinel.sh with real Sentinels of each minor version: the state kept across restarts, and the ACL rules."""
 
 import hashlib
 import os
@@ -17,14 +17,14 @@ from tests.dataplane.servers import VERSIONS, binary
 from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
 
 CLI = binary("8.1").parent / "valkey-cli"
-ALL, CLIENTS, OPERATORS = "all", "asks", "op\"er\\ator $(id) 'x' %s"
+DEFAULT_PASSWORD, CLIENT_PASSWORD, OPERATOR_PASSWORD = "all", "asks", "op\"er\\ator $(id) 'x' %s"
 DEADLINE_S = 30.0
 NAME = "data.sessions"
 HOST = "sessions-s0-{}.sessions-headless.data.svc"
 
 
 class SentinelPod:
-    """A folder in place of a Pod's file system. `address`: where it listens, and what it calls itself."""
+    """A simulated Sentinel Pod in a directory. It listens on `address` and announces `host`."""
 
     def __init__(self, folder: Path, line: str, ordinal: int = 0, address: str = "127.0.0.1", host: str = "") -> None:
         self.folder, self.line, self.address = folder, line, address
@@ -34,21 +34,21 @@ class SentinelPod:
         for name in ("config", "secrets", "data"):
             (folder / name).mkdir(parents=True)
         files = config_data()
-        own = {
-            # Of the port itself and of what is announced.
+        replacements = {
+            # This changes both the listening port and the announced port.
             "port 26379": f"port {self.port}",
             "bind * -::*": f"bind {address}\nbind-source-addr {address}",
         }
-        for text, instead in own.items():
+        for text, replacement in replacements.items():
             assert text in files["sentinel.conf"]
-            files["sentinel.conf"] = files["sentinel.conf"].replace(f"{text}\n", f"{instead}\n")
+            files["sentinel.conf"] = files["sentinel.conf"].replace(f"{text}\n", f"{replacement}\n")
         for name, text in files.items():
             (folder / "config" / name).write_text(text)
-        (folder / "secrets" / "password").write_text(CLIENTS)
-        (folder / "secrets" / "operator").write_text(OPERATORS)
-        self.kept = folder / "data" / "sentinel.conf"
+        (folder / "secrets" / "password").write_text(CLIENT_PASSWORD)
+        (folder / "secrets" / "operator").write_text(OPERATOR_PASSWORD)
+        self.state_file = folder / "data" / "sentinel.conf"
         self.process: subprocess.Popen[bytes] | None = None
-        self.wrapping: tuple[str, ...] = ()
+        self.command_prefix: tuple[str, ...] = ()
 
     def environment(self, program: str) -> dict[str, str]:
         return {
@@ -64,10 +64,10 @@ class SentinelPod:
             "VALKEY_PORT": str(self.port),
         }
 
-    def written(self) -> list[str]:
-        """What the script hands to Sentinel, which isn't started."""
+    def render_config(self) -> list[str]:
+        """Run the script without starting Sentinel, and return the lines of the config file that it wrote."""
         self._run("true")
-        return self.kept.read_text().splitlines()
+        return self.state_file.read_text().splitlines()
 
     def _run(self, program: str) -> None:
         command = ["sh", str(self.folder / "config" / "sentinel.sh")]
@@ -76,12 +76,12 @@ class SentinelPod:
     def start(self) -> None:
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(
-                [*self.wrapping, "sh", str(self.folder / "config" / "sentinel.sh")],
+                [*self.command_prefix, "sh", str(self.folder / "config" / "sentinel.sh")],
                 env=self.environment(str(binary(self.line))),
                 stdout=log,
                 stderr=log,
             )
-        until(self.answers, (self.folder / "log").read_text)
+        wait_until(self.responds, (self.folder / "log").read_text)
 
     def stop(self) -> None:
         if self.process is not None:
@@ -101,44 +101,44 @@ class SentinelPod:
             lib_version=None,
         )
 
-    def ask(self, *command: str | int, user: str | None = OPERATOR, password: str = OPERATORS) -> object:
+    def ask(self, *command: str | int, user: str | None = OPERATOR, password: str = OPERATOR_PASSWORD) -> object:
         with self.client(user, password) as client:
             client.response_callbacks.clear()
             return client.execute_command(*command)
 
-    def answers(self) -> bool:
+    def responds(self) -> bool:
         try:
-            return self.ask("PING", user=None, password=CLIENTS) == "PONG"
+            return self.ask("PING", user=None, password=CLIENT_PASSWORD) == "PONG"
         except valkey.ValkeyError:
             return False
 
     def probe(self) -> int:
-        done = subprocess.run(
+        result = subprocess.run(
             ["sh", str(self.folder / "config" / "sentinel_probe.sh")],
             env=self.environment(""),
             check=False,
             capture_output=True,
             timeout=DEADLINE_S,
         )
-        return done.returncode
+        return result.returncode
 
 
 @pytest.fixture
 def pod(tmp_path: Path) -> Iterator[SentinelPod]:
-    made = SentinelPod(tmp_path / "pod", "9.1")
-    yield made
-    made.stop()
+    created = SentinelPod(tmp_path / "pod", "9.1")
+    yield created
+    created.stop()
 
 
-def until(what: Callable[[], bool], told: Callable[[], object] = lambda: "") -> None:
+def wait_until(condition: Callable[[], bool], message: Callable[[], object] = lambda: "") -> None:
     deadline = time.monotonic() + DEADLINE_S
-    while not what():
-        assert time.monotonic() < deadline, told()
+    while not condition():
+        assert time.monotonic() < deadline, message()
         time.sleep(0.05)
 
 
 OTHER, OTHER_ID = "sessions-sentinel-1.sessions-sentinel.data.svc", "b" * 40
-GOOD = [
+VALID_STATE = [
     f"sentinel monitor {NAME} {HOST.format(0)} 6379 2",
     f"sentinel down-after-milliseconds {NAME} 2000",
     f"sentinel config-epoch {NAME} 7",
@@ -150,40 +150,40 @@ GOOD = [
 
 
 @pytest.mark.core
-def test_what_is_known_to_be_good_is_kept_and_signs_in_anew(pod: SentinelPod) -> None:
-    pod.kept.write_text("\n".join(GOOD) + "\n")
-    written = pod.written()
-    assert [line for line in GOOD if line not in written] == []
-    assert f"sentinel auth-user {NAME} {SENTINEL}" in written
-    assert f"sentinel myid {sentinel_id(pod.pod, 'data')}" in written
-    assert f"sentinel announce-ip {pod.host}" in written
-    assert "sentinel resolve-hostnames yes" in written
-    assert "sentinel announce-hostnames yes" in written
-    # Once more: what a start wrote, a start takes.
-    assert pod.written() == written
+def test_valid_saved_state_is_kept_and_credentials_are_rewritten(pod: SentinelPod) -> None:
+    pod.state_file.write_text("\n".join(VALID_STATE) + "\n")
+    config = pod.render_config()
+    assert [line for line in VALID_STATE if line not in config] == []
+    assert f"sentinel auth-user {NAME} {SENTINEL}" in config
+    assert f"sentinel myid {sentinel_id(pod.pod, 'data')}" in config
+    assert f"sentinel announce-ip {pod.host}" in config
+    assert "sentinel resolve-hostnames yes" in config
+    assert "sentinel announce-hostnames yes" in config
+    # A second run must accept the output of the first unchanged.
+    assert pod.render_config() == config
 
 
 @pytest.mark.parametrize(
     "version",
     [
-        # Addresses that Pods had once.
+        # Stale Pod IP addresses.
         f"sentinel known-replica {NAME} 10.0.0.7 6379",
         f"sentinel known-replica {NAME} fd00::7 6379",
         f"sentinel known-sentinel {NAME} 10.0.0.8 26379 {OTHER_ID}",
-        # Somebody else's servers.
+        # Servers of other instances.
         f"sentinel known-replica {NAME} sessions-s0-1.elsewhere-headless.data.svc 6379",
         f"sentinel known-replica {NAME} sessions-s0-1.sessions-headless.data.svc.elsewhere.example 6379",
         f"sentinel monitor {NAME} sessions-s0-1.sessions-headless.elsewhere.svc 6379 2",
-        # Somebody else's Sentinels, and ourselves.
+        # Foreign Sentinels, and this Sentinel itself.
         f"sentinel known-sentinel {NAME} elsewhere-sentinel-0.elsewhere-sentinel.data.svc 26379 {'c' * 40}",
         f"sentinel known-sentinel {NAME} sessions-sentinel-0.sessions-sentinel.data.svc 26379 {'c' * 40}",
         f"sentinel known-sentinel {NAME} {OTHER} 26379 {sentinel_id('sessions-sentinel-0', 'data')}",
-        # What is monitored at an address, or under no name, and all that is said of it.
+        # Primaries monitored by IP address or under an invalid name, and settings of unknown primaries.
         "sentinel monitor other 10.0.0.9 6379 2",
         "sentinel config-epoch other 3",
         f"sentinel monitor a*b {HOST.format(0)} 6379 2",
         "sentinel parallel-syncs unknown 3",
-        # Former ids, passwords and users, programs, and what isn't ours to know.
+        # Old IDs, passwords and users, scripts, and directives that are not Sentinel state.
         f"sentinel myid {'d' * 40}",
         f'sentinel auth-pass {NAME} "former"',
         f"sentinel auth-user {NAME} former",
@@ -192,7 +192,7 @@ def test_what_is_known_to_be_good_is_kept_and_signs_in_anew(pod: SentinelPod) ->
         "user former on nopass ~* &* +@all",
         'requirepass "former"',
         "port 1",
-        # Not as it was written.
+        # Malformed lines.
         f"sentinel config-epoch {NAME} many",
         f"sentinel failover-timeout {NAME} 1 2",
         "sentinel current-epoch x",
@@ -201,66 +201,66 @@ def test_what_is_known_to_be_good_is_kept_and_signs_in_anew(pod: SentinelPod) ->
         "\x00\x01",
     ],
 )
-def test_what_is_not_is_dropped(pod: SentinelPod, version: str) -> None:
-    pod.kept.write_text("\n".join([*GOOD, version]) + "\n")
-    written = pod.written()
-    assert version not in written
-    assert [good for good in GOOD if good not in written] == []
+def test_invalid_or_foreign_saved_line_is_dropped(pod: SentinelPod, version: str) -> None:
+    pod.state_file.write_text("\n".join([*VALID_STATE, version]) + "\n")
+    config = pod.render_config()
+    assert version not in config
+    assert [valid for valid in VALID_STATE if valid not in config] == []
 
 
-def test_of_two_lines_for_one_name_the_first_counts(pod: SentinelPod) -> None:
-    pod.kept.write_text("\n".join([*GOOD, GOOD[0].replace("s0-0", "s0-2")]) + "\n")
-    assert [line for line in pod.written() if " monitor " in line] == [GOOD[0]]
+def test_first_of_duplicate_monitor_lines_wins(pod: SentinelPod) -> None:
+    pod.state_file.write_text("\n".join([*VALID_STATE, VALID_STATE[0].replace("s0-0", "s0-2")]) + "\n")
+    assert [line for line in pod.render_config() if " monitor " in line] == [VALID_STATE[0]]
 
 
 @pytest.mark.parametrize("password", ["", "two\nlines"])
-def test_without_a_password_it_does_not_start(pod: SentinelPod, password: str) -> None:
+def test_script_fails_on_empty_or_multiline_password(pod: SentinelPod, password: str) -> None:
     (pod.folder / "secrets" / "operator").write_text(password)
     with pytest.raises(subprocess.CalledProcessError):
-        pod.written()
-    assert not pod.kept.exists()
+        pod.render_config()
+    assert not pod.state_file.exists()
 
 
 @pytest.mark.core
 @pytest.mark.parametrize("version", VERSIONS)
-def test_a_sentinel_keeps_its_id_and_its_epochs(tmp_path: Path, version: str) -> None:
+def test_sentinel_keeps_id_and_epochs_across_restarts(tmp_path: Path, version: str) -> None:
     pod = SentinelPod(tmp_path / "pod", version)
-    pod.kept.write_text("\n".join(GOOD) + "\n")
+    pod.state_file.write_text("\n".join(VALID_STATE) + "\n")
     try:
         # None of those names resolves here, as when all Pods start at once.
         for _ in range(2):
             pod.start()
             assert pod.ask("SENTINEL", "MYID") == sentinel_id(pod.pod, "data")
-            told = pod.ask("SENTINEL", "MASTER", NAME)
-            assert isinstance(told, list)
-            monitored = dict(zip(told[::2], told[1::2], strict=True))
+            reply = pod.ask("SENTINEL", "MASTER", NAME)
+            assert isinstance(reply, list)
+            monitored = dict(zip(reply[::2], reply[1::2], strict=True))
             assert (monitored["config-epoch"], monitored["quorum"]) == ("7", "2")
             assert monitored["num-slaves"] == "1"
             assert monitored["num-other-sentinels"] == "1"
             pod.stop()
-            assert "sentinel current-epoch 8" in pod.kept.read_text()
+            assert "sentinel current-epoch 8" in pod.state_file.read_text()
     finally:
         pod.stop()
 
 
 @pytest.mark.core
 @pytest.mark.parametrize("version", VERSIONS)
-def test_clients_may_ask_and_nothing_else(tmp_path: Path, version: str) -> None:
+def test_client_user_has_read_only_access(tmp_path: Path, version: str) -> None:
     pod = SentinelPod(tmp_path / "pod", version)
     try:
         assert pod.probe() == 1
         pod.start()
         assert pod.probe() == 0
-        # A primary whose name resolves here, under a name of its own.
+        # Monitor by IP address, because Pod hostnames do not resolve here.
         assert pod.ask("SENTINEL", "MONITOR", "other", "127.0.0.1", 1, 1) == "OK"
-        as_client = {"user": None, "password": CLIENTS}
+        as_client = {"user": None, "password": CLIENT_PASSWORD}
         assert pod.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "other", **as_client) == ["127.0.0.1", "1"]  # type: ignore[arg-type]
         assert pod.ask("SENTINEL", "REPLICAS", "other", **as_client) == []  # type: ignore[arg-type]
-        # So some libraries begin, whatever they connect to.
+        # Some client libraries send this on every new connection.
         assert pod.ask("CLIENT", "TRACKING", "ON", "OPTIN", **as_client) == "OK"  # type: ignore[arg-type]
-        with pod.client(None, CLIENTS) as client, client.pubsub() as heard:
-            heard.subscribe("+switch-master")
-            assert heard.get_message(timeout=5)
+        with pod.client(None, CLIENT_PASSWORD) as client, client.pubsub() as subscription:
+            subscription.subscribe("+switch-master")
+            assert subscription.get_message(timeout=5)
         for forbidden in (
             ("SENTINEL", "REMOVE", "other"),
             ("SENTINEL", "FAILOVER", "other"),
@@ -270,7 +270,12 @@ def test_clients_may_ask_and_nothing_else(tmp_path: Path, version: str) -> None:
         ):
             with pytest.raises(valkey.exceptions.NoPermissionError):
                 pod.ask(*forbidden, **as_client)  # type: ignore[arg-type]
-        for user, password in ((None, OPERATORS), (OPERATOR, CLIENTS), (SENTINEL, CLIENTS), (OPERATOR, "")):
+        for user, password in (
+            (None, OPERATOR_PASSWORD),
+            (OPERATOR, CLIENT_PASSWORD),
+            (SENTINEL, CLIENT_PASSWORD),
+            (OPERATOR, ""),
+        ):
             with pytest.raises((valkey.exceptions.AuthenticationError, valkey.exceptions.ResponseError)):
                 pod.ask("PING", user=user, password=password)
     finally:
@@ -278,15 +283,15 @@ def test_clients_may_ask_and_nothing_else(tmp_path: Path, version: str) -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_three_of_them_elect_another_primary_with_just_these_rights(tmp_path: Path, version: str) -> None:
-    """Addresses in the place of names, which nobody could resolve here; passwords, users and rights are real."""
+def test_acl_rules_suffice_for_failover(tmp_path: Path, version: str) -> None:
+    """IP addresses replace hostnames, which do not resolve here. Passwords, users and ACL rules are the real ones."""
     addresses = [f"127.{os.getpid() % 250 + 1}.{number}.9" for number in range(1, 6)]
     servers = [
         data_server(tmp_path / f"server-{n}", version, addresses[n], addresses[0] if n else "") for n in range(2)
     ]
     pods = [SentinelPod(tmp_path / f"pod-{n}", version, n, addresses[2 + n], addresses[2 + n]) for n in range(3)]
     try:
-        until(lambda: role(addresses[1]) == "slave", (tmp_path / "server-1" / "log").read_text)
+        wait_until(lambda: role(addresses[1]) == "slave", (tmp_path / "server-1" / "log").read_text)
         for pod in pods:
             users = pod.folder / "config" / "sentinel-users.conf"
             users.write_text(f"{users.read_text()}user reader on nopass +acl|log\n")
@@ -294,15 +299,19 @@ def test_three_of_them_elect_another_primary_with_just_these_rights(tmp_path: Pa
             pod.ask("SENTINEL", "MONITOR", NAME, addresses[0], PORT, 2)
             for setting in ("down-after-milliseconds", "failover-timeout"):
                 pod.ask("SENTINEL", "SET", NAME, setting, 1500)
-            pod.ask("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", OPERATORS)
-        until(lambda: all(quorum(pod) for pod in pods), lambda: [(pod.folder / "log").read_text() for pod in pods])
+            pod.ask("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", OPERATOR_PASSWORD)
+        wait_until(
+            lambda: all(has_quorum(pod) for pod in pods), lambda: [(pod.folder / "log").read_text() for pod in pods]
+        )
         servers[0].kill()
-        until(lambda: role(addresses[1]) == "master", lambda: [(pod.folder / "log").read_text() for pod in pods])
-        named = [addresses[1], str(PORT)]
-        ask = ("SENTINEL", "GET-PRIMARY-ADDR-BY-NAME", NAME)
-        until(lambda: all(pod.ask(*ask, user=None, password=CLIENTS) == named for pod in pods))
-        # Whatever one tried and may not would stand here.
-        assert [pod.ask("ACL", "LOG", user="reader", password=ALL) for pod in pods] == [[], [], []]
+        wait_until(lambda: role(addresses[1]) == "master", lambda: [(pod.folder / "log").read_text() for pod in pods])
+        expected_address = [addresses[1], str(PORT)]
+        command = ("SENTINEL", "GET-PRIMARY-ADDR-BY-NAME", NAME)
+        wait_until(
+            lambda: all(pod.ask(*command, user=None, password=CLIENT_PASSWORD) == expected_address for pod in pods)
+        )
+        # Any denied command would appear in the ACL LOG.
+        assert [pod.ask("ACL", "LOG", user="reader", password=DEFAULT_PASSWORD) for pod in pods] == [[], [], []]
         with _as_default(addresses[1]) as client:
             assert client.execute_command("ACL", "LOG") == []
     finally:
@@ -318,9 +327,10 @@ PORT = 7391
 
 def data_server(folder: Path, line: str, address: str, primary: str, host: str = "") -> subprocess.Popen[bytes]:
     folder.mkdir()
-    hashed = hashlib.sha256(OPERATORS.encode()).hexdigest()
+    hashed = hashlib.sha256(OPERATOR_PASSWORD.encode()).hexdigest()
     (folder / "users").write_text(
-        f"user default on >{ALL} ~* &* +@all\nuser {SENTINEL} on #{hashed} {' '.join(SENTINEL_RULES_ON_SERVERS)}\n"
+        f"user default on >{DEFAULT_PASSWORD} ~* &* +@all\n"
+        f"user {SENTINEL} on #{hashed} {' '.join(SENTINEL_RULES_ON_SERVERS)}\n"
     )
     settings = {
         "port": PORT,
@@ -328,7 +338,7 @@ def data_server(folder: Path, line: str, address: str, primary: str, host: str =
         "bind-source-addr": address,
         "dir": folder,
         "aclfile": folder / "users",
-        "primaryauth": ALL,
+        "primaryauth": DEFAULT_PASSWORD,
         "replica-announce-ip": host or address,
         "repl-diskless-sync-delay": 0,
         "logfile": folder / "log",
@@ -343,7 +353,7 @@ def _as_default(address: str) -> valkey.Valkey:
     return valkey.Valkey(
         host=address,
         port=PORT,
-        password=ALL,
+        password=DEFAULT_PASSWORD,
         decode_responses=True,
         socket_timeout=5,
         lib_name=None,
@@ -354,13 +364,13 @@ def _as_default(address: str) -> valkey.Valkey:
 def role(address: str) -> str:
     try:
         with _as_default(address) as client:
-            told: list[str] = client.execute_command("ROLE")  # type: ignore[assignment]
-            return str(told[0]) if len(told) < 4 or told[3] == "connected" else "joining"
+            reply: list[str] = client.execute_command("ROLE")  # type: ignore[assignment]
+            return str(reply[0]) if len(reply) < 4 or reply[3] == "connected" else "joining"
     except valkey.ValkeyError:
         return ""
 
 
-def quorum(pod: SentinelPod) -> bool:
+def has_quorum(pod: SentinelPod) -> bool:
     try:
         return str(pod.ask("SENTINEL", "CKQUORUM", NAME)).startswith("OK 3")
     except valkey.ValkeyError:

@@ -28,8 +28,8 @@ from valkeyctl.kube.status import ensure_status
 
 FIRST = Member(0, 0)
 OWNER, PASSWORD = "acme/valkey/prod/sessions", "very-secret-password"
-MAPS = "/api/v1/namespaces/valkey/configmaps"
-STATUS, DECLARED = f"{MAPS}/sessions-status", f"{MAPS}/sessions-declared"
+CONFIG_MAPS = "/api/v1/namespaces/valkey/configmaps"
+STATUS, DESIRED_STATE = f"{CONFIG_MAPS}/sessions-status", f"{CONFIG_MAPS}/sessions-declared"
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
 
 
@@ -43,7 +43,7 @@ class PodFleet(Fleet):
 
 
 @dataclass
-class OwnServer:
+class StubMonitor:
     """A stub of the agent's server monitor that queries the server on every access."""
 
     fleet: Fleet
@@ -75,7 +75,7 @@ class OwnServer:
 
 
 @dataclass
-class OtherAgents:
+class StubPeers:
     """A stub of the peer API in which no peer responds."""
 
     unresponsive: frozenset[Member] = frozenset()
@@ -94,8 +94,8 @@ class OtherAgents:
 class Agent:
     """The reconcile leader of one member, with its runtime and thread."""
 
-    def __init__(self, scene: Scene, member: Member) -> None:
-        server = scene.fleet.servers[member]
+    def __init__(self, env: LeaderEnv, member: Member) -> None:
+        server = env.fleet.servers[member]
         self.environment = Environment(
             f"sessions-{member}",
             "valkey",
@@ -106,25 +106,25 @@ class Agent:
             client_port=PORT,
             bus_port=BUS_PORT,
         )
-        self.text, self.peers, self.stopping = io.StringIO(), OtherAgents(), threading.Event()
+        self.text, self.peers, self.stopping = io.StringIO(), StubPeers(), threading.Event()
         self.beats: list[str] = []
         self.runtime = Runtime(
             environment=self.environment,
             log=Log(to=self.text),
             stopping=self.stopping,
-            server=OwnServer(scene.fleet, member),
+            server=StubMonitor(env.fleet, member),
             peers=self.peers,
             password=PASSWORD.encode,
             beat=self.beats.append,
         )
-        api = connect(scene.fake.kubeconfig, None)
+        api = connect(env.fake.kubeconfig, None)
         self.leader = Leader(self.runtime, lambda: api, cluster_hooks(self.environment))
         self._thread = threading.Thread(target=self.leader.run, daemon=True)
 
-    def turns(self, api: Api) -> ReconcileLock:
+    def reconcile_lock(self, api: Api) -> ReconcileLock:
         return ReconcileLock(self.runtime, api, cluster_hooks(self.environment))
 
-    def judgement(self) -> HealthResult:
+    def health(self) -> HealthResult:
         return check_cluster(self.environment, self.runtime.server.state)
 
     def start(self) -> None:
@@ -142,7 +142,7 @@ class Agent:
 
 
 @dataclass
-class Scene:
+class LeaderEnv:
     """The servers, their Pods and other objects in the fake API server, and the agents created so far."""
 
     fake: FakeApi
@@ -153,7 +153,7 @@ class Scene:
     def api(self) -> Api:
         return connect(self.fake.kubeconfig, None)
 
-    def publish(self) -> None:
+    def publish_pods(self) -> None:
         """Write the StatefulSets and a Pod for each running server, and remove the Pods of stopped servers."""
         for shard in range(self.fleet.spec.shards):
             stateful_set = workload(shard)
@@ -172,9 +172,9 @@ class Scene:
         ensure_lease(self.api, "valkey", "sessions", OWNER)
         ensure_status(self.api, "valkey", "sessions", OWNER)
 
-    def declare(self, spec: Spec, *, heals: bool = True, paused: bool = False) -> None:
+    def publish_state(self, spec: Spec, *, self_heal: bool = True, paused: bool = False) -> None:
         """Publish the desired state for the agents, as `pulumi up` does."""
-        write_desired_state(self.api, "valkey", cluster_state(OWNER, spec, port=PORT, heal=heals, paused=paused))
+        write_desired_state(self.api, "valkey", cluster_state(OWNER, spec, port=PORT, heal=self_heal, paused=paused))
 
     def agent(self, member: Member = FIRST) -> Agent:
         self.agents.append(Agent(self, member))
@@ -199,9 +199,9 @@ def secret(fake: FakeApi) -> None:
     fake.put("/api/v1/namespaces/valkey/secrets/sessions-auth", {"data": {"password": encoded}})
 
 
-def eventually(what: Callable[[], object], timeout_s: float = 20.0) -> None:
-    """Poll until `what` returns a true value. Fails after `timeout_s` seconds."""
+def eventually(condition: Callable[[], object], timeout_s: float = 20.0) -> None:
+    """Poll until `condition` returns a true value. Fails after `timeout_s` seconds."""
     deadline = time.monotonic() + timeout_s
-    while not what():
-        assert time.monotonic() < deadline, "not in time"
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
         time.sleep(0.05)

@@ -35,9 +35,9 @@ from valkeyctl.kube.lock import ensure_lease, hold
 from valkeyctl.kube.primary_lease import ensure_primary_lease
 from valkeyctl.kube.status import InstanceStatus, ensure_status, write_observed_status
 
-Answer = TypeVar("Answer")
+Result = TypeVar("Result")
 
-_TOKEN, AGENTS_TOKEN = "not-so-secret-token", "the agents'"
+_TOKEN, AGENT_TOKEN = "not-so-secret-token", "the agents'"
 OWNER = "acme/valkey/test/ds"
 INSTANCE = "ds"
 FIRST, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
@@ -48,10 +48,10 @@ _MOUNT_HOSTS = 'mount --bind "$0" /etc/hosts && exec "$@"'
 
 
 @dataclass
-class DatasetPod(Pod):
-    """A simulated Pod of a replication group. `scene` is the group that it belongs to."""
+class GroupPod(Pod):
+    """A simulated Pod of a replication group. `group` is the group that it belongs to."""
 
-    scene: DatasetPods | None = None
+    group: GroupPods | None = None
 
     @property
     def base_settings(self) -> Mapping[str, str]:
@@ -69,49 +69,48 @@ class DatasetPod(Pod):
 
     @property
     def environment(self) -> dict[str, str]:
-        assert self.scene is not None
+        assert self.group is not None
         return {
             **super().environment,
-            **self.scene.environment,
-            "VALKEY_DECLARED": str(self.scene.root / KEY),
-            "KUBECONFIG": str(self.scene.root / "kubeconfig"),
+            **self.group.environment,
+            "VALKEY_DECLARED": str(self.group.root / KEY),
+            "KUBECONFIG": str(self.group.root / "kubeconfig"),
         }
 
     @property
     def script(self) -> str:
-        return "start.sh" if self.scene is None or self.scene.declared.architecture != "replica" else "watchdog.sh"
+        return "start.sh" if self.group is None or self.group.desired.architecture != "replica" else "watchdog.sh"
 
     @property
-    def wrapping(self) -> tuple[str, ...]:
-        assert self.scene is not None
-        return self.scene.wrapping
+    def command_prefix(self) -> tuple[str, ...]:
+        assert self.group is not None
+        return self.group.command_prefix
 
 
 @dataclass
-class DatasetPods(Pods):
+class GroupPods(Pods):
     """All Pods of a replication group, as a context manager.
 
-    `declared` is the desired state, `more` holds extra environment variables, and `also` is a hook that `up` calls
-    with the primary.
+    `extra_env` holds extra environment variables. `after_reconcile` is a hook that `up` calls with the primary.
     """
 
-    declared: DesiredState = field(default_factory=lambda: group_state(OWNER, INSTANCE, "replica", 2))
-    more: Mapping[str, str] = field(default_factory=dict[str, str])
+    desired: DesiredState = field(default_factory=lambda: group_state(OWNER, INSTANCE, "replica", 2))
+    extra_env: Mapping[str, str] = field(default_factory=dict[str, str])
     fake: FakeApi = field(default_factory=FakeApi)
-    also: Callable[[Member], None] = lambda _primary: None
+    after_reconcile: Callable[[Member], None] = lambda _primary: None
 
     @property
     def environment(self) -> dict[str, str]:
         """The environment variables that a replication group's containers get in addition to a cluster's."""
-        lease_s = self.declared.automatic_failover_s
+        lease_s = self.desired.automatic_failover_s
         return {
-            "VALKEY_ARCHITECTURE": self.declared.architecture,
+            "VALKEY_ARCHITECTURE": self.desired.architecture,
             **({} if lease_s is None else {"VALKEY_AUTOMATIC_FAILOVER": str(lease_s)}),
-            **self.more,
+            **self.extra_env,
         }
 
     @property
-    def wrapping(self) -> tuple[str, ...]:
+    def command_prefix(self) -> tuple[str, ...]:
         """The command prefix that runs a process in a mount namespace with the test's hosts file."""
         return ("unshare", "--mount", "sh", "-c", _MOUNT_HOSTS, str(self.root / "hosts"))
 
@@ -122,32 +121,32 @@ class DatasetPods(Pods):
 
     def prepare(self) -> None:
         """Create the Kubernetes objects that `pulumi up` creates before any Pod exists."""
-        (self.root / "kubeconfig").write_text(self.fake.kubeconfig.replace(_TOKEN, AGENTS_TOKEN))
+        (self.root / "kubeconfig").write_text(self.fake.kubeconfig.replace(_TOKEN, AGENT_TOKEN))
         (self.root / "hosts").write_text("127.0.0.1 localhost\n")
         api = self.api
         ensure_lease(api, NAMESPACE, INSTANCE, OWNER)
         ensure_status(api, NAMESPACE, INSTANCE, OWNER)
-        if self.declared.automatic_failover_s is not None:
-            ensure_primary_lease(api, NAMESPACE, INSTANCE, OWNER, duration_s=self.declared.automatic_failover_s)
-        ensure_endpoints(api, NAMESPACE, INSTANCE, OWNER, architecture=self.declared.architecture)
+        if self.desired.automatic_failover_s is not None:
+            ensure_primary_lease(api, NAMESPACE, INSTANCE, OWNER, duration_s=self.desired.automatic_failover_s)
+        ensure_endpoints(api, NAMESPACE, INSTANCE, OWNER, architecture=self.desired.architecture)
         workload = {"metadata": {"name": f"{INSTANCE}-s0", "uid": "set"}, "spec": {"replicas": len(self.spec.members)}}
         self.fake.put(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{INSTANCE}-s0", workload)
-        self.declare(self.declared)
+        self.publish_state(self.desired)
 
-    def declare(self, declared: DesiredState) -> None:
+    def publish_state(self, desired: DesiredState) -> None:
         """Publish the desired state to the API server and to the file that simulates its ConfigMap mount."""
-        self.declared = declared
-        write_desired_state(self.api, NAMESPACE, declared)
-        (self.root / KEY).write_text(render_desired_state(declared))
+        self.desired = desired
+        write_desired_state(self.api, NAMESPACE, desired)
+        (self.root / KEY).write_text(render_desired_state(desired))
 
     def start(self) -> None:
         """Start all Pods, and wait until their startup probes pass."""
         self.prepare()
         for member in self.spec.members:
-            self.begin(member)
+            self.start_pod(member)
         eventually(lambda: all(pod.probe("/started")[0] == 200 for pod in self.pods.values()), self)
 
-    def begin(self, member: Member, *, empty: bool = False) -> None:
+    def start_pod(self, member: Member, *, empty: bool = False) -> None:
         """Start a member's Pod at a new address. It keeps the previous Pod's data unless `empty` is set."""
         folder = self.root / str(member)
         folder.mkdir(exist_ok=True)
@@ -155,7 +154,7 @@ class DatasetPods(Pods):
             shutil.rmtree(folder / name, ignore_errors=True)
         if empty:
             shutil.rmtree(folder / "data", ignore_errors=True)
-        pod = DatasetPod(self.spec, member, self.line, folder, new_address(), self.settings, scene=self)
+        pod = GroupPod(self.spec, member, self.line, folder, new_address(), self.settings, group=self)
         self.pods[member] = pod
         names = "".join(f"{item.address} {item.host}\n" for item in self.pods.values())
         # Write in place, because the processes have this inode bind-mounted.
@@ -172,7 +171,7 @@ class DatasetPods(Pods):
         )
         pod.start()
 
-    def take_away(self, member: Member) -> None:
+    def kill_pod(self, member: Member) -> None:
         """Kill a Pod as the loss of its node would. The Pod object stays in the API server."""
         self.pods[member].stop()
 
@@ -180,21 +179,21 @@ class DatasetPods(Pods):
         """Kill all Pods and start them again. The members in `empty` lose their data."""
         members = tuple(self.pods)
         for member in members:
-            self.take_away(member)
+            self.kill_pod(member)
         for member in members:
-            self.begin(member, empty=member in empty)
+            self.start_pod(member, empty=member in empty)
 
     def up(self, *, deadline_s: float = 60) -> ReplicationView:
         """Simulate `pulumi up`: take the lock, reconcile, and publish the status and the EndpointSlices."""
         with hold(self.api, NAMESPACE, INSTANCE, owner=OWNER, purpose="up of test") as lease:
-            write_desired_state(self.api, NAMESPACE, self.declared)
+            write_desired_state(self.api, NAMESPACE, self.desired)
             spec = self.data_spec
             view = reconcile_replication(
                 spec, self.directory, self.dialer, deadline_s=deadline_s, progress=print, check_interrupted=lease.check
             )
-            self.declare(replace(self.declared, formed=True))
+            self.publish_state(replace(self.desired, formed=True))
             primary = next(node.endpoint for node in view.nodes.values() if node.upstream is None)
-            self.also(primary.member)
+            self.after_reconcile(primary.member)
             status = InstanceStatus(phase="Ready", primaries={"s0": primary.pod}, formed=True)
             write_observed_status(self.api, NAMESPACE, INSTANCE, status)
             others = [node.endpoint for node in view.nodes.values() if node.upstream is not None]
@@ -212,9 +211,9 @@ class DatasetPods(Pods):
     @property
     def data_spec(self) -> ReplicationSpec:
         """The spec that `up` reconciles toward."""
-        return ReplicationSpec(INSTANCE, self.declared.replicas, formed=self.declared.formed)
+        return ReplicationSpec(INSTANCE, self.desired.replicas, formed=self.desired.formed)
 
-    def connected(self, member: Member) -> ServerConnection:
+    def open_connection(self, member: Member) -> ServerConnection:
         """Open a connection to a server that does not reconnect, so that a test can detect a disconnect."""
         return connect_authenticated(self.pods[member].address, PORT, (PASSWORD,), 5.0)
 
@@ -231,24 +230,24 @@ class DatasetPods(Pods):
         entries: list[Any] = self.fake.objects[slice_path(NAMESPACE, primary_service_name(INSTANCE))]["endpoints"]
         return tuple(str(entry["addresses"][0]) for entry in entries)
 
-    def asked_without_right(self) -> set[tuple[str, str]]:
+    def forbidden_requests(self) -> set[tuple[str, str]]:
         """Return the agents' API requests that their RBAC Role does not permit, as (verb, path)."""
         granted = replication_rules(
             INSTANCE,
-            replicas=self.declared.replicas,
+            replicas=self.desired.replicas,
             config_map=f"{INSTANCE}-config",
             secret=f"{INSTANCE}-auth",
         )
         requests = zip(self.fake.seen, self.fake.headers, strict=True)
-        agent_requests = {item for item, headers in requests if AGENTS_TOKEN in headers.get("authorization", "")}
+        agent_requests = {item for item, headers in requests if AGENT_TOKEN in headers.get("authorization", "")}
         return {item for item in map(_request, agent_requests) if not _is_granted(item, granted)}
 
-    def empty_the_slices(self) -> None:
+    def clear_endpointslices(self) -> None:
         """Remove all endpoints from both EndpointSlices, as a manual edit would."""
         for service in (primary_service_name(INSTANCE), replicas_service_name(INSTANCE)):
             self.api.merge(slice_path(NAMESPACE, service), {"endpoints": []})
 
-    def delete_the_slices(self) -> None:
+    def delete_endpointslices_and_lock(self) -> None:
         """Delete both EndpointSlices and the reconcile lock's Lease."""
         for service in (primary_service_name(INSTANCE), replicas_service_name(INSTANCE)):
             self.api.delete(slice_path(NAMESPACE, service))
@@ -260,8 +259,8 @@ class DatasetPods(Pods):
         return labels.get(ROLE_LABEL)
 
     def _endpoint_pods(self, service: str) -> tuple[str, ...]:
-        known = self.fake.objects.get(slice_path(NAMESPACE, service))
-        return () if known is None else pods_in(known)
+        endpoint_slice = self.fake.objects.get(slice_path(NAMESPACE, service))
+        return () if endpoint_slice is None else pods_in(endpoint_slice)
 
     def ask(self, member: Member, *command: str | int) -> object:
         """Send a command to a member's server, and retry if a demotion closes the connection."""
@@ -282,18 +281,18 @@ class DatasetPods(Pods):
 
         If `primary` is given, it must be that member.
         """
-        found = self.primaries()
+        primaries = self.primaries()
         running = [member for member, pod in self.pods.items() if not pod.stopped]
-        if len(found) != 1 or (primary is not None and found != [primary]):
+        if len(primaries) != 1 or (primary is not None and primaries != [primary]):
             return False
-        others = [member for member in running if member != found[0]]
-        host = self.pods[found[0]].host
+        others = [member for member in running if member != primaries[0]]
+        host = self.pods[primaries[0]].host
         for member in others:
             info = self.info(member)
             # These fields are missing if the member was promoted after the first query.
             if info.get("master_host") != host or info.get("master_link_status") != "up":
                 return False
-        names = [self.pods[found[0]].name]
+        names = [self.pods[primaries[0]].name]
         readers = sorted(self.pods[member].name for member in others) or names
         return list(self.rw()) == names and sorted(self.ro()) == readers
 
@@ -308,11 +307,11 @@ class DatasetPods(Pods):
             assert client.wait(replicas, 5000) == replicas
         return keys
 
-    def held_by(self, member: Member, keys: Mapping[str, str]) -> bool:
+    def has_keys(self, member: Member, keys: Mapping[str, str]) -> bool:
         """Return whether a member has all these keys and values."""
-        return _retry_on_disconnect(partial(self._holds, member, keys))
+        return _retry_on_disconnect(partial(self._has_keys, member, keys))
 
-    def _holds(self, member: Member, keys: Mapping[str, str]) -> bool:
+    def _has_keys(self, member: Member, keys: Mapping[str, str]) -> bool:
         with self.client(member) as client:
             return all(client.get(key) == value for key, value in keys.items())
 
@@ -321,42 +320,40 @@ class DatasetPods(Pods):
         self.fake.close()
 
 
-def _retry_on_disconnect(talk: Callable[[], Answer]) -> Answer:
-    """Call `talk`, and retry up to three times if the connection is closed.
+def _retry_on_disconnect(call: Callable[[], Result]) -> Result:
+    """Call `call`, and retry up to three times if the connection is closed.
 
     A demoted primary's clients are disconnected once by the server and twice by its agent.
     """
     for _ in range(3):
         with suppress(valkey.ConnectionError):
-            return talk()
-    return talk()
+            return call()
+    return call()
 
 
-def pods_of(line: str, declared: DesiredState, **settings: str) -> DatasetPods:
+def group_pods(line: str, desired: DesiredState, **settings: str) -> GroupPods:
     """Create the Pods for a desired state, without starting them. `settings` are server settings, with _ for -."""
-    spec = ReplicationSpec(INSTANCE, declared.replicas)
-    return DatasetPods(
-        spec, line, {name.replace("_", "-"): value for name, value in settings.items()}, declared=declared
-    )
+    spec = ReplicationSpec(INSTANCE, desired.replicas)
+    return GroupPods(spec, line, {name.replace("_", "-"): value for name, value in settings.items()}, desired=desired)
 
 
-def _request(asked: tuple[str, str]) -> tuple[str, str]:
+def _request(request: tuple[str, str]) -> tuple[str, str]:
     """Convert an HTTP method and target to an RBAC verb and a path. A watch's selected name joins the path."""
-    method, target = asked
+    method, target = request
     path, _, query = target.partition("?")
     if "watch=true" not in query:
         return _VERBS[method], path
     return "watch", f"{path}/{parse_qs(query)['fieldSelector'][0].removeprefix('metadata.name=')}"
 
 
-def _is_granted(one: tuple[str, str], granted: Sequence[Rule]) -> bool:
-    verb, path = one
+def _is_granted(request: tuple[str, str], granted: Sequence[Rule]) -> bool:
+    verb, path = request
     resource, _, name = path.partition(f"/namespaces/{NAMESPACE}/")[2].partition("/")
     matching = [rule for rule in granted if resource in rule["resources"] and verb in rule["verbs"]]
     return any(name in rule.get("resourceNames", [name]) for rule in matching)
 
 
-def hand_over(pods: DatasetPods, member: Member) -> str:
+def run_prestop(pods: GroupPods, member: Member) -> str:
     """Run the preStop hook of a member's server container, and return its output."""
     result = subprocess.run(
         ["sh", str(CHECKOUT / "components" / "scripts" / "handover.sh")],
@@ -369,10 +366,10 @@ def hand_over(pods: DatasetPods, member: Member) -> str:
     return result.stdout
 
 
-def seconds_until(holds: Any, pods: Pods, timeout_s: float = 60.0) -> float:
-    """Wait until `holds` returns true, and return the elapsed seconds."""
+def seconds_until(condition: Any, pods: Pods, timeout_s: float = 60.0) -> float:
+    """Wait until `condition` returns true, and return the elapsed seconds."""
     started = time.monotonic()
-    eventually(holds, pods, timeout_s)
+    eventually(condition, pods, timeout_s)
     return time.monotonic() - started
 
 
@@ -382,9 +379,9 @@ __all__ = [
     "OWNER",
     "SECOND",
     "THIRD",
-    "DatasetPods",
+    "GroupPods",
     "eventually",
-    "hand_over",
-    "pods_of",
+    "group_pods",
+    "run_prestop",
     "seconds_until",
 ]

@@ -32,48 +32,48 @@ from valkeyctl.kube.client import Api, connect
 class Gate:
     """A minimal startup gate, which starts the server as a replica on request and serves preStop switchovers."""
 
-    def __init__(self, place: Environment, watch: ServerPoller) -> None:
-        self.place, self.watch = place, watch
-        self.door = IpcChannel(place.run / "start")
-        self.handover = IpcChannel(place.run / "handover")
-        self.permitted, self.seen = bool(self.door.answered_token()), False
+    def __init__(self, environment: Environment, monitor: ServerPoller) -> None:
+        self.environment, self.monitor = environment, monitor
+        self.start_ipc = IpcChannel(environment.run / "start")
+        self.prestop_ipc = IpcChannel(environment.run / "handover")
+        self.permitted, self.server_seen = bool(self.start_ipc.answered_token()), False
 
     def on_poll(self, state: ServerState) -> None:
         if state.phase is not ServerPhase.DOWN:
-            self.seen = True
-        elif self.seen:
-            self.seen = self.permitted = False
-            self.door.revoke()
-            self.door.wake_agent()
+            self.server_seen = True
+        elif self.server_seen:
+            self.server_seen = self.permitted = False
+            self.start_ipc.revoke()
+            self.start_ipc.wake_agent()
 
-    def run(self, primacy: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:
+    def run(self, failover: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:
         while not stopping.is_set():
             beat()
-            token = self.door.pending_token()
-            if token and self.watch.state.phase is not ServerPhase.DOWN:
-                self.watch.request_poll()
-                self.door.wait(0.02)
+            token = self.start_ipc.pending_token()
+            if token and self.monitor.state.phase is not ServerPhase.DOWN:
+                self.monitor.request_poll()
+                self.start_ipc.wait(0.02)
             elif token:
                 self.permitted = False
-                found = primacy.start_as(MemberStatus(self.place.member, role=Role.REPLICA), {}, 0.0)
-                assert isinstance(found, StartAs)
-                at = NO_PRIMARY if found.replica_of is None else primacy.endpoint_of(found.replica_of)
-                text = (self.place.config / "valkey.conf").read_text()
-                (self.place.run / "valkey.conf").write_text(f"{text}\nreplicaof {at.host} {at.port}\n")
+                decision = failover.start_as(MemberStatus(self.environment.member, role=Role.REPLICA), {}, 0.0)
+                assert isinstance(decision, StartAs)
+                at = NO_PRIMARY if decision.replica_of is None else failover.endpoint_of(decision.replica_of)
+                text = (self.environment.config / "valkey.conf").read_text()
+                (self.environment.run / "valkey.conf").write_text(f"{text}\nreplicaof {at.host} {at.port}\n")
                 self.permitted = True
-                self.door.answer(token)
-                self.watch.request_poll()
+                self.start_ipc.answer(token)
+                self.monitor.request_poll()
             else:
-                if self.permitted and self.watch.state.phase is ServerPhase.DOWN:
-                    self.door.wake_script()
-                self.door.wait(0.5)
+                if self.permitted and self.monitor.state.phase is ServerPhase.DOWN:
+                    self.start_ipc.wake_script()
+                self.start_ipc.wait(0.5)
 
-    def answer(self, primacy: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:
+    def serve_prestop(self, failover: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:
         while not stopping.is_set():
             beat()
-            if token := self.handover.pending_token():
-                self.handover.answer(token, primacy.switch_over(time.monotonic() + 10.0))
-            self.handover.wait(0.5)
+            if token := self.prestop_ipc.pending_token():
+                self.prestop_ipc.answer(token, failover.switch_over(time.monotonic() + 10.0))
+            self.prestop_ipc.wait(0.5)
 
 
 def main() -> None:
@@ -93,13 +93,13 @@ def main() -> None:
     def api() -> Api:
         return connect(os.environ["TEST_KUBECONFIG"], None)
 
-    watch = ServerPoller(environment.address, environment.client_port, lambda: (password,), log, REPLICATION_POLL)
-    gate = Gate(environment, watch)
+    monitor = ServerPoller(environment.address, environment.client_port, lambda: (password,), log, REPLICATION_POLL)
+    gate = Gate(environment, monitor)
     failover = LeaseFailover(
         environment,
         log,
         duration_s=int(os.environ["VALKEY_AUTOMATIC_FAILOVER"]),
-        watch=watch,
+        watch=monitor,
         held=lambda: not gate.permitted,
         connect=lambda: client.connect_authenticated(environment.address, environment.client_port, (password,), 1.0),
         passwords=lambda: (password,),
@@ -112,17 +112,17 @@ def main() -> None:
         api=api,
         on_change=lambda: log.info("test", f"primary: {failover.primary}"),
     )
-    watch.listeners += [gate.on_poll, failover.on_poll]
-    paths = {"/alive": probe(threads.alive), "/started": probe(lambda: (watch.state.serving, "")), **failover.paths}
-    web = AgentHttpServer(environment.address, environment.agent_port, paths, log)
+    monitor.listeners += [gate.on_poll, failover.on_poll]
+    paths = {"/alive": probe(threads.alive), "/started": probe(lambda: (monitor.state.serving, "")), **failover.paths}
+    http_server = AgentHttpServer(environment.address, environment.agent_port, paths, log)
     stopping = threads.stopping
-    threads.start("watch", 10.0, lambda beat: watch.run(stopping, beat))
+    threads.start("monitor", 10.0, lambda beat: monitor.run(stopping, beat))
     threads.start("gate", 10.0, lambda beat: gate.run(failover, stopping, beat))
-    threads.start("handover", 30.0, lambda beat: gate.answer(failover, stopping, beat))
-    threads.start("web", 10.0, lambda beat: web.run(stopping, beat))
-    threads.start("primacy", 30.0, lambda beat: failover.run(stopping, beat))
+    threads.start("prestop", 30.0, lambda beat: gate.serve_prestop(failover, stopping, beat))
+    threads.start("http", 10.0, lambda beat: http_server.run(stopping, beat))
+    threads.start("lease", 30.0, lambda beat: failover.run(stopping, beat))
     stopping.wait()
-    threads.join("primacy", 1.0)
+    threads.join("lease", 1.0)
     os._exit(1 if threads.failed else 0)
 
 

@@ -1,4 +1,4 @@
-"""A replication group for Lease failover tests: real servers, `arbiter_process` agents and a fake API server.
+"""A replication group for Lease failover tests: real servers, `lease_agent` agents and a fake API server.
 
 Traffic to each server, between the agents and to the API server passes through TCP relays, so a test can partition
 any of these links, even in the middle of a request.
@@ -34,8 +34,8 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 NAMESPACE, INSTANCE, PASSWORD = "valkey", "sessions", b"let me in"
 DURATION_S = 5
 """The shortest Lease duration that the product allows."""
-_GUARD = ("setpriv", "--pdeathsig", "KILL") if shutil.which("setpriv") else ()
-_SERVER = '#!/bin/sh\nexec {guard} {server} "$@"\n'
+_DIE_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL") if shutil.which("setpriv") else ()
+_SERVER = '#!/bin/sh\nexec {prefix} {server} "$@"\n'
 
 
 class Relay:
@@ -67,32 +67,32 @@ class Relay:
                 return
             threading.Thread(target=self._connect, args=(incoming,), daemon=True).start()
 
-    def _connect(self, came: socket.socket) -> None:
-        self._open.append(came)
+    def _connect(self, incoming: socket.socket) -> None:
+        self._open.append(incoming)
         while self.cut.is_set():
             time.sleep(0.05)
         try:
             outgoing = socket.create_connection(self.to, timeout=5)
         except OSError:
-            came.close()
+            incoming.close()
             return
         outgoing.settimeout(None)
         self._open.append(outgoing)
-        for source, target in ((came, outgoing), (outgoing, came)):
+        for source, target in ((incoming, outgoing), (outgoing, incoming)):
             threading.Thread(target=self._forward, args=(source, target), daemon=True).start()
 
-    def _forward(self, one: socket.socket, other: socket.socket) -> None:
+    def _forward(self, source: socket.socket, target: socket.socket) -> None:
         try:
-            while data := one.recv(1 << 16):
+            while data := source.recv(1 << 16):
                 while self.cut.is_set():
                     time.sleep(0.02)
-                other.sendall(data)
+                target.sendall(data)
         except OSError:
             pass
         with suppress(OSError):
-            other.shutdown(socket.SHUT_RDWR)
+            target.shutdown(socket.SHUT_RDWR)
         with suppress(OSError):
-            one.shutdown(socket.SHUT_RDWR)
+            source.shutdown(socket.SHUT_RDWR)
 
 
 @dataclass
@@ -118,7 +118,7 @@ class Pod:
             (self.folder / name).mkdir(exist_ok=True)
         (self.folder / "password").write_bytes(PASSWORD)
         server = self.folder / "server"
-        server.write_text(_SERVER.format(guard=" ".join(_GUARD), server=binary(self.line)))
+        server.write_text(_SERVER.format(prefix=" ".join(_DIE_WITH_PARENT), server=binary(self.line)))
         server.chmod(0o755)
         lines = {
             "port": str(PORT),
@@ -160,7 +160,7 @@ class Pod:
     def start_agent(self) -> None:
         with (self.folder / "agent.log").open("ab") as log:
             self.agent = subprocess.Popen(
-                [*_GUARD, sys.executable, "-m", "tests.agent.arbiter_process"],
+                [*_DIE_WITH_PARENT, sys.executable, "-m", "tests.agent.lease_agent"],
                 cwd=CHECKOUT,
                 env=self.environment,
                 stdout=log,
@@ -178,7 +178,11 @@ class Pod:
         with (self.folder / "server.log").open("ab") as log:
             script = CHECKOUT / "components" / "scripts" / "watchdog.sh"
             self.container = subprocess.Popen(
-                [*_GUARD, "sh", str(script)], env=self.environment, stdout=log, stderr=log, start_new_session=True
+                [*_DIE_WITH_PARENT, "sh", str(script)],
+                env=self.environment,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
             )
 
     def _restart(self) -> None:
@@ -243,7 +247,7 @@ class Pod:
 
 
 @dataclass
-class Arbiters:
+class LeaseGroup:
     """All Pods and relays of the group. Entering the context starts them and waits until replication is up."""
 
     line: str
@@ -254,10 +258,10 @@ class Arbiters:
     to_api: dict[Member, Relay] = field(default_factory=dict[Member, Relay])
     to_agent: dict[tuple[Member, Member], Relay] = field(default_factory=dict[tuple[Member, Member], Relay])
     to_server: dict[Member, Relay] = field(default_factory=dict[Member, Relay])
-    root: Path = field(default_factory=lambda: Path(tempfile.mkdtemp(prefix="valkey-arbiters-")))
+    root: Path = field(default_factory=lambda: Path(tempfile.mkdtemp(prefix="valkey-lease-")))
     api: FakeApi = field(default_factory=FakeApi)
 
-    def __enter__(self) -> Arbiters:
+    def __enter__(self) -> LeaseGroup:
         members = [Member(0, ordinal) for ordinal in range(self.members)]
         for member in members:
             folder = self.root / str(member)
@@ -315,12 +319,12 @@ class Arbiters:
         for relay in self._relays_of(member):
             relay.cut.set()
 
-    def cut_off(self, member: Member) -> None:
+    def partition_from_peers(self, member: Member) -> None:
         """Partition a member from the other members, but not from the API server."""
         for relay in self._relays_of(member)[1:]:
             relay.cut.set()
 
-    def join(self, member: Member) -> None:
+    def heal(self, member: Member) -> None:
         """Heal a member's partition."""
         for relay in self._relays_of(member):
             relay.cut.clear()
@@ -329,22 +333,22 @@ class Arbiters:
         between = [relay for pair, relay in self.to_agent.items() if member in pair]
         return [self.to_api[member], self.to_server[member], *between]
 
-    def role(self, member: Member) -> dict[str, object]:
+    def replication_info(self, member: Member) -> dict[str, object]:
         with self.pods[member].client(1.0) as client:
             return dict(client.info("replication"))
 
     def primary(self) -> Member | None:
         """Return the reachable member that reports the primary role, or None. Asserts that there is at most one."""
-        found = [member for member in self.pods if self._is_primary(member)]
+        primaries = [member for member in self.pods if self._is_primary(member)]
         # The queries are sequential, so a switchover between them can show two primaries. Query the earlier ones again.
-        found = [member for member in found[:-1] if self._is_primary(member)] + found[-1:]
-        assert len(found) < 2, f"{found} are primaries\n{self.logs()}"
-        return found[0] if found else None
+        primaries = [member for member in primaries[:-1] if self._is_primary(member)] + primaries[-1:]
+        assert len(primaries) < 2, f"{primaries} are primaries\n{self.logs()}"
+        return primaries[0] if primaries else None
 
     def _is_primary(self, member: Member) -> bool:
         """Return whether the member is reachable and reports the primary role."""
         with suppress(OSError, valkey.ValkeyError):
-            return self.role(member)["role"] == "master"
+            return self.replication_info(member)["role"] == "master"
         return False
 
     def settled(self) -> bool:
@@ -352,7 +356,7 @@ class Arbiters:
         primary = self.primary()
         if primary is None:
             return False
-        others = [self.role(member) for member in self.pods if member != primary]
+        others = [self.replication_info(member) for member in self.pods if member != primary]
         public = self.pods[primary].public
         return all(item.get("master_host") == public and item.get("master_link_status") == "up" for item in others)
 
@@ -363,12 +367,12 @@ class Arbiters:
             0
         ]
 
-    def eventually(self, holds: Callable[[], object], timeout_s: float = 60.0) -> float:
-        """Wait until `holds` returns true, and return the elapsed seconds. Fails with the logs on timeout."""
+    def eventually(self, condition: Callable[[], object], timeout_s: float = 60.0) -> float:
+        """Wait until `condition` returns true, and return the elapsed seconds. Fails with the logs on timeout."""
         started_at = time.monotonic()
         while True:
             with suppress(OSError, valkey.ValkeyError):
-                if holds():
+                if condition():
                     return time.monotonic() - started_at
             assert time.monotonic() - started_at < timeout_s, self.logs()
             time.sleep(0.05)

@@ -1,4 +1,4 @@
-"""Real Sentinel processes that monitor a `DatasetPods` group and share its hosts file."""
+"""Real Sentinel processes that monitor a `GroupPods` group and share its hosts file."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tempfile import mkdtemp
 
 from valkey import Valkey
 
-from tests.agent.dataset_pods import INSTANCE, OWNER, DatasetPods, eventually
-from tests.agent.pods import GUARD, NAMESPACE
+from tests.agent.group_pods import INSTANCE, OWNER, GroupPods, eventually
+from tests.agent.pods import DIE_WITH_PARENT, NAMESPACE
 from tests.dataplane.sentinels import TMPFS
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.desired_states import group_state
@@ -33,10 +33,10 @@ NAME = monitored_name(INSTANCE, NAMESPACE)
 
 
 @dataclass
-class Watching:
+class Sentinels:
     """The Sentinels of a replication group. `key` is the password of their operator user."""
 
-    pods: DatasetPods
+    pods: GroupPods
     addresses: list[str]
     key: str = KEY
     processes: dict[int, subprocess.Popen[bytes]] = field(default_factory=dict[int, "subprocess.Popen[bytes]"])
@@ -49,9 +49,15 @@ class Watching:
             conf = folder / "sentinel.conf"
             if not conf.exists():
                 conf.write_text("\n".join(self._lines(ordinal, folder)) + "\n")
-            command = [*GUARD, *self.pods.wrapping, str(binary(self.pods.line)), str(conf), "--sentinel"]
+            command = [
+                *DIE_WITH_PARENT,
+                *self.pods.command_prefix,
+                str(binary(self.pods.line)),
+                str(conf),
+                "--sentinel",
+            ]
             self.processes[ordinal] = subprocess.Popen(command, stdout=subprocess.DEVNULL)
-        eventually(lambda: len(self.asked().replies) == len(self.addresses), self.pods)
+        eventually(lambda: len(self.query().replies) == len(self.addresses), self.pods)
 
     def kill(self) -> None:
         """Kill all Sentinels."""
@@ -59,17 +65,17 @@ class Watching:
             process.kill()
             process.wait()
 
-    def forget(self) -> None:
+    def delete_state(self) -> None:
         """Delete the config files, and thereby the state, of all Sentinels. They must be stopped."""
         for ordinal in range(len(self.addresses)):
             (self.pods.root / f"sentinel-{ordinal}" / "sentinel.conf").unlink()
 
-    def asked(self) -> sentinel_client.SentinelQuorum:
+    def query(self) -> sentinel_client.SentinelQuorum:
         """Query all Sentinels, and return their combined view."""
         at = [Address(address, SENTINEL_PORT) for address in self.addresses]
         return sentinel_client.query_all(at, NAME, (self.key.encode(),), SentinelAddresses(), size=len(at))
 
-    def begin_anew(self, key: str) -> None:
+    def restart_with_password(self, key: str) -> None:
         """Restart all Sentinels with a new operator password."""
         self.kill()
         for ordinal in range(len(self.addresses)):
@@ -79,18 +85,18 @@ class Watching:
         self.key = key
         self.start()
 
-    def named(self) -> Member | None:
+    def agreed_primary(self) -> Member | None:
         """Return the member that a majority of the Sentinels report as the primary, or None."""
-        quorum = self.asked()
+        quorum = self.query()
         if not quorum.has_majority or quorum.primary is None:
             return None
         return next((m for m, pod in self.pods.pods.items() if quorum.primary.host in (pod.host, pod.address)), None)
 
-    def tell_all(self, *command: str) -> None:
+    def execute_on_all(self, *command: str) -> None:
         """Send a command to each Sentinel in turn."""
-        self.tell(range(len(self.addresses)), *command)
+        self.execute_on(range(len(self.addresses)), *command)
 
-    def tell(self, ordinals: Iterable[int], *command: str) -> None:
+    def execute_on(self, ordinals: Iterable[int], *command: str) -> None:
         """Send a command to each of the given Sentinels in turn."""
         for ordinal in ordinals:
             with Valkey(self.addresses[ordinal], SENTINEL_PORT, username=OPERATOR, password=self.key) as sentinel:
@@ -102,11 +108,11 @@ class Watching:
 
     def failover_timeouts(self) -> set[int]:
         """Return the distinct `failover-timeout` values of the Sentinels, in milliseconds."""
-        found: set[int] = set()
+        timeouts: set[int] = set()
         for address in self.addresses:
             with Valkey(address, SENTINEL_PORT, username=OPERATOR, password=self.key) as sentinel:
-                found.add(int(sentinel.sentinel_master(NAME)["failover-timeout"]))
-        return found
+                timeouts.add(int(sentinel.sentinel_master(NAME)["failover-timeout"]))
+        return timeouts
 
     def _operator(self, key: str) -> str:
         return f'user {OPERATOR} on ">{key}" +@all allchannels'
@@ -129,7 +135,7 @@ class Watching:
 
 
 @contextmanager
-def watched(
+def sentinel_group(
     line: str,
     *,
     replicas: int = 2,
@@ -137,11 +143,11 @@ def watched(
     failover_timeout_ms: int = 10_000,
     persistent: bool = False,
     **settings: str,
-) -> Generator[tuple[DatasetPods, Watching]]:
+) -> Generator[tuple[GroupPods, Sentinels]]:
     """Start and reconcile a `failover` instance with three Sentinels, and yield its Pods and the Sentinels."""
     addresses = [new_address() for _ in range(3)]
     at = tuple(Address(address, SENTINEL_PORT) for address in addresses)
-    declared = group_state(
+    desired = group_state(
         OWNER,
         INSTANCE,
         "failover",
@@ -157,34 +163,34 @@ def watched(
             failover_timeout_ms=failover_timeout_ms,
         ),
     )
-    by_name = {name.replace("_", "-"): value for name, value in settings.items()}
+    server_settings = {name.replace("_", "-"): value for name, value in settings.items()}
     root = Path(mkdtemp(prefix="valkey-pods-", dir=TMPFS))
-    with DatasetPods(ReplicationSpec(INSTANCE, replicas), line, by_name, root=root, declared=declared) as pods:
+    with GroupPods(ReplicationSpec(INSTANCE, replicas), line, server_settings, root=root, desired=desired) as pods:
         (pods.root / "sentinel.key").write_text(KEY)
-        pods.more = {
+        pods.extra_env = {
             "VALKEY_SENTINELS": ",".join(map(str, at)),
             "VALKEY_SENTINEL_NAME": NAME,
             "VALKEY_SENTINEL_SECRET": str(pods.root / "sentinel.key"),
         }
         pods.prepare()
-        watching = Watching(pods, addresses)
+        sentinels = Sentinels(pods, addresses)
         try:
-            watching.start()
+            sentinels.start()
             pods.start()
-            pods.also = _monitor(pods)
+            pods.after_reconcile = _monitor(pods)
             pods.up()
-            eventually(lambda: watching.named() is not None and pods.settled(), pods, 90)
-            yield pods, watching
+            eventually(lambda: sentinels.agreed_primary() is not None and pods.settled(), pods, 90)
+            yield pods, sentinels
         finally:
-            watching.kill()
+            sentinels.kill()
 
 
-def _monitor(pods: DatasetPods) -> Callable[[Member], None]:
+def _monitor(pods: GroupPods) -> Callable[[Member], None]:
     def monitor(primary: Member) -> None:
         environment = read_environment(pods.pods[primary].environment)
         reconciler = SentinelReconciler(environment, pods.password.encode, lambda: primary)
         reconciler.reconcile(
-            pods.declared, pods.directory, deadline_s=60, progress=lambda _now: None, check_interrupted=lambda: None
+            pods.desired, pods.directory, deadline_s=60, progress=lambda _now: None, check_interrupted=lambda: None
         )
 
     return monitor

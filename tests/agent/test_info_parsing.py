@@ -17,33 +17,33 @@ from valkeyctl.dataplane.model import Endpoint
 
 
 @pytest.mark.parametrize("error", [b"B\xffD it is", b"B\x0cD it is", b"B\xc2\x85role:slave it is"])
-def test_an_error_that_a_client_made_up_is_no_matter(error: bytes) -> None:
+def test_info_is_parsed_despite_arbitrary_bytes_in_errorstats(error: bytes) -> None:
     """`INFO errorstats` includes the first word of each error verbatim, and a script can choose that word."""
     with ReplicationGroup(spec_of(0), "9.1") as dataset:
         dataset.start(FIRST, replicaof=None)
         address = dataset.servers[FIRST].address
-        link = ServerConnection(address, PORT, 5.0)
-        link.execute(("EVAL", b"return redis.error_reply(ARGV[1])", "0", error))
-        errorstats = link.execute(("INFO", "errorstats"))[0]
+        connection = ServerConnection(address, PORT, 5.0)
+        connection.execute(("EVAL", b"return redis.error_reply(ARGV[1])", "0", error))
+        errorstats = connection.execute(("INFO", "errorstats"))[0]
         assert isinstance(errorstats, bytes)
         assert b"errorstat_" + error.split(b" ")[0].replace(b":", b"_") in errorstats
-        link.execute(("CONFIG", "SET", "requirepass", "x"))  # the agent always authenticates
-        link.close()
-        watch, stopping = (
+        connection.execute(("CONFIG", "SET", "requirepass", "x"))  # the agent always authenticates
+        connection.close()
+        poller, stopping = (
             ServerPoller(address, PORT, lambda: (b"x",), Log(to=io.StringIO()), REPLICATION_POLL),
             threading.Event(),
         )
-        thread = threading.Thread(target=watch.run, args=(stopping, lambda: None))
+        thread = threading.Thread(target=poller.run, args=(stopping, lambda: None))
         thread.start()
         try:
             deadline = time.monotonic() + 10
-            while watch.state.phase is not ServerPhase.SERVING and time.monotonic() < deadline:
-                watch.wait(watch.state.number, 1.0)
-            live = replication_state(watch.state)
-            assert live is not None, watch.state
+            while poller.state.phase is not ServerPhase.SERVING and time.monotonic() < deadline:
+                poller.wait(poller.state.number, 1.0)
+            live = replication_state(poller.state)
+            assert live is not None, poller.state
             assert live.is_primary
             assert live.view(Endpoint(FIRST, "", "", address, PORT)).upstream is None
         finally:
             stopping.set()
-            watch.request_poll()
+            poller.request_poll()
             thread.join(10)

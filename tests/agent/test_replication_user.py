@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, SECOND, DatasetPods, eventually, pods_of
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, GroupPods, eventually, group_pods
 from tests.agent.pods import NAMESPACE, PASSWORD
 from tests.dataplane.servers import Server, new_address
 from tests.desired_states import group_state
@@ -15,18 +15,18 @@ USER = f"_replica.{INSTANCE}.{NAMESPACE}"
 
 
 @pytest.fixture
-def pods() -> Iterator[DatasetPods]:
-    with pods_of("9.1", group_state(OWNER, INSTANCE, "replica", 1)) as pods:
+def pods() -> Iterator[GroupPods]:
+    with group_pods("9.1", group_state(OWNER, INSTANCE, "replica", 1)) as pods:
         pods.start()
         pods.up()
         eventually(lambda: pods.settled(FIRST), pods)
         yield pods
 
 
-def test_a_replica_copies_no_server_of_another_instance(pods: DatasetPods) -> None:
+def test_replica_does_not_sync_from_server_of_another_instance(pods: GroupPods) -> None:
     """A foreign server gets the primary's old address, as can happen when a Kubernetes node restarts."""
     keys, hosts = pods.fill(), pods.root / "hosts"
-    original, address, folder = hosts.read_text(), new_address(), pods.root / "stranger"
+    original, address, folder = hosts.read_text(), new_address(), pods.root / "foreign"
     folder.mkdir()
     foreign = Server("9.1", address, address, folder, {"requirepass": PASSWORD.decode()}, cluster_mode=False)
     foreign.start()
@@ -37,15 +37,15 @@ def test_a_replica_copies_no_server_of_another_instance(pods: DatasetPods) -> No
             hosts.write_text(original.replace(f"{pods.pods[FIRST].address} ", f"{address} "))
             pods.ask(FIRST, "CLIENT", "KILL", "TYPE", "replica")
             eventually(lambda: USER in [item["username"] for item in client.acl_log()], pods)
-            assert pods.held_by(SECOND, keys)
+            assert pods.has_keys(SECOND, keys)
         hosts.write_text(original)
         eventually(lambda: pods.settled(FIRST), pods)
-        assert pods.held_by(SECOND, keys)
+        assert pods.has_keys(SECOND, keys)
     finally:
         foreign.kill()
 
 
-def test_a_primary_that_does_not_know_its_replicas_is_told(pods: DatasetPods) -> None:
+def test_deleted_replication_user_is_recreated_on_primary(pods: GroupPods) -> None:
     pods.ask(FIRST, "ACL", "DELUSER", USER)
     eventually(lambda: f"recreated the replication user {USER}" in pods.pods[SECOND].log(), pods)
     eventually(lambda: pods.settled(FIRST), pods)

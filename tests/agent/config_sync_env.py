@@ -31,22 +31,22 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import connect
 
 NAMESPACE, INSTANCE = "valkey", "sessions"
-MAPS = f"/api/v1/namespaces/{NAMESPACE}/configmaps"
+CONFIG_MAPS = f"/api/v1/namespaces/{NAMESPACE}/configmaps"
 SECRET = f"/api/v1/namespaces/{NAMESPACE}/secrets/sessions-auth"
-PACE = RotationTimeouts(grace_s=2.0, switch_s=20.0, deadline_s=60.0)
-SOON_S = 30.0
+ROTATION = RotationTimeouts(grace_s=2.0, switch_s=20.0, deadline_s=60.0)
+WAIT_TIMEOUT_S = 30.0
 
 
-def eventually(holds: Callable[[], object], why: Callable[[], object] = lambda: "") -> None:
-    """Wait up to `SOON_S` seconds until `holds` returns true. `why` provides the failure message."""
-    deadline = time.monotonic() + SOON_S
-    while not holds():
-        assert time.monotonic() < deadline, why()
+def eventually(condition: Callable[[], object], message: Callable[[], object] = lambda: "") -> None:
+    """Wait up to `WAIT_TIMEOUT_S` seconds until `condition` returns true. `message` provides the failure message."""
+    deadline = time.monotonic() + WAIT_TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, message()
         time.sleep(0.02)
 
 
 @dataclass
-class Place:
+class SyncPod:
     """A simulated Pod: its directory, its server process and its `ConfigSync` thread."""
 
     line: str
@@ -58,7 +58,7 @@ class Place:
     stopping: threading.Event = field(default_factory=threading.Event)
     process: subprocess.Popen[bytes] | None = None
     thread: threading.Thread | None = None
-    died: list[BaseException] = field(default_factory=list[BaseException])
+    errors: list[BaseException] = field(default_factory=list[BaseException])
 
     def __post_init__(self) -> None:
         self.addresses[self.member] = new_address()
@@ -89,9 +89,9 @@ class Place:
         """Render the config and start the server, as the startup gate would."""
         render.write(self.environment)
         config = self.folder / "run" / "valkey.conf"
-        guarded = ["setpriv", "--pdeathsig", "KILL", str(binary(self.line)), str(config), *self.extra]
-        self.process = subprocess.Popen(guarded, stdout=subprocess.DEVNULL)
-        eventually(self.serves)
+        command = ["setpriv", "--pdeathsig", "KILL", str(binary(self.line)), str(config), *self.extra]
+        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+        eventually(self.is_serving)
 
     def restart(self) -> None:
         """Restart the server and keep its files, as a container restart does."""
@@ -103,7 +103,7 @@ class Place:
         self.process.kill()
         self.process.wait()
 
-    def serves(self) -> bool:
+    def is_serving(self) -> bool:
         try:
             current_password = (self.folder / "run" / "password").read_bytes()
             connect_authenticated(self.address, PORT, (current_password,), 1.0).close()
@@ -111,9 +111,9 @@ class Place:
             return False
         return True
 
-    def sync(self, fake: FakeApi, variables: Mapping[str, str]) -> None:
+    def start_sync(self, fake: FakeApi, variables: Mapping[str, str]) -> None:
         """Start `ConfigSync` in a thread."""
-        others = {member: where for member, where in self.addresses.items() if member != self.member}
+        others = {member: address for member, address in self.addresses.items() if member != self.member}
         stubs: Any = SimpleNamespace(
             server=self,
             peers=SimpleNamespace(addresses=lambda: others),
@@ -125,21 +125,21 @@ class Place:
             server=stubs.server,
             peers=stubs.peers,
             password=lambda: b"",
-            beat=lambda _part: None,
+            beat=lambda _name: None,
         )
-        part = ConfigSync(
+        config_sync = ConfigSync(
             runtime,
             api=lambda: connect(fake.kubeconfig, None),
             variables={"PASSWORD_SECRET": "sessions-auth", **variables},
-            timeouts=PACE,
+            timeouts=ROTATION,
             check_s=0.5,
         )
 
         def run() -> None:
             try:
-                part.run()
+                config_sync.run()
             except BaseException as error:
-                self.died.append(error)
+                self.errors.append(error)
                 raise
 
         self.thread = threading.Thread(target=run, daemon=True)
@@ -150,8 +150,8 @@ class Place:
         """A stub for the server monitor's state. The phase is always SERVING, even if the server is down."""
         try:
             current_password = (self.folder / "run" / "password").read_bytes()
-            with connect_authenticated(self.address, PORT, (current_password,), 1.0) as link:
-                info = link.execute(("INFO", "replication"))[0]
+            with connect_authenticated(self.address, PORT, (current_password,), 1.0) as connection:
+                info = connection.execute(("INFO", "replication"))[0]
         except OSError:
             info = b""
         assert isinstance(info, bytes)
@@ -168,67 +168,67 @@ class Place:
             lib_version=None,
         )
 
-    def found(self, name: str) -> bytes:
+    def config_get_bytes(self, name: str) -> bytes:
         """Return the server's current value of a setting (`CONFIG GET`) as bytes."""
         current_password = (self.folder / "run" / "password").read_bytes()
-        with connect_authenticated(self.address, PORT, (current_password,), 5.0) as link:
-            reply = link.execute(("CONFIG", "GET", name))[0]
+        with connect_authenticated(self.address, PORT, (current_password,), 5.0) as connection:
+            reply = connection.execute(("CONFIG", "GET", name))[0]
         assert isinstance(reply, list)
         assert isinstance(reply[1], bytes)
         return reply[1]
 
-    def told(self, name: str) -> str:
+    def config_get(self, name: str) -> str:
         """Return the server's current value of a setting as a string."""
-        return self.found(name).decode()
+        return self.config_get_bytes(name).decode()
 
-    def written(self, name: str) -> str | None:
+    def config_in_file(self, name: str) -> str | None:
         """Return the value of a setting in the rendered config file, which the next start reads."""
         return read_directives((self.folder / "run" / "valkey.conf").read_text()).get(name)
 
 
-class Scene:
+class SyncEnv:
     """The Pods of one instance. Leaving the context stops them and asserts that no sync thread crashed."""
 
     def __init__(self, fake: FakeApi, folder: Path, line: str, members: int = 1) -> None:
         self.fake, self.line, self.password = fake, line, b"first"
         addresses: dict[Member, str] = {}
-        self.places = [Place(line, folder / str(n), Member(0, n), addresses) for n in range(members)]
+        self.pods = [SyncPod(line, folder / str(n), Member(0, n), addresses) for n in range(members)]
         self.variables: dict[str, str] = {}
         self.data: dict[str, str] = {}
 
     @property
-    def place(self) -> Place:
-        return self.places[0]
+    def pod(self) -> SyncPod:
+        return self.pods[0]
 
     def start(self, config: Mapping[str, str]) -> None:
         """Start the servers with these settings, and their sync threads."""
-        self.declare(config)
-        self.keep(self.password)
-        for place in self.places:
-            self.fake.put(f"/api/v1/namespaces/{NAMESPACE}/pods/{place.environment.pod}", {"metadata": {}})
+        self.write_config_map(config)
+        self.write_secret(self.password)
+        for pod in self.pods:
+            self.fake.put(f"/api/v1/namespaces/{NAMESPACE}/pods/{pod.environment.pod}", {"metadata": {}})
             for name, text in self.data.items():
-                (place.folder / "config" / name).write_text(text)
-            (place.folder / "password").write_bytes(self.password)
+                (pod.folder / "config" / name).write_text(text)
+            (pod.folder / "password").write_bytes(self.password)
             replacements = {
-                'dir "/data"': f'dir "{place.folder / "data"}"',
+                'dir "/data"': f'dir "{pod.folder / "data"}"',
                 'port "6379"': f'port "{PORT}"',
-                "bind * -::*": f'bind "{place.address}"',
+                "bind * -::*": f'bind "{pod.address}"',
                 # Use standalone replication, so that no cluster has to be formed.
                 'cluster-enabled "yes"': 'cluster-enabled "no"',
             }
-            base = place.folder / "config" / "valkey.conf"
+            base = pod.folder / "config" / "valkey.conf"
             text = base.read_text()
             for before, after in replacements.items():
                 assert before in text
                 text = text.replace(before, after)
             base.write_text(text)
             self.fake.put(
-                f"/api/v1/namespaces/{NAMESPACE}/pods/{place.environment.pod}", {"kind": "Pod", "apiVersion": "v1"}
+                f"/api/v1/namespaces/{NAMESPACE}/pods/{pod.environment.pod}", {"kind": "Pod", "apiVersion": "v1"}
             )
-            place.start()
-            place.sync(self.fake, self.variables)
+            pod.start()
+            pod.start_sync(self.fake, self.variables)
 
-    def declare(
+    def write_config_map(
         self, config: Mapping[str, str], *, raw: Mapping[str, str] | None = None, image: str | None = None
     ) -> None:
         """Write the ConfigMap as the Pulumi program would, for the servers' version or for another `image`.
@@ -239,9 +239,9 @@ class Scene:
         self.data = config_data(ClusterArgs.model_validate({**server, "config": dict(config)}))
         for name, value in (raw or {}).items():
             self.data["live.conf"] += f'{name} "{value}"\n'
-        self.fake.put(f"{MAPS}/sessions-config", {"metadata": {}, "data": self.data})
+        self.fake.put(f"{CONFIG_MAPS}/sessions-config", {"metadata": {}, "data": self.data})
 
-    def keep(self, password: bytes) -> None:
+    def write_secret(self, password: bytes) -> None:
         """Write the password to the Secret."""
         self.password = password
         self.fake.put(SECRET, {"metadata": {}, "data": {"password": base64.b64encode(password).decode()}})
@@ -251,18 +251,18 @@ class Scene:
 
     @property
     def logs(self) -> str:
-        return "\n".join(place.log.getvalue() for place in self.places)
+        return "\n".join(pod.log.getvalue() for pod in self.pods)
 
-    def __enter__(self) -> Scene:
+    def __enter__(self) -> SyncEnv:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for place in self.places:
-            place.stopping.set()
-            if place.thread:
-                place.thread.join(10)
-                assert not place.thread.is_alive(), "a part ends when it is asked to"
-            if place.process:
-                place.process.kill()
-                place.process.wait()
-        assert [place.died for place in self.places] == [[] for _ in self.places]
+        for pod in self.pods:
+            pod.stopping.set()
+            if pod.thread:
+                pod.thread.join(10)
+                assert not pod.thread.is_alive(), "the sync thread did not stop"
+            if pod.process:
+                pod.process.kill()
+                pod.process.wait()
+        assert [pod.errors for pod in self.pods] == [[] for _ in self.pods]

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.view import View
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 
 
-def formed(pods: Pods) -> View:
+def form(pods: Pods) -> View:
     """Start all Pods and form the cluster."""
     pods.start()
     view = cluster_helpers.run(pods)
@@ -47,7 +47,7 @@ def fill(pods: Pods, shard: int, count: int = 50) -> dict[str, str]:
     return keys
 
 
-def held_by(pods: Pods, member: Member, keys: dict[str, str]) -> bool:
+def has_keys(pods: Pods, member: Member, keys: dict[str, str]) -> bool:
     """Return whether a member has all these keys and values."""
     with pods.client(member) as client:
         return all(client.get(key) == value for key, value in keys.items())

@@ -6,28 +6,28 @@ import time
 
 import pytest
 
-from tests.agent.dataset_pods import FIRST, INSTANCE, OWNER, eventually, pods_of
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, eventually, group_pods
 from tests.desired_states import group_state
 from valkeyctl.agent.main import CONFIG_SYNC_DELAY_S
 
-ALONE = group_state(OWNER, INSTANCE, "replica", 0, persistent=True)
+SINGLE_MEMBER = group_state(OWNER, INSTANCE, "replica", 0, persistent=True)
 
 
-@pytest.mark.parametrize(("before", "after"), [("no", "yes"), ("yes", "no")], ids=["a snapshot", "a log"])
-def test_it_loads_what_was_written_last(version: str, before: str, after: str) -> None:
-    with pods_of(version, ALONE, appendonly=before, save="3600 1") as pods:
+@pytest.mark.parametrize(("before", "after"), [("no", "yes"), ("yes", "no")], ids=["RDB is newer", "AOF is newer"])
+def test_server_loads_newer_of_rdb_and_aof(version: str, before: str, after: str) -> None:
+    with group_pods(version, SINGLE_MEMBER, appendonly=before, save="3600 1") as pods:
         pods.start()
         pods.up()
         keys = pods.fill()
         if before == "no":
             pods.ask(FIRST, "SAVE")
-        pods.take_away(FIRST)
+        pods.kill_pod(FIRST)
         pods.settings = {**pods.settings, "appendonly": after}
-        pods.begin(FIRST)
+        pods.start_pod(FIRST)
         eventually(pods.settled, pods)
-        assert pods.held_by(FIRST, keys)
+        assert pods.has_keys(FIRST, keys)
         # The agent applies the desired value right after startup, which writes the data in the other format.
-        serves_at = time.monotonic()
+        serving_since = time.monotonic()
         eventually(lambda: pods.ask(FIRST, "CONFIG", "GET", "appendonly") == ["appendonly", after], pods)
-        assert time.monotonic() - serves_at < CONFIG_SYNC_DELAY_S
+        assert time.monotonic() - serving_since < CONFIG_SYNC_DELAY_S
         assert "WARNING" not in pods.logs()

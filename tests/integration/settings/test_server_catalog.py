@@ -1,4 +1,4 @@
-"""The table of the server's settings says what real servers say."""
+"""The catalog of server settings, compared with real servers."""
 
 import fnmatch
 import subprocess
@@ -16,22 +16,22 @@ from valkeyctl.dataplane.info import changed_settings, directive
 
 pytestmark = pytest.mark.core
 
-# Old words of the wire, which are understood but not offered here.
+# Settings whose defaults use legacy terms (`slave`), which are accepted but not documented.
 WIRE_DEFAULTS = {"client-output-buffer-limit"}
-TABLES = {line: VersionCatalog(SETTINGS[line], START_ONLY[line], DEFAULTS[line]) for line in SETTINGS}
+CATALOGS = {line: VersionCatalog(SETTINGS[line], START_ONLY[line], DEFAULTS[line]) for line in SETTINGS}
 
 
-def test_there_is_a_server_for_each_version_line() -> None:
+def test_every_minor_version_has_a_server_binary() -> None:
     assert set(VERSIONS) == set(WHEELS) == set(SETTINGS) == set(RELEASES)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_table_is_what_the_server_says(version: str) -> None:
-    assert probe(version) == TABLES[version]
+def test_catalog_matches_real_server(version: str) -> None:
+    assert probe(version) == CATALOGS[version]
 
 
-def test_file_is_what_its_writer_writes() -> None:
-    assert TARGET.read_text() == render(TABLES)
+def test_generated_catalog_file_is_up_to_date() -> None:
+    assert TARGET.read_text() == render(CATALOGS)
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -50,9 +50,9 @@ def test_file_is_what_its_writer_writes() -> None:
         ("maxmemory-policy", "Allkeys-LRU"),
     ],
 )
-def test_what_is_accepted_here_the_server_accepts(version: str, name: str, value: str, tmp_path: Path) -> None:
+def test_valid_value_is_accepted_by_server(version: str, name: str, value: str, tmp_path: Path) -> None:
     assert value_problem(name, SETTINGS[version][name], value) == ""
-    assert complaint(version, directive(name, value), tmp_path) is None
+    assert config_error(version, directive(name, value), tmp_path) is None
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -72,14 +72,14 @@ def test_what_is_accepted_here_the_server_accepts(version: str, name: str, value
         ("activerehashing", "true"),
     ],
 )
-def test_what_is_refused_here_the_server_refuses(version: str, name: str, value: str, tmp_path: Path) -> None:
+def test_invalid_value_is_rejected_by_server(version: str, name: str, value: str, tmp_path: Path) -> None:
     assert value_problem(name, SETTINGS[version][name], value) != ""
-    assert complaint(version, directive(name, value), tmp_path) is not None
+    assert config_error(version, directive(name, value), tmp_path) is not None
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize("persistent", [False, True])
-def test_the_server_accepts_every_line_that_is_written(version: str, persistent: bool, tmp_path: Path) -> None:  # noqa: FBT001
+def test_server_accepts_rendered_config(version: str, persistent: bool, tmp_path: Path) -> None:  # noqa: FBT001
     args = ClusterArgs.model_validate(
         {
             "version": version,
@@ -87,26 +87,26 @@ def test_the_server_accepts_every_line_that_is_written(version: str, persistent:
             **({"persistence": {"size": "1Gi"}} if persistent else {}),
         }
     )
-    # Its folder is the one thing that only a Pod has.
+    # /data exists only in a Pod.
     text = base_file(args) + live_file(args)
-    assert complaint(version, text.replace('dir "/data"', f'dir "{tmp_path}"'), tmp_path) is None
+    assert config_error(version, text.replace('dir "/data"', f'dir "{tmp_path}"'), tmp_path) is None
 
 
 @pytest.mark.parametrize("pattern", [pattern for pattern, _ in reserved_directives()])
-def test_every_owned_name_is_one_of_the_server(pattern: str) -> None:
+def test_every_reserved_pattern_matches_a_server_directive(pattern: str) -> None:
     known = {name for table in SETTINGS.values() for name in table}
     assert pattern in UNLISTED_DIRECTIVES or fnmatch.filter(known, pattern)
 
 
-def test_what_is_written_as_owned_is_owned() -> None:
+def test_reserved_section_contains_only_reserved_directives() -> None:
     for text in (base_file(ClusterArgs()), live_file(ClusterArgs())):
-        owned = [line.split(" ")[0] for line in text.split("# Reserved directives")[1].splitlines()[1:] if line]
-        assert owned
-        assert [name for name in owned if not reserved_reason(name)] == []
+        reserved = [line.split(" ")[0] for line in text.split("# Reserved directives")[1].splitlines()[1:] if line]
+        assert reserved
+        assert [name for name in reserved if not reserved_reason(name)] == []
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_what_is_applied_live_is_what_a_running_server_takes(version: str) -> None:
+def test_live_config_contains_only_mutable_settings(version: str) -> None:
     args = ClusterArgs.model_validate({"version": version, "config": {"maxclients": 500, "tcp-backlog": 100}})
     names = {text.split(" ")[0] for text in live_file(args).splitlines() if text and not text.startswith("#")}
     assert {"maxclients", "maxmemory", "cluster-node-timeout", "repl-diskless-load"} <= names
@@ -114,13 +114,13 @@ def test_what_is_applied_live_is_what_a_running_server_takes(version: str) -> No
     assert "tcp-backlog" in base_file(args)
 
 
-def test_io_threads_are_live_where_the_server_takes_them_live() -> None:
+def test_io_threads_is_live_only_on_versions_that_allow_it() -> None:
     for line, live in (("8.1", False), ("9.1", True)):
         args = ClusterArgs.model_validate({"version": line, "config": {"io-threads": 2}})
         assert ("io-threads" in live_file(args)) is live
         assert ("io-threads" in base_file(args)) is not live
     unknown = ClusterArgs.model_validate({"image": f"valkey/own@sha256:{'0' * 64}", "config": {"io-threads": 2}})
-    assert "io-threads" in base_file(unknown), "a Pod is replaced rather than left as it is"
+    assert "io-threads" in base_file(unknown), "an unknown version must get the setting through a restart"
 
 
 CANONICAL = {
@@ -139,23 +139,23 @@ CANONICAL = {
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_declared_values_are_what_the_server_tells_after_it_was_told_them(version: str, tmp_path: Path) -> None:
+def test_config_get_matches_desired_values_after_config_set(version: str, tmp_path: Path) -> None:
     live = settings_input(
         ClusterArgs.model_validate({"version": version, "config": CANONICAL, "persistence": {"size": "1Gi"}})
     )["live"]
     with running(binary(version), str(tmp_path)) as client:
-        client.execute_command("CONFIG", "SET", *(word for name in CANONICAL for word in (name, live[name])))
-        found = client.config_get(*CANONICAL)
-    assert changed_settings({name: live[name] for name in CANONICAL}, found) == {}
+        client.execute_command("CONFIG", "SET", *(argument for name in CANONICAL for argument in (name, live[name])))
+        actual = client.config_get(*CANONICAL)
+    assert changed_settings({name: live[name] for name in CANONICAL}, actual) == {}
     for name in CANONICAL:
-        assert changed_settings({name: live[name]}, {**found, name: DEFAULTS[version][name]}) != {}, (
-            "and not at its default"
+        assert changed_settings({name: live[name]}, {**actual, name: DEFAULTS[version][name]}) != {}, (
+            "the default value must count as a difference"
         )
 
 
-def complaint(line: str, text: str, folder: Path) -> str | None:
-    """What the server says against a configuration; None when it takes all of it."""
-    done = subprocess.run(
+def config_error(line: str, text: str, folder: Path) -> str | None:
+    """Return the server's error for a config file, or None if it parses up to the invalid line appended to it."""
+    result = subprocess.run(
         [str(binary(line)), "-"],
         input=f"{text}\nno-such-setting-at-all x\n",
         capture_output=True,
@@ -164,6 +164,6 @@ def complaint(line: str, text: str, folder: Path) -> str | None:
         check=False,
         cwd=folder,
     )
-    said = done.stdout + done.stderr
-    assert ">>>" in said, said
-    return None if "no-such-setting-at-all" in said else said
+    output = result.stdout + result.stderr
+    assert ">>>" in output, output
+    return None if "no-such-setting-at-all" in output else output

@@ -1,0 +1,297 @@
+"""`ConfigSync` with real servers: settings and passwords are applied without a restart, or rejected atomically."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import valkey
+
+from components.config.versions import image_of
+from tests.agent.config_sync_env import NAMESPACE, ROTATION, SyncEnv, SyncPod, eventually
+from tests.core import core_on
+from tests.dataplane.servers import PORT, VERSIONS
+from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.agent.config import render
+from valkeyctl.agent.config.live import MIN_REPLICAS
+from valkeyctl.agent.env import Environment
+
+POLICY = "maxmemory-policy"
+
+
+@pytest.fixture(params=VERSIONS)
+def version(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture
+def fake() -> Iterator[FakeApi]:
+    server = FakeApi()
+    yield server
+    server.close()
+
+
+@pytest.fixture
+def env(fake: FakeApi, tmp_path: Path, version: str) -> Iterator[SyncEnv]:
+    with SyncEnv(fake, tmp_path, version) as created:
+        yield created
+
+
+@core_on("9.1")
+def test_changed_setting_is_applied_live_and_removed_one_is_reset(env: SyncEnv) -> None:
+    env.start({POLICY: "allkeys-lru", "slowlog-max-len": "77"})
+    pod = env.pod
+    assert (pod.config_get(POLICY), pod.config_get("slowlog-max-len")) == ("allkeys-lru", "77")
+    process = pod.process
+    env.write_config_map({POLICY: "volatile-ttl", "client-output-buffer-limit": "replica 100mb 50mb 60"})
+    eventually(lambda: pod.config_get(POLICY) == "volatile-ttl", lambda: env.logs)
+    assert pod.config_get("slowlog-max-len") == "128", "a removed setting must return to its default"
+    assert "slave 104857600 52428800 60" in pod.config_get("client-output-buffer-limit")
+    eventually(lambda: pod.config_in_file(POLICY) == "volatile-ttl")
+    assert pod.config_in_file("slowlog-max-len") is None
+    assert process is not None
+    assert process.poll() is None, "the server must not restart"
+    pod.restart()
+    assert (pod.config_get(POLICY), pod.config_get("slowlog-max-len")) == ("volatile-ttl", "128")
+
+
+@pytest.mark.parametrize("reference", [":{major}.0.1", f"@sha256:{'a' * 64}"], ids=["other minor version", "digest"])
+def test_removed_setting_is_reset_for_unknown_image_version(env: SyncEnv, reference: str) -> None:
+    env.start({POLICY: "allkeys-lru", "slowlog-max-len": "77"})
+    env.write_config_map({}, image=f"valkey/valkey{reference.format(major=env.line[0])}")
+    eventually(lambda: env.pod.config_get("slowlog-max-len") == "128", lambda: env.logs)
+    assert env.pod.config_get(POLICY) == "noeviction"
+    assert "the default of this version is unknown" not in env.logs
+
+
+@core_on("9.1")
+def test_rejected_change_is_reported_and_not_partly_applied(env: SyncEnv) -> None:
+    env.start({POLICY: "allkeys-lru"})
+    pod = env.pod
+    env.write_config_map({POLICY: "noeviction", "hz": "33"}, raw={"slowlog-max-len": "many"})
+    eventually(env.events, lambda: env.logs)
+    event = env.events()[0]
+    assert (event["type"], event["reason"]) == ("Warning", "ConfigRejected")
+    assert event["involvedObject"]["name"] == pod.environment.pod
+    assert event["involvedObject"]["namespace"] == NAMESPACE
+    assert "'slowlog-max-len'" in event["message"], "the Event must quote the server's error"
+    assert (pod.config_get(POLICY), pod.config_get("hz")) == ("allkeys-lru", "10")
+    assert (pod.config_in_file(POLICY), pod.config_in_file("hz")) == ("allkeys-lru", None)
+    pod.restart()
+    assert pod.config_get(POLICY) == "allkeys-lru", "a restart must not apply the rejected change"
+    env.write_config_map({POLICY: "noeviction", "hz": "33"})
+    eventually(lambda: (pod.config_get(POLICY), pod.config_get("hz")) == ("noeviction", "33"), lambda: env.logs)
+    assert len(env.events()) == 1, "the rejection must be reported only once"
+
+
+@core_on("9.1")
+def test_manual_change_to_managed_setting_is_reverted(env: SyncEnv) -> None:
+    env.start({POLICY: "allkeys-lru"})
+    eventually(lambda: "settings are up to date" in env.logs)
+    with env.pod.client(env.password) as client:
+        client.config_set(POLICY, "noeviction")
+        client.config_set("cluster-allow-replica-migration", "yes")
+        client.config_set("slowlog-max-len", "5")
+        client.config_set("primaryauth", "wrong")
+    eventually(lambda: env.pod.config_get(POLICY) == "allkeys-lru", lambda: env.logs)
+    assert env.pod.config_get("cluster-allow-replica-migration") == "no"
+    assert env.pod.config_get("slowlog-max-len") == "5", "unmanaged settings must be left alone"
+    eventually(lambda: env.pod.config_get("primaryauth") == env.password.decode(), lambda: env.logs)
+    assert "reverted a manual change" in env.logs
+    assert env.password.decode() not in env.logs
+
+
+def test_maxmemory_above_pod_limit_is_postponed(env: SyncEnv) -> None:
+    env.variables["SERVER_MEMORY_LIMIT"] = str(100 << 20)
+    env.start({"maxmemory": "50mb"})
+    env.write_config_map({"maxmemory": "200mb", "hz": "44"})
+    eventually(lambda: env.pod.config_get("hz") == "44", lambda: env.logs)
+    assert env.pod.config_get("maxmemory") == str(50 << 20)
+    env.pod.restart()
+    assert env.pod.config_get("maxmemory") == str(50 << 20)
+    assert "is too high for this Pod's memory limit" in env.logs
+
+
+def test_min_replicas_to_write_is_postponed_until_replicas_exist(fake: FakeApi, tmp_path: Path, version: str) -> None:
+    """`min-replicas-to-write` is set in the same update that adds the replicas, which may take minutes to start."""
+    with SyncEnv(fake, tmp_path, version, members=2) as env:
+        env.start({})
+        primary, other = env.pods
+        env.write_config_map({MIN_REPLICAS: "1", "hz": "44"})
+        eventually(lambda: primary.config_get("hz") == "44", lambda: env.logs)
+        with primary.client(env.password) as client:
+            assert client.set("key", "value")
+        primary.restart()
+        with primary.client(env.password) as client:
+            assert client.set("key", "value"), "the setting must stay postponed after a container restart"
+            with other.client(env.password) as replica:
+                replica.execute_command("REPLICAOF", primary.address, PORT)
+            eventually(lambda: {item.config_get(MIN_REPLICAS) for item in env.pods} == {"1"}, lambda: env.logs)
+            assert client.set("key", "another")
+            eventually(lambda: primary.config_in_file(MIN_REPLICAS) == "1")
+            # Once applied, the setting stays in force even if the replica goes away.
+            other.kill()
+            env.write_config_map({MIN_REPLICAS: "1", "hz": "55"})
+            eventually(lambda: primary.config_get("hz") == "55", lambda: env.logs)
+            with pytest.raises(valkey.ResponseError, match="NOREPLICAS"):
+                client.set("key", "lost")
+
+
+def test_older_server_applies_only_the_settings_it_supports(fake: FakeApi, tmp_path: Path) -> None:
+    with SyncEnv(fake, tmp_path, "8.1") as env:
+        env.start({POLICY: "allkeys-lru", "log-format": "logfmt", "io-threads": "2"})
+        pod, newest = env.pod, image_of("9.1")
+        # Three things that need 9.1: a new value, a setting that became mutable, and a new setting.
+        newer = {"log-format": "json", "io-threads": "3", "cluster-slot-migration-log-max-len": "9"}
+        env.write_config_map({POLICY: "volatile-ttl", **newer}, image=newest)
+        eventually(lambda: pod.config_get(POLICY) == "volatile-ttl", lambda: env.logs)
+        eventually(lambda: pod.config_in_file(POLICY) == "volatile-ttl")
+        assert (pod.config_get("log-format"), pod.config_get("io-threads")) == ("logfmt", "2")
+        pod.restart()
+        assert (pod.config_get(POLICY), pod.config_get("log-format")) == ("volatile-ttl", "logfmt")
+        env.write_config_map({POLICY: "noeviction"}, image=newest)
+        eventually(lambda: pod.config_get(POLICY) == "noeviction", lambda: env.logs)
+        assert pod.config_get("log-format") == "legacy"
+        assert env.events() == []
+        assert "WARNING" not in env.logs
+        # A value that no version accepts still causes the whole change to be rejected.
+        env.write_config_map({POLICY: "allkeys-lru"}, raw={"slowlog-max-len": "many"}, image=newest)
+        eventually(env.events, lambda: env.logs)
+        assert pod.config_get(POLICY) == "noeviction"
+
+
+def test_config_change_is_applied_once_server_is_back(env: SyncEnv) -> None:
+    env.start({POLICY: "allkeys-lru"})
+    env.pod.kill()
+    env.write_config_map({POLICY: "noeviction"})
+    eventually(lambda: "cannot query the server" in env.logs)
+    assert env.pod.config_in_file(POLICY) == "allkeys-lru"
+    env.pod.start()
+    eventually(lambda: env.pod.config_get(POLICY) == "noeviction", lambda: env.logs)
+
+
+def test_failed_config_file_write_is_retried(fake: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write, failures = render.write, list[Exception]()
+
+    def fail_first(environment: Environment) -> None:
+        if failures:
+            raise failures.pop()
+        write(environment)
+
+    monkeypatch.setattr(render, "write", fail_first)
+    with SyncEnv(fake, tmp_path, VERSIONS[0]) as env:
+        env.start({POLICY: "allkeys-lru"})
+        eventually(lambda: "settings are up to date" in env.logs)
+        for policy, fails in (("noeviction", True), ("volatile-ttl", False), ("allkeys-random", True)):
+            failures += [render.RenderError("no room")] * fails
+            env.write_config_map({POLICY: policy})
+            eventually(lambda policy=policy: env.pod.config_in_file(POLICY) == policy, lambda: env.logs)
+            assert env.pod.config_get(POLICY) == policy
+            assert failures == []
+        assert env.logs.count("configuration files: no room") == 2, "each failure must be logged"
+
+
+def test_emptied_configmap_or_secret_changes_nothing(env: SyncEnv) -> None:
+    env.start({POLICY: "allkeys-lru"})
+    env.fake.put(f"/api/v1/namespaces/{NAMESPACE}/configmaps/sessions-config", {"metadata": {}, "data": {}})
+    env.fake.put(f"/api/v1/namespaces/{NAMESPACE}/secrets/sessions-auth", {"metadata": {}, "data": {}})
+    eventually(lambda: "keeping the current password" in env.logs)
+    time.sleep(1)
+    assert env.pod.config_get(POLICY) == "allkeys-lru"
+    assert env.pod.is_serving()
+
+
+@core_on("9.1")
+@pytest.mark.parametrize("second", [b"second", b" \"\\x'\n\xff\x00 "], ids=["letters", "any bytes"])
+def test_password_rotation_under_load_causes_no_errors(
+    fake: FakeApi, tmp_path: Path, version: str, second: bytes
+) -> None:
+    with SyncEnv(fake, tmp_path, version, members=2) as env:
+        env.start({})
+        primary, replica = env.pods
+        first = env.password
+        with replica.client(first) as client:
+            client.execute_command("REPLICAOF", primary.address, primary.environment.client_port)
+        with replica.client(first) as client:
+            eventually(lambda: client.info("replication")["master_link_status"] == "up")
+        stop, failures, writes = threading.Event(), list[Exception](), [0]
+
+        def load() -> None:
+            """Write over one persistent connection, and over new connections that use the old password."""
+            with primary.client(first) as persistent:
+                while not stop.is_set():
+                    try:
+                        persistent.incr("staying")
+                        if time.monotonic() < until[0]:
+                            with primary.client(first) as short_lived:
+                                short_lived.incr("coming")
+                    except valkey.ValkeyError as error:
+                        failures.append(error)
+                    writes[0] += 1
+
+        until = [float("inf")]
+        loader = threading.Thread(target=load, daemon=True)
+        loader.start()
+        changed_at = time.monotonic()
+        env.write_secret(second)
+        eventually(lambda: accepts(primary, second) and accepts(replica, second), lambda: env.logs)
+        # The old password stays valid for at least `grace_s`. Later clients are expected to have reread the Secret.
+        until[0] = changed_at + ROTATION.grace_s / 2
+        eventually(lambda: replica.config_get_bytes("primaryauth") == second, lambda: env.logs)
+        eventually(lambda: not accepts(primary, first) and not accepts(replica, first), lambda: env.logs)
+        assert time.monotonic() - changed_at >= ROTATION.grace_s
+        stop.set()
+        loader.join(10)
+        assert failures == []
+        assert writes[0] > 0
+        with replica.client(second) as client:
+            reported = client.info("replication")
+            assert reported["master_link_status"] == "up"
+            assert int(reported["master_sync_in_progress"]) == 0
+        with primary.client(second) as client:
+            count = client.get("staying")
+            assert client.execute_command("CLIENT", "KILL", "TYPE", "replica") == 1
+            assert client.info("stats")["sync_full"] == 1, "the rotation must not cause a full sync"
+        # The replica must reconnect with the new password, because the old one is gone.
+        with replica.client(second) as client:
+            eventually(lambda: client.info("replication")["master_link_status"] == "up", lambda: env.logs)
+            assert client.execute_command("GET", "staying") == count
+        for pod in env.pods:
+            pod.restart()
+            assert accepts(pod, second)
+            assert not accepts(pod, first)
+        for secret in (first, second):
+            assert secret.decode(errors="replace") not in env.logs
+            for pod in env.pods:
+                assert secret not in (pod.folder / "run" / "users.acl").read_bytes()
+
+
+def test_old_password_stays_valid_until_all_members_have_new_one(fake: FakeApi, tmp_path: Path) -> None:
+    with SyncEnv(fake, tmp_path, VERSIONS[0], members=2) as env:
+        env.start({})
+        updated, stale = env.pods
+        first = env.password
+        # Stop the second member's sync thread, so that it keeps the old password.
+        stale.stopping.set()
+        assert stale.thread is not None
+        stale.thread.join(10)
+        env.write_secret(b"second")
+        eventually(lambda: accepts(updated, b"second"), lambda: env.logs)
+        time.sleep(ROTATION.grace_s + 1)
+        assert accepts(updated, first)
+        assert updated.config_get_bytes("primaryauth") == b"first", "the stale member would reject the new password"
+        stale.stopping.clear()
+        stale.start_sync(fake, env.variables)
+        eventually(lambda: not accepts(updated, first) and not accepts(stale, first), lambda: env.logs)
+        assert updated.config_get_bytes("primaryauth") == b"second"
+
+
+def accepts(pod: SyncPod, password: bytes) -> bool:
+    try:
+        with pod.client(password) as client:
+            return bool(client.ping())
+    except valkey.ValkeyError:
+        return False
