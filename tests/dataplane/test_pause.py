@@ -22,7 +22,7 @@ from valkeyctl.providers.assignment import SlotAssignmentProvider
 
 #: The functions that write to the servers or to Kubernetes, by module. StatefulSet scaling is counted separately.
 WRITES = {
-    pause: ("write_desired_state", "write_status", "tell_settings", "hold_writes", "release_writes"),
+    pause: ("write_desired_state", "write_status", "set_config", "pause_writes", "unpause_writes"),
     update: ("write_status", "write_desired_state"),
 }
 
@@ -58,8 +58,8 @@ class Stack:
 @pytest.mark.parametrize(
     ("pauses", "steps"),
     [
-        (True, {"tell_paused", "write_status", "tell_settings", "hold_writes", "scale", "write_declared"}),
-        (False, {"tell_paused", "write_status", "release_writes", "scale"}),
+        (True, {"write_desired_state", "write_status", "set_config", "pause_writes", "scale"}),
+        (False, {"write_desired_state", "write_status", "unpause_writes", "scale"}),
     ],
     ids=["on the way down", "on the way up"],
 )

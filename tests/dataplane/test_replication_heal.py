@@ -194,7 +194,7 @@ def test_replicas_that_follow_a_replica_nobody_or_an_address_are_pointed_to_the_
 
 
 def test_a_run_that_stopped_after_any_step_of_a_failover_is_gone_on_with(version: str) -> None:
-    spec = spec_of(2, formed=True, patience_s=0.0)
+    spec = spec_of(2, formed=True, member_timeout_s=0.0)
     with ReplicationGroup(spec, version) as dataset:
         replication_group.run(dataset, spec_of(2)) if dataset.servers else replication_group.run_fresh(dataset)
         keys: dict[str, str] = {}
@@ -217,7 +217,7 @@ def test_nobody_is_promoted_while_others_reach_the_primary() -> None:
     with ReplicationGroup(spec_of(1), NEWEST) as dataset:
         replication_group.run_fresh(dataset)
         dataset.write(FIRST, "a")
-        spec = spec_of(1, formed=True, patience_s=0.0)
+        spec = spec_of(1, formed=True, member_timeout_s=0.0)
         endpoints = dataset.directory()
         visible = {**endpoints, FIRST: replace(endpoints[FIRST], address=new_address())}
         with pytest.raises(errors.DeadlineExceededError) as raised:
@@ -243,7 +243,7 @@ def test_a_disk_of_unknown_age_is_not_promoted_while_others_may_be_newer() -> No
         dataset.ask(FIRST, "SAVE")
         dataset.kill(FIRST, SECOND)
         dataset.resume(SECOND)
-        away = spec_of(1, formed=True, persistent=True, patience_s=0.0)
+        away = spec_of(1, formed=True, persistent=True, member_timeout_s=0.0)
         next_plan = replication_group.current_plan(dataset, away)
         assert isinstance(next_plan, Steps)
         assert not any(isinstance(step, Promote) for step in next_plan.actions)
