@@ -12,29 +12,29 @@ from valkeyctl.agent.config.sync import force_full_sync
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_full_sync_discards_writes_made_on_replica(version: str) -> None:
-    with ReplicationGroup(spec_of(1), version) as dataset:
-        dataset.start(FIRST, replicaof=None)
-        dataset.start(SECOND)
-        connection = ServerConnection(dataset.servers[SECOND].address, PORT, 5.0)
+    with ReplicationGroup(spec_of(1), version) as group:
+        group.start(FIRST, replicaof=None)
+        group.start(SECOND)
+        connection = ServerConnection(group.servers[SECOND].address, PORT, 5.0)
         assert not force_full_sync(connection), "an unlinked replica may hold the only copy"
-        dataset.follow(SECOND, FIRST)
-        dataset.await_link(SECOND, to=FIRST)
-        dataset.write(FIRST, "kept", 3)
-        dataset.ask(SECOND, "CONFIG", "SET", "replica-read-only", "no")
-        dataset.ask(SECOND, "SET", "stray", "1")
-        dataset.ask(SECOND, "CONFIG", "SET", "replica-read-only", "yes")
+        group.follow(SECOND, FIRST)
+        group.await_link(SECOND, to=FIRST)
+        group.write(FIRST, "kept", 3)
+        group.ask(SECOND, "CONFIG", "SET", "replica-read-only", "no")
+        group.ask(SECOND, "SET", "stray", "1")
+        group.ask(SECOND, "CONFIG", "SET", "replica-read-only", "yes")
         assert force_full_sync(connection)
         connection.close()
-        dataset.await_link(SECOND, to=FIRST)
-        assert dataset.ask(SECOND, "GET", "stray") is None
-        assert dataset.ask(SECOND, "GET", "kept:0") == "0"
+        group.await_link(SECOND, to=FIRST)
+        assert group.ask(SECOND, "GET", "stray") is None
+        assert group.ask(SECOND, "GET", "kept:0") == "0"
 
 
 def test_full_sync_request_keeps_data_of_primary() -> None:
-    with ReplicationGroup(spec_of(0), "9.1") as dataset:
-        dataset.start(FIRST, replicaof=None)
-        dataset.write(FIRST, "kept", 3)
-        connection = ServerConnection(dataset.servers[FIRST].address, PORT, 5.0)
+    with ReplicationGroup(spec_of(0), "9.1") as group:
+        group.start(FIRST, replicaof=None)
+        group.write(FIRST, "kept", 3)
+        connection = ServerConnection(group.servers[FIRST].address, PORT, 5.0)
         assert force_full_sync(connection)
         connection.close()
-        assert dataset.ask(FIRST, "GET", "kept:0") == "0"
+        assert group.ask(FIRST, "GET", "kept:0") == "0"

@@ -19,9 +19,9 @@ from valkeyctl.dataplane.model import Endpoint
 @pytest.mark.parametrize("error", [b"B\xffD it is", b"B\x0cD it is", b"B\xc2\x85role:slave it is"])
 def test_info_is_parsed_despite_arbitrary_bytes_in_errorstats(error: bytes) -> None:
     """`INFO errorstats` includes the first word of each error verbatim, and a script can choose that word."""
-    with ReplicationGroup(spec_of(0), "9.1") as dataset:
-        dataset.start(FIRST, replicaof=None)
-        address = dataset.servers[FIRST].address
+    with ReplicationGroup(spec_of(0), "9.1") as group:
+        group.start(FIRST, replicaof=None)
+        address = group.servers[FIRST].address
         connection = ServerConnection(address, PORT, 5.0)
         connection.execute(("EVAL", b"return redis.error_reply(ARGV[1])", "0", error))
         errorstats = connection.execute(("INFO", "errorstats"))[0]
