@@ -8,13 +8,14 @@ import pytest
 
 from tests.agent import cluster
 from tests.agent.pods import Pods, eventually
-from tests.dataplane import test_leave
+from tests.dataplane import test_shard_removal
 from tests.dataplane.cluster_helpers import read, run
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.model import Member
 
 THREE, TWO = (
-    replace(spec, node_timeout_ms=cluster.SPEC.node_timeout_ms) for spec in (test_leave.THREE, test_leave.TWO)
+    replace(spec, node_timeout_ms=cluster.SPEC.node_timeout_ms)
+    for spec in (test_shard_removal.THREE, test_shard_removal.TWO)
 )
 RDB, AOF = {"save": "3600 1"}, {"appendonly": "yes", "appendfsync": "always"}
 

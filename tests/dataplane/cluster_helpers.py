@@ -63,7 +63,7 @@ def run(
     fleet: Fleet,
     spec: Spec | None = None,
     *,
-    told: ProgressLog | None = None,
+    progress: ProgressLog | None = None,
     deadline_s: float = DEADLINE_S,
     check_interrupted: Callable[[], None] = lambda: None,
 ) -> View:
@@ -74,7 +74,7 @@ def run(
         fleet.dialer,
         deadline_s=float("inf"),
         deadline=Deadline(time.monotonic() + deadline_s, deadline_s),
-        progress=told or ProgressLog(),
+        progress=progress or ProgressLog(),
         check_interrupted=check_interrupted,
     )
 
@@ -91,7 +91,7 @@ def observe_once(fleet: Fleet, spec: Spec | None = None) -> View:
 
 
 def take_steps(
-    fleet: Fleet, count: int, spec: Spec | None = None, decide: Callable[[Spec, View], ClusterPlan] = plan
+    fleet: Fleet, count: int, spec: Spec | None = None, planner: Callable[[Spec, View], ClusterPlan] = plan
 ) -> int:
     """Apply up to `count` steps, with a new plan before each. Return the number of steps applied."""
     spec = spec or fleet.spec
@@ -99,7 +99,7 @@ def take_steps(
     taken_at: dict[object, float] = {}
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:
-        next_plan = decide(spec, View(tracker.mark(observe_once(fleet, spec).outcomes)))
+        next_plan = planner(spec, View(tracker.mark(observe_once(fleet, spec).outcomes)))
         if not isinstance(next_plan, Steps):
             break
         now = time.monotonic()
@@ -138,7 +138,9 @@ def assert_ready(fleet: Fleet, view: View, spec: Spec | None = None) -> None:
     for shard, primary in primaries(view).items():
         for member in spec.shard_members(shard):
             followed = view.nodes[member].primary_id
-            assert member == primary or followed == view.nodes[primary].node_id, f"{member} doesn't follow {primary}"
+            assert member == primary or followed == view.nodes[primary].node_id, (
+                f"{member} does not replicate {primary}"
+            )
     for member in spec.members:
         info = str(fleet.ask(member, "CLUSTER", "INFO"))
         assert "cluster_state:ok" in info
@@ -147,7 +149,7 @@ def assert_ready(fleet: Fleet, view: View, spec: Spec | None = None) -> None:
         assert f"cluster_size:{sum(1 for slots in status.layout if slots)}\r" in info
         nodes = [line for line in str(fleet.ask(member, "CLUSTER", "NODES")).splitlines() if "handshake" not in line]
         assert len(nodes) == len(spec.members), f"a stale entry on {member}: {nodes}"
-        assert not any("fail" in line or "[" in line for line in nodes), "no failed node and no open slot"
+        assert not any("fail" in line or "[" in line for line in nodes), "found a failed node or an open slot"
 
 
 def primaries(view: View) -> dict[int, Member]:
@@ -212,13 +214,13 @@ def assert_only_reads(before: Mapping[Member, Mapping[str, int]], after: Mapping
         assert grown <= READS | BETWEEN_SERVERS, (str(member), grown - READS)
 
 
-def blocked_reason(fleet: Fleet, spec: Spec | None = None) -> errors.BlockedError:
-    """Reconcile, expecting a state that needs manual intervention, and return the `Blocked` error."""
+def expect_blocked(fleet: Fleet, spec: Spec | None = None) -> errors.BlockedError:
+    """Reconcile, expecting a state that needs manual intervention, and return the `BlockedError`."""
     try:
         run(fleet, spec)
     except errors.BlockedError as error:
         return error
-    raise AssertionError("the converge wasn't blocked")
+    raise AssertionError("the reconcile was not blocked")
 
 
 def _tags() -> dict[int, str]:

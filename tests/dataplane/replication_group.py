@@ -49,7 +49,7 @@ class ReplicationGroup:
     password: str | None = None
     login: Credentials | None = None
     servers: dict[Member, Server] = field(default_factory=dict[Member, Server])
-    root: Path = field(default_factory=lambda: Path(tempfile.mkdtemp(prefix="valkey-dataset-")))
+    root: Path = field(default_factory=lambda: Path(tempfile.mkdtemp(prefix="valkey-group-")))
 
     @property
     def dialer(self) -> DirectDialer:
@@ -106,7 +106,7 @@ class ReplicationGroup:
             info: Mapping[str, object] = client.info("replication")
             return info
 
-    def refusals(self, member: Member) -> list[str]:
+    def denied_commands(self, member: Member) -> list[str]:
         """Return the commands that `ACL LOG` lists as denied, named as in ACL rules."""
         with self.client(member) as client:
             entries: list[Mapping[str, str]] = client.acl_log()
@@ -129,11 +129,11 @@ class ReplicationGroup:
     def await_listing(self, member: Member, replica: Member) -> None:
         """Wait until the primary `member` lists `replica` as online, i.e. the replica has reported its offset."""
         deadline, host = time.monotonic() + READY_S, self.servers[replica].host
-        while f"ip={host},port={PORT},state=online" not in str(self.raw(member)):
+        while f"ip={host},port={PORT},state=online" not in str(self.raw_replication_info(member)):
             assert time.monotonic() < deadline
             time.sleep(0.02)
 
-    def raw(self, member: Member) -> object:
+    def raw_replication_info(self, member: Member) -> object:
         """Return the unparsed `INFO replication` of `member`."""
         with self.client(member) as client:
             client.response_callbacks.clear()
@@ -171,75 +171,75 @@ def spec_of(replicas: int, **fields: object) -> ReplicationSpec:
 
 
 def run(
-    dataset: ReplicationGroup, spec: ReplicationSpec | None = None, told: ProgressLog | None = None
+    group: ReplicationGroup, spec: ReplicationSpec | None = None, progress: ProgressLog | None = None
 ) -> ReplicationView:
     """Reconcile the replication group to `spec` (default: its own), and return the final observed state."""
     return reconcile_replication(
-        spec or dataset.spec,
-        dataset.directory,
-        dataset.dialer,
+        spec or group.spec,
+        group.directory,
+        group.dialer,
         deadline_s=DEADLINE_S,
-        progress=told or ProgressLog(),
+        progress=progress or ProgressLog(),
         check_interrupted=lambda: None,
         settle_s=SETTLE_S,
     )
 
 
-def observe_once(dataset: ReplicationGroup, spec: ReplicationSpec | None = None) -> ReplicationView:
+def observe_once(group: ReplicationGroup, spec: ReplicationSpec | None = None) -> ReplicationView:
     """Observe the replication group once, with a short timeout so that a frozen server does not stall the test."""
-    return observe(spec or dataset.spec, dataset.directory(), dataset.dialer, timeout_s=TIMEOUT_S)
+    return observe(spec or group.spec, group.directory(), group.dialer, timeout_s=TIMEOUT_S)
 
 
-def current_plan(dataset: ReplicationGroup, spec: ReplicationSpec | None = None) -> Plan[Action]:
+def current_plan(group: ReplicationGroup, spec: ReplicationSpec | None = None) -> Plan[Action]:
     """Return the plan for the current state."""
-    return plan(spec or dataset.spec, observe_once(dataset, spec))
+    return plan(spec or group.spec, observe_once(group, spec))
 
 
-def run_fresh(dataset: ReplicationGroup) -> ReplicationView:
+def run_fresh(group: ReplicationGroup) -> ReplicationView:
     """Start the servers and form the replication group."""
-    dataset.start()
-    return run(dataset)
+    group.start()
+    return run(group)
 
 
-def take_steps(dataset: ReplicationGroup, count: int, spec: ReplicationSpec | None = None) -> int:
+def take_steps(group: ReplicationGroup, count: int, spec: ReplicationSpec | None = None) -> int:
     """Apply up to `count` steps, with a new plan before each. Return the number of steps applied."""
     taken, deadline = 0, time.monotonic() + DEADLINE_S
     while taken < count:
-        next_plan = current_plan(dataset, spec)
+        next_plan = current_plan(group, spec)
         if not isinstance(next_plan, Steps):
             break
         assert time.monotonic() < deadline, next_plan.describe()
         if next_plan.actions:
-            apply(next_plan.actions[0], dataset.directory(), dataset.dialer)
+            apply(next_plan.actions[0], group.directory(), group.dialer)
             taken += 1
         else:
             time.sleep(0.02)
     return taken
 
 
-def blocked(dataset: ReplicationGroup, spec: ReplicationSpec | None = None) -> errors.BlockedError:
-    """Reconcile, expecting a state that needs manual intervention, and return the `Blocked` error."""
+def expect_blocked(group: ReplicationGroup, spec: ReplicationSpec | None = None) -> errors.BlockedError:
+    """Reconcile, expecting a state that needs manual intervention, and return the `BlockedError`."""
     try:
-        run(dataset, spec)
+        run(group, spec)
     except errors.BlockedError as error:
         return error
-    raise AssertionError("the converge wasn't blocked")
+    raise AssertionError("the reconcile was not blocked")
 
 
-def primary_of(dataset: ReplicationGroup, view: ReplicationView, spec: ReplicationSpec | None = None) -> Member:
+def primary_of(group: ReplicationGroup, view: ReplicationView, spec: ReplicationSpec | None = None) -> Member:
     """Assert that the group is ready according to both the status report and `INFO`, and return its primary."""
-    spec = spec or dataset.spec
+    spec = spec or group.spec
     status = report(spec, view)
     assert status.phase is Phase.READY, status.conditions
     assert [str(condition.status) for condition in status.conditions] == ["True"] * len(status.conditions)
-    primaries = [member for member in dataset.directory() if dataset.replication_info(member)["role"] == "master"]
+    primaries = [member for member in group.directory() if group.replication_info(member)["role"] == "master"]
     assert len(primaries) == 1
     (primary,) = primaries
     assert status.primary == pod_name(spec.instance, primary)
     for member in set(spec.members) - {primary}:
-        info = dataset.replication_info(member)
+        info = group.replication_info(member)
         assert (info["role"], info["master_link_status"]) == ("slave", "up")
-        assert info["master_host"] == dataset.servers[primary].host
+        assert info["master_host"] == group.servers[primary].host
     return primary
 
 
@@ -266,9 +266,9 @@ class Writer(Background):
         longest_gap_s: The longest interval between two acknowledgments.
     """
 
-    def __init__(self, dataset: Servers, *, wait: bool = False) -> None:
+    def __init__(self, group: Servers, *, wait: bool = False) -> None:
         super().__init__()
-        self._dataset = dataset
+        self._group = group
         self._wait = wait
         self._first_write = threading.Event()
         self.acknowledged: dict[str, str] = {}
@@ -281,7 +281,7 @@ class Writer(Background):
 
     def lost(self, primary: Member) -> list[str]:
         """Return the acknowledged keys whose value is missing or different on `primary`."""
-        with self._dataset.client(primary) as client:
+        with self._group.client(primary) as client:
             values = client.mget(list(self.acknowledged))
         return [key for key, value in zip(self.acknowledged, values, strict=True) if value != self.acknowledged[key]]
 
@@ -289,17 +289,17 @@ class Writer(Background):
         """Wait until `count` more writes are acknowledged."""
         wanted, deadline = len(self.acknowledged) + count, time.monotonic() + READY_S
         while len(self.acknowledged) < wanted:
-            assert time.monotonic() < deadline, "nothing is acknowledged any more"
+            assert time.monotonic() < deadline, "writes are no longer acknowledged"
             time.sleep(0.01)
 
     def _run(self) -> None:
         last = time.monotonic()
         numbers = itertools.count()
-        for member in itertools.cycle(self._dataset.servers):
+        for member in itertools.cycle(self._group.servers):
             if self._ending.is_set():
                 return
             try:
-                with self._dataset.client(member) as client:
+                with self._group.client(member) as client:
                     while not self._ending.is_set():
                         number = next(numbers)
                         key, value = f"written:{number}", str(number)

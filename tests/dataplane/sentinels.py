@@ -179,7 +179,7 @@ class ReplicationGroup:
         self.sentinels[sentinel(ordinal)] = server
         server.start()
         server.await_ping()
-        self.tell(ordinal, *SHORTEN_PERIODS)
+        self.execute_on_sentinel(ordinal, *SHORTEN_PERIODS)
 
     def address(self, member: Member) -> Address:
         """Return the address that a data server announces."""
@@ -210,7 +210,7 @@ class ReplicationGroup:
         self,
         spec: SentinelSpec,
         *,
-        told: ProgressLog | None = None,
+        progress: ProgressLog | None = None,
         deadline_s: float = DEADLINE_S,
         check_interrupted: Callable[[], None] = lambda: None,
     ) -> SentinelsView:
@@ -222,7 +222,7 @@ class ReplicationGroup:
             DirectDialer(OPERATOR),
             DirectDialer(OPERATOR),
             deadline_s=deadline_s,
-            progress=told or ProgressLog(),
+            progress=progress or ProgressLog(),
             check_interrupted=check_interrupted,
             monitor_as=WATCHER,
         )
@@ -234,8 +234,8 @@ class ReplicationGroup:
         while taken < count:
             with open_reconciler(
                 spec, self.sentinel_directory, self.server_directory, dialer, dialer, monitor_as=WATCHER
-            ) as work:
-                next_plan = work.plan(work.observe())
+            ) as reconciler:
+                next_plan = reconciler.plan(reconciler.observe())
                 if not isinstance(next_plan, Steps):
                     break
                 now = time.monotonic()
@@ -243,7 +243,7 @@ class ReplicationGroup:
                 planned_since = {step: planned_since.get(step, now) for step in next_plan.actions}
                 due = [step for step in next_plan.actions if now - planned_since[step] >= step.confirm_after_s]
                 if due:
-                    assert not work.apply(due[:1])
+                    assert not reconciler.apply(due[:1])
                     taken += 1
                 else:
                     time.sleep(0.05)
@@ -256,29 +256,29 @@ class ReplicationGroup:
             client.response_callbacks.clear()
             return client.execute_command(*command)
 
-    def tell(self, ordinal: int, *command: str | int) -> object:
+    def execute_on_sentinel(self, ordinal: int, *command: str | int) -> object:
         """Run one command on a Sentinel, and return the unparsed reply."""
         return self.ask(sentinel(ordinal), *command)
 
     def named_primary(self, ordinal: int) -> Address:
         """Return the primary address that a Sentinel gives to clients."""
-        reply: list[str] = self.tell(ordinal, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME)  # type: ignore[assignment]
+        reply: list[str] = self.execute_on_sentinel(ordinal, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME)  # type: ignore[assignment]
         return Address(reply[0], int(reply[1]))
 
     def entries(self, ordinal: int, kind: str) -> list[dict[str, str]]:
         """Return the entries of `SENTINEL <kind>`, where `kind` is "SENTINELS" or "REPLICAS"."""
-        reply: list[list[str]] = self.tell(ordinal, "SENTINEL", kind, NAME)  # type: ignore[assignment]
+        reply: list[list[str]] = self.execute_on_sentinel(ordinal, "SENTINEL", kind, NAME)  # type: ignore[assignment]
         return [dict(zip(entry[::2], entry[1::2], strict=True)) for entry in reply]
 
     def monitored(self, ordinal: int) -> dict[str, str]:
         """Return the fields of `SENTINEL MASTER`."""
-        reply: list[str] = self.tell(ordinal, "SENTINEL", "MASTER", NAME)  # type: ignore[assignment]
+        reply: list[str] = self.execute_on_sentinel(ordinal, "SENTINEL", "MASTER", NAME)  # type: ignore[assignment]
         return dict(zip(reply[::2], reply[1::2], strict=True))
 
     def reaches_quorum(self, ordinal: int) -> bool:
         """Return whether `SENTINEL CKQUORUM` succeeds."""
         try:
-            return str(self.tell(ordinal, "SENTINEL", "CKQUORUM", NAME)).startswith("OK")
+            return str(self.execute_on_sentinel(ordinal, "SENTINEL", "CKQUORUM", NAME)).startswith("OK")
         except valkey.ResponseError:
             return False
 
@@ -287,7 +287,7 @@ class ReplicationGroup:
         reply: list[str] = self.ask(member, "ROLE")  # type: ignore[assignment]
         return reply[0]
 
-    def assert_as_declared(self, spec: SentinelSpec, primary: Member) -> None:
+    def assert_matches_spec(self, spec: SentinelSpec, primary: Member) -> None:
         """Assert that every Sentinel reports the settings and peers of `spec`, and `primary` as the primary."""
         others = [member for member in spec.servers if member != primary]
         for member in spec.members:
@@ -307,10 +307,10 @@ class ReplicationGroup:
         assert self.role(primary) == "master"
         assert {self.role(other) for other in others} <= {"slave"}
 
-    def await_(self, what: Callable[[], bool]) -> None:
-        """Poll until `what` returns true. Fails after `READY_S` seconds."""
+    def await_(self, condition: Callable[[], bool]) -> None:
+        """Poll until `condition` returns true. Fails after `READY_S` seconds."""
         deadline = time.monotonic() + READY_S
-        while not what():
+        while not condition():
             assert time.monotonic() < deadline
             time.sleep(0.02)
 
@@ -341,9 +341,9 @@ def fixed_id(ordinal: int) -> str:
     return hashlib.sha1(f"sentinel-{ordinal}".encode(), usedforsecurity=False).hexdigest()
 
 
-def planned(dataset: ReplicationGroup, spec: SentinelSpec) -> object:
+def planned(group: ReplicationGroup, spec: SentinelSpec) -> object:
     """Return the plan for the current state."""
-    return plan(spec, dataset.observe_once(spec))
+    return plan(spec, group.observe_once(spec))
 
 
 def _client(address: str, port: int, password: str | None = None) -> valkey.Valkey:

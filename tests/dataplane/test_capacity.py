@@ -25,9 +25,9 @@ THREE = Spec("t", 3, 0, planned_layout(3), formed=True, node_timeout_ms=NODE_TIM
 FOUR = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))
 VALUE = b"x" * 10_000
 #: Bounds for the ratio of estimate to payload, which allow for allocator and hash table overhead.
-LEAST, MOST = 0.9, 1.3
+MIN_RATIO, MAX_RATIO = 0.9, 1.3
 #: A timeout for thousands of pipelined commands on a machine that also runs other tests.
-LONG_S = 8.0
+LONG_TIMEOUT_S = 8.0
 
 
 def fill(fleet: Fleet, shard: int, slots: SlotSet, count: int) -> None:
@@ -40,64 +40,64 @@ def fill(fleet: Fleet, shard: int, slots: SlotSet, count: int) -> None:
         pipe.execute()
 
 
-def weighed(fleet: Fleet, spec: Spec) -> SlotSizes:
+def measure(fleet: Fleet, spec: Spec) -> SlotSizes:
     state = ClusterState(spec, cluster_helpers.observe_once(fleet, spec))
-    with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as pool:
+    with ConnectionPool(fleet.dialer, timeout_s=LONG_TIMEOUT_S, max_parallel=8) as pool:
         return measure_slots(pool, outgoing_slots(state), fleet.directory())
 
 
 def assert_about(size: float, count: int) -> None:
-    assert LEAST * count * len(VALUE) < size < MOST * count * len(VALUE)
+    assert MIN_RATIO * count * len(VALUE) < size < MAX_RATIO * count * len(VALUE)
 
 
 @core_on("9.1")
-def test_keys_are_counted_and_bytes_are_about_right(version: str) -> None:
+def test_key_counts_are_exact_and_sizes_approximate(version: str) -> None:
     with Fleet(THREE, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         for shard, moves in ((0, 100), (1, 200), (2, 300)):
             fill(fleet, shard, THREE.layout[shard] & FOUR.layout[3], moves)
             fill(fleet, shard, THREE.layout[shard] - FOUR.layout[3], 200)
-        weight = weighed(fleet, FOUR)
-        assert set(weight.sizes) == set(FOUR.layout[3])
-        assert sum(weight.keys.values()) == 600
-        assert_about(sum(weight.sizes.values()), 600)
+        measured = measure(fleet, FOUR)
+        assert set(measured.sizes) == set(FOUR.layout[3])
+        assert sum(measured.keys.values()) == 600
+        assert_about(sum(measured.sizes.values()), 600)
         for shard, moves in ((0, 100), (1, 200), (2, 300)):
             slots = THREE.layout[shard] & FOUR.layout[3]
-            assert sum(weight.keys[slot] for slot in slots) == moves
-            assert_about(weight.size_of(slots), moves)
-        assert not weight.unknown
+            assert sum(measured.keys[slot] for slot in slots) == moves
+            assert_about(measured.size_of(slots), moves)
+        assert not measured.unknown
 
 
-def test_of_shards_that_leave_all_is_counted_and_who_is_silent_or_says_no_is_unknown(version: str) -> None:
-    two = replace(THREE, shards=1, layout=planned_layout(1), leaving=(Member(1, 0), Member(2, 0)))
+def test_leaving_shards_are_measured_unless_unreachable_or_denied(version: str) -> None:
+    one_shard = replace(THREE, shards=1, layout=planned_layout(1), leaving=(Member(1, 0), Member(2, 0)))
     with Fleet(THREE, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         fill(fleet, 1, THREE.layout[1], 150)
-        weight = weighed(fleet, two)
-        assert sum(weight.keys.values()) == fleet.ask(Member(1, 0), "DBSIZE") == 150
-        assert set(weight.sizes) == set(union(THREE.layout[1:])), "one without keys counts too"
-        assert weight.size_of(THREE.layout[2]) == 0
-        assert_about(sum(weight.sizes.values()), 150)
+        measured = measure(fleet, one_shard)
+        assert sum(measured.keys.values()) == fleet.ask(Member(1, 0), "DBSIZE") == 150
+        assert set(measured.sizes) == set(union(THREE.layout[1:])), "slots without keys must be measured too"
+        assert measured.size_of(THREE.layout[2]) == 0
+        assert_about(sum(measured.sizes.values()), 150)
 
-        state = ClusterState(two, cluster_helpers.observe_once(fleet, two))
+        state = ClusterState(one_shard, cluster_helpers.observe_once(fleet, one_shard))
         fleet.servers[Member(2, 0)].freeze()
-        with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as pool:
-            weight = measure_slots(pool, outgoing_slots(state), fleet.directory())
+        with ConnectionPool(fleet.dialer, timeout_s=LONG_TIMEOUT_S, max_parallel=8) as pool:
+            measured = measure_slots(pool, outgoing_slots(state), fleet.directory())
         fleet.servers[Member(2, 0)].thaw()
-        assert weight.unknown == THREE.layout[2]
-        assert sum(weight.keys.values()) == 150
+        assert measured.unknown == THREE.layout[2]
+        assert sum(measured.keys.values()) == 150
 
         names = [name for name in REQUIRED_COMMANDS if name != "cluster|countkeysinslot"]
         for member in THREE.members:
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names))
         fleet.login = Credentials("op", "secret")
-        with ConnectionPool(fleet.dialer, timeout_s=LONG_S, max_parallel=8) as pool:
-            weight = measure_slots(pool, outgoing_slots(state), fleet.directory())
-        assert weight.unknown == union(THREE.layout[1:])
-        assert weight.keys == {}
+        with ConnectionPool(fleet.dialer, timeout_s=LONG_TIMEOUT_S, max_parallel=8) as pool:
+            measured = measure_slots(pool, outgoing_slots(state), fleet.directory())
+        assert measured.unknown == union(THREE.layout[1:])
+        assert measured.keys == {}
 
 
-def test_progress_tells_slots_and_bytes_and_the_time_left(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_reports_slots_bytes_and_remaining_time(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The migration uses small batches, and reports progress after each."""
     monkeypatch.setattr(rebalance, "MAX_KEYS_PER_JOB", 50)
     monkeypatch.setattr(rebalance, "MAX_OPEN_SLOTS", 256)
@@ -110,7 +110,7 @@ def test_progress_tells_slots_and_bytes_and_the_time_left(version: str, monkeypa
             fill(fleet, shard, THREE.layout[shard] - FOUR.layout[3], 400)
         fleet.start(Member(3, 0))
         reports = cluster_helpers.ProgressLog()
-        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, FOUR, told=reports), FOUR)
+        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, FOUR, progress=reports), FOUR)
     pattern = (
         r"(\d+) of (\d+) slots migrated, about (\d+) of (\d+) MB(, about \d+ (?:s|min) left)?; 4 of 4 members reachable"
     )
@@ -123,5 +123,7 @@ def test_progress_tells_slots_and_bytes_and_the_time_left(version: str, monkeypa
         numbers = [int(match[column]) for match in lines]
         assert numbers == sorted(numbers)
         assert numbers[-1] > numbers[0]
-    assert all(match[5] for match in lines if int(match[1]) and int(match[3])), "there is a pace"
-    assert not any(match[5] for match in lines if not int(match[1])), "there is none yet"
+    assert all(match[5] for match in lines if int(match[1]) and int(match[3])), (
+        "remaining time is shown once data has moved"
+    )
+    assert not any(match[5] for match in lines if not int(match[1])), "no remaining time before the first slot"

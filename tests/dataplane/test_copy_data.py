@@ -22,7 +22,7 @@ BINARY = b"\x00\xff{\r\n}\x80"
 
 
 @pytest.fixture
-def single(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
+def standalone(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
     """Run a server without cluster mode, on the minor version given as the fixture parameter."""
     address = new_address()
     server = Server(request.param, address, address, tmp_path, {"requirepass": PASSWORD}, cluster_mode=False)
@@ -34,26 +34,26 @@ def single(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Server]:
         server.kill()
 
 
-def formed(line: str, **options: str) -> Fleet:
+def new_fleet(version: str, **options: str) -> Fleet:
     """Return a fleet of three primaries that is not yet started."""
-    return Fleet(cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS), line, options, password=PASSWORD)
+    return Fleet(cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS), version, options, password=PASSWORD)
 
 
 def client(address: str, database: int = 0) -> valkey.Valkey:
     return valkey.Valkey(host=address, port=PORT, db=database, password=PASSWORD)
 
 
-def clustered(fleet: Fleet) -> valkey.ValkeyCluster:
+def cluster_client(fleet: Fleet) -> valkey.ValkeyCluster:
     first = next(iter(fleet.servers.values()))
     return valkey.ValkeyCluster(host=first.address, port=PORT, password=PASSWORD)
 
 
-def run(folder: Path, source: str, target: str, *words: str) -> tuple[int, str]:
+def run(folder: Path, source: str, target: str, *args: str) -> tuple[int, str]:
     """Run the script, and return its exit code and output."""
     secret = folder / "password"
     secret.write_bytes(PASSWORD.encode())
     passwords = ("--from-password", str(secret), "--to-password", str(secret))
-    command = [sys.executable, str(SCRIPT), f"{source}:{PORT}", f"{target}:{PORT}", *passwords, *words]
+    command = [sys.executable, str(SCRIPT), f"{source}:{PORT}", f"{target}:{PORT}", *passwords, *args]
     result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
     return result.returncode, (result.stdout + result.stderr).strip()
 
@@ -82,63 +82,63 @@ def check(target: valkey.Valkey | valkey.ValkeyCluster, expires: float) -> None:
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("single", ["9.1"], indirect=True)
-def test_from_a_cluster_to_one_dataset(single: Server, tmp_path: Path) -> None:
-    with formed("8.1") as fleet:
+@pytest.mark.parametrize("standalone", ["9.1"], indirect=True)
+def test_copies_cluster_to_standalone_server(standalone: Server, tmp_path: Path) -> None:
+    with new_fleet("8.1") as fleet:
         cluster_helpers.run_fresh(fleet)
-        expires = fill(clustered(fleet))
+        expires = fill(cluster_client(fleet))
         source = next(iter(fleet.servers.values())).address
-        code, output = run(tmp_path, source, single.address)
+        code, output = run(tmp_path, source, standalone.address)
         assert (code, output.splitlines()[-1]) == (
             0,
-            f"{COUNT + 4} keys copied; {single.address}:{PORT} has {COUNT + 4} now",
+            f"{COUNT + 4} keys copied; {standalone.address}:{PORT} has {COUNT + 4} now",
         )
-        check(client(single.address), expires)
+        check(client(standalone.address), expires)
         # A second run copies later writes, but requires `--replace`.
-        clustered(fleet).set("key-1", "later")
-        code, output = run(tmp_path, source, single.address)
+        cluster_client(fleet).set("key-1", "later")
+        code, output = run(tmp_path, source, standalone.address)
         assert code == 1
         assert f"has {COUNT + 4} keys; with --replace" in output
-        assert run(tmp_path, source, single.address, "--replace")[0] == 0
-        assert client(single.address).get("key-1") == b"later"
+        assert run(tmp_path, source, standalone.address, "--replace")[0] == 0
+        assert client(standalone.address).get("key-1") == b"later"
 
 
-@pytest.mark.parametrize("single", ["8.1"], indirect=True)
-def test_from_one_dataset_to_a_cluster_with_its_databases(single: Server, tmp_path: Path) -> None:
-    expires = fill(client(single.address))
-    client(single.address, 3).set("key-1", "of another database")
-    with formed("9.1", **{"cluster-databases": "4"}) as fleet:
+@pytest.mark.parametrize("standalone", ["8.1"], indirect=True)
+def test_copies_all_databases_from_standalone_server_to_cluster(standalone: Server, tmp_path: Path) -> None:
+    expires = fill(client(standalone.address))
+    client(standalone.address, 3).set("key-1", "of another database")
+    with new_fleet("9.1", **{"cluster-databases": "4"}) as fleet:
         cluster_helpers.run_fresh(fleet)
         target = next(iter(fleet.servers.values())).address
-        assert run(tmp_path, single.address, target)[0] == 0
-        check(clustered(fleet), expires)
+        assert run(tmp_path, standalone.address, target)[0] == 0
+        check(cluster_client(fleet), expires)
         others = [client(server.address, 3).dbsize() for server in fleet.servers.values()]
         assert sum(others) == 1
 
 
-@pytest.mark.parametrize("single", ["8.1"], indirect=True)
-def test_nothing_is_copied_where_a_database_is_missing(single: Server, tmp_path: Path) -> None:
+@pytest.mark.parametrize("standalone", ["8.1"], indirect=True)
+def test_nothing_is_copied_if_target_lacks_a_database(standalone: Server, tmp_path: Path) -> None:
     for database in (0, 3):
-        client(single.address, database).set("a", "b")
-    with formed("9.1") as fleet:
+        client(standalone.address, database).set("a", "b")
+    with new_fleet("9.1") as fleet:
         cluster_helpers.run_fresh(fleet)
         target = next(iter(fleet.servers.values())).address
-        code, output = run(tmp_path, single.address, target)
+        code, output = run(tmp_path, standalone.address, target)
         assert code == 1
         assert f"{target}:{PORT} has no database 3" in output
         assert sum(fleet.client(member).dbsize() for member in fleet.servers) == 0
 
 
-@pytest.mark.parametrize("single", ["8.1"], indirect=True)
-def test_back_to_an_older_version(single: Server, tmp_path: Path) -> None:
+@pytest.mark.parametrize("standalone", ["8.1"], indirect=True)
+def test_copy_to_older_version_needs_relaxed_rdb_check(standalone: Server, tmp_path: Path) -> None:
     """An older server rejects the `DUMP` payloads of a newer one unless `rdb-version-check` is relaxed."""
-    with formed("9.1") as fleet:
+    with new_fleet("9.1") as fleet:
         cluster_helpers.run_fresh(fleet)
-        expires = fill(clustered(fleet))
+        expires = fill(cluster_client(fleet))
         source = next(iter(fleet.servers.values())).address
-        code, output = run(tmp_path, source, single.address)
+        code, output = run(tmp_path, source, standalone.address)
         assert code == 1
         assert "set `rdb-version-check: relaxed`" in output
-        client(single.address).config_set("rdb-version-check", "relaxed")
-        assert run(tmp_path, source, single.address)[0] == 0
-        check(client(single.address), expires)
+        client(standalone.address).config_set("rdb-version-check", "relaxed")
+        assert run(tmp_path, source, standalone.address)[0] == 0
+        check(client(standalone.address), expires)

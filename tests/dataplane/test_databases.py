@@ -13,7 +13,7 @@ COUNT = 50
 BEFORE, AFTER = parse_layout({0: "0-8191", 1: "8192-16383"}), parse_layout({0: "0-99", 1: "100-16383"})
 
 
-def test_they_go_with_their_slots_or_stay_where_they_are() -> None:
+def test_nonzero_databases_block_key_migration_but_migrate_atomically() -> None:
     """Key-by-key migration would lose them silently: the source deletes them when it loses the slot."""
     spec = Spec("t", 2, 0, BEFORE, explicit=True, formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
     with Fleet(spec, "9.1", options={"cluster-databases": "4"}) as fleet:
@@ -26,7 +26,7 @@ def test_they_go_with_their_slots_or_stay_where_they_are() -> None:
             for key in keys:
                 client.set(key, key)
         by_keys = replace(spec, layout=AFTER, migration=Migration(method="keys"))
-        assert "s0-0 holds keys outside database 0" in str(cluster_helpers.blocked_reason(fleet, by_keys))
+        assert "s0-0 holds keys outside database 0" in str(cluster_helpers.expect_blocked(fleet, by_keys))
         view = cluster_helpers.observe_once(fleet, spec)
         assert (view.nodes[source].keys, view.nodes[target].keys) == (COUNT, 0)
         assert view.nodes[source].slots == BEFORE[0]

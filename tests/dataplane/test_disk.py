@@ -21,10 +21,10 @@ from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.view import Phase, Role
 
 SPEC = spec_of(3, 1)
-LOGGED: Mapping[str, str] = {"appendonly": "yes", "appendfsync": "always"}
+AOF_ALWAYS: Mapping[str, str] = {"appendonly": "yes", "appendfsync": "always"}
 
 
-def told(fleet: Fleet, member: Member, *, appendonly: bool = False) -> MemberStatus:
+def disk_status(fleet: Fleet, member: Member, *, appendonly: bool = False) -> MemberStatus:
     return read_disk(
         fleet.servers[member].directory,
         member,
@@ -43,12 +43,12 @@ def await_known(fleet: Fleet, member: Member, node_id: str) -> None:
 
 
 @pytest.mark.core
-def test_the_node_table_of_a_killed_server_is_what_it_told(version: str) -> None:
+def test_nodes_conf_of_killed_server_matches_its_last_state(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         view = run_fresh(fleet)
         fleet.stop(*SPEC.members)
         for member, node in view.nodes.items():
-            status = told(fleet, member)
+            status = disk_status(fleet, member)
             assert (status.node_id, status.role, status.primary_id) == (node.node_id, node.role, node.primary_id)
             assert (status.slots, status.config_epoch, status.current_epoch) == (
                 node.slots,
@@ -61,13 +61,13 @@ def test_the_node_table_of_a_killed_server_is_what_it_told(version: str) -> None
             }
             assert all(owner.node_id == view.nodes[m].node_id for m, owner in owners.items() if m is not None)
             shard = node.primary_id or node.node_id
-            assert {follower.member for follower in status.shard_replicas} == {
+            assert {replica.member for replica in status.shard_replicas} == {
                 m for m, n in view.nodes.items() if n.primary_id == shard and m != member
             }
 
 
 @pytest.mark.core
-def test_a_snapshot_has_a_place_in_the_stream_that_its_copy_has_too(version: str) -> None:
+def test_rdb_offsets_of_primary_and_replica_are_comparable(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         view = run_fresh(fleet)
         first, second = Member(0, primaries(view)[0].ordinal), Member(0, 1 - primaries(view)[0].ordinal)
@@ -78,7 +78,7 @@ def test_a_snapshot_has_a_place_in_the_stream_that_its_copy_has_too(version: str
         fleet.ask(second, "SAVE")
         end = observe_once(fleet).nodes[second]
         fleet.stop(first, second)
-        old_primary, replica = told(fleet, first), told(fleet, second)
+        old_primary, replica = disk_status(fleet, first), disk_status(fleet, second)
         assert old_primary.data.kind is replica.data.kind is DataKind.RDB
         assert old_primary.data.replication_id == replica.data.replication_id == end.replication_id
         assert old_primary.data.offset is not None
@@ -91,7 +91,7 @@ def test_a_snapshot_has_a_place_in_the_stream_that_its_copy_has_too(version: str
         assert (resumed.replication_id, resumed.offset) == (replica.data.replication_id, replica.data.offset)
 
 
-def test_offsets_go_on_counting_from_run_to_run_of_a_primary_with_snapshots(version: str) -> None:
+def test_rdb_offset_increases_across_primary_restarts(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         view = run_fresh(fleet)
         first, slots = primaries(view)[0], layout_of(view)[0]
@@ -102,7 +102,7 @@ def test_offsets_go_on_counting_from_run_to_run_of_a_primary_with_snapshots(vers
             write(fleet, first, slots, 10)
             fleet.ask(first, "SAVE")
             fleet.stop(first)
-            data = told(fleet, first).data
+            data = disk_status(fleet, first).data
             assert data.offset is not None
             positions.append((data.replication_id, data.offset))
             fleet.servers[first].start()  # same address, so the peers reconnect by themselves
@@ -113,41 +113,41 @@ def test_offsets_go_on_counting_from_run_to_run_of_a_primary_with_snapshots(vers
 
 
 @pytest.mark.core
-def test_a_log_is_read_where_the_server_loads_one(version: str) -> None:
-    with Fleet(SPEC, version, LOGGED) as fleet:
+def test_aof_counts_as_data_only_with_appendonly(version: str) -> None:
+    with Fleet(SPEC, version, AOF_ALWAYS) as fleet:
         view = run_fresh(fleet)
         first, slots = primaries(view)[0], layout_of(view)[0]
         second = Member(0, 1 - first.ordinal)
         write(fleet, first, slots)
         fleet.stop(first, second)
-        old_primary, replica = told(fleet, first, appendonly=True), told(fleet, second, appendonly=True)
+        old_primary, replica = disk_status(fleet, first, appendonly=True), disk_status(fleet, second, appendonly=True)
         assert old_primary.data.kind is replica.data.kind is DataKind.COMPLETE_AOF
         assert old_primary.data.offset is None
         assert not CandidateRanking([replica]).is_ahead(replica, old_primary)
         assert isinstance(decide(old_primary, {second: replica}, 0.0), Start)
-        assert told(fleet, first).data.kind is DataKind.NONE, "without appendonly a server loads no log"
+        assert disk_status(fleet, first).data.kind is DataKind.NONE, "the AOF is not loaded without appendonly"
 
 
-def test_a_disk_without_room_is_told(version: str) -> None:
+def test_aof_write_failure_on_full_disk_is_reported(version: str) -> None:
     with Fleet(spec_of(1, 0, persistent=True), version) as fleet:
         run_fresh(fleet)
         member = Member(0, 0)
-        logs = fleet.servers[member].directory / "appendonlydir"
-        logs.mkdir()
-        (logs / "temp-appendonly.aof.incr").symlink_to("/dev/full")
+        aof_dir = fleet.servers[member].directory / "appendonlydir"
+        aof_dir.mkdir()
+        (aof_dir / "temp-appendonly.aof.incr").symlink_to("/dev/full")
         assert observe_once(fleet).nodes[member].disk_problem == ""
         fleet.ask(member, "CONFIG", "SET", "appendonly", "yes")
         deadline = time.monotonic() + READY_S
-        while not (trouble := observe_once(fleet).nodes[member].disk_problem):
+        while not (problem := observe_once(fleet).nodes[member].disk_problem):
             assert time.monotonic() < deadline
             # The server refuses writes after the first one that it could not persist.
             with suppress(valkey.ValkeyError):
                 fleet.ask(member, "SET", "a", "b")
-        assert trouble == "the last AOF write failed"
+        assert problem == "the last AOF write failed"
         assert report(fleet.spec, observe_once(fleet)).phase is Phase.DEGRADED
 
 
-def test_a_snapshot_that_fails_beside_a_log_is_told_where_snapshots_are_to_be_taken(version: str) -> None:
+def test_rdb_save_failure_is_reported_only_if_it_blocks_writes(version: str) -> None:
     with Fleet(spec_of(1, 0, persistent=True), version, {"appendonly": "yes"}) as fleet:
         run_fresh(fleet)
         member = Member(0, 0)
@@ -160,7 +160,7 @@ def test_a_snapshot_that_fails_beside_a_log_is_told_where_snapshots_are_to_be_ta
             assert time.monotonic() < deadline
             time.sleep(0.02)
         fleet.ask(member, "SET", "a", "b")
-        assert observe_once(fleet).nodes[member].disk_problem == "", "nobody needs it"
+        assert observe_once(fleet).nodes[member].disk_problem == "", "no RDB is needed without save points"
         fleet.ask(member, "CONFIG", "SET", "save", "3600 1")
         with pytest.raises(valkey.ValkeyError, match="MISCONF"):
             fleet.ask(member, "SET", "a", "b")
@@ -170,12 +170,12 @@ def test_a_snapshot_that_fails_beside_a_log_is_told_where_snapshots_are_to_be_ta
         assert observe_once(fleet).nodes[member].disk_problem == ""
 
 
-@pytest.mark.parametrize("options", [{}, LOGGED], ids=["nothing kept", "log"])
-def test_a_server_that_never_followed_anybody_has_nothing(version: str, options: Mapping[str, str]) -> None:
+@pytest.mark.parametrize("options", [{}, AOF_ALWAYS], ids=["no persistence", "AOF"])
+def test_server_that_never_synced_has_no_data(version: str, options: Mapping[str, str]) -> None:
     with Fleet(SPEC, version, options) as fleet:
         fleet.start(Member(0, 0), Member(0, 1))
         fleet.meet(Member(0, 0), Member(0, 1))
-        new = told(fleet, Member(0, 0), appendonly=bool(options))
+        new = disk_status(fleet, Member(0, 0), appendonly=bool(options))
         assert (new.role, bool(new.slots), new.server) == (Role.PRIMARY, False, ProcessState.DOWN)
         assert isinstance(decide(new, {}, 0.0), Start)
         primary_id = fleet.ids()[Member(0, 0)]
@@ -183,12 +183,12 @@ def test_a_server_that_never_followed_anybody_has_nothing(version: str, options:
         fleet.servers[Member(0, 0)].freeze()
         fleet.ask(Member(0, 1), "CLUSTER", "REPLICATE", primary_id)
         fleet.stop(Member(0, 1))
-        orphan = told(fleet, Member(0, 1), appendonly=bool(options))
+        orphan = disk_status(fleet, Member(0, 1), appendonly=bool(options))
         assert (orphan.role, orphan.primary_id) == (Role.REPLICA, primary_id)
         assert orphan.data.kind is DataKind.NONE
 
 
-def test_a_primary_that_was_replaced_while_it_was_away_finds_its_heir(version: str) -> None:
+def test_former_primary_is_held_for_replica_with_newer_epoch(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         view = run_fresh(fleet)
         first = primaries(view)[0]
@@ -197,13 +197,13 @@ def test_a_primary_that_was_replaced_while_it_was_away_finds_its_heir(version: s
         fleet.ask(second, "CLUSTER", "FAILOVER", "TAKEOVER")
         fleet.await_state_ok(second)
         fleet.stop(second)
-        old_primary, new_primary = told(fleet, first), told(fleet, second)
+        old_primary, new_primary = disk_status(fleet, first), disk_status(fleet, second)
         assert new_primary.role is Role.PRIMARY
         assert new_primary.config_epoch > old_primary.config_epoch
         assert new_primary.slots == old_primary.slots
         # The promoted replica starts first. The former primary serves its own data only after the hold expires.
-        verdict = decide(old_primary, {second: new_primary}, 0.0)
-        assert isinstance(verdict, Hold)
-        assert "newer epoch" in verdict.reason
+        decision = decide(old_primary, {second: new_primary}, 0.0)
+        assert isinstance(decision, Hold)
+        assert "newer epoch" in decision.reason
         assert isinstance(decide(new_primary, {first: old_primary}, 0.0), Start)
-        assert isinstance(decide(old_primary, {second: new_primary}, verdict.until_s), Start)
+        assert isinstance(decide(old_primary, {second: new_primary}, decision.until_s), Start)

@@ -18,7 +18,7 @@ from valkeyctl.dataplane.view import Role
 
 
 @pytest.mark.parametrize(("shards", "replicas"), [(3, 1), (6, 2), (1, 0), (3, 0)])
-def test_forms_a_cluster(version: str, shards: int, replicas: int) -> None:
+def test_forms_cluster(version: str, shards: int, replicas: int) -> None:
     spec = cluster_helpers.spec_of(shards, replicas)
     with Fleet(spec, version) as fleet:
         fleet.start()
@@ -35,7 +35,7 @@ def test_primaries_have_distinct_epochs(version: str) -> None:
     with Fleet(cluster_helpers.spec_of(3, 1), version) as fleet:
         fleet.start()
         reports = cluster_helpers.ProgressLog()
-        view = cluster_helpers.run(fleet, told=reports)
+        view = cluster_helpers.run(fleet, progress=reports)
         assert reports.done[:3] == tuple(SetEpoch(Member(shard, 0), shard + 1).describe() for shard in range(3))
         # The values may differ: a primary bumps its epoch if a new replica that it still considers a primary reports
         # the same one.
@@ -45,7 +45,7 @@ def test_primaries_have_distinct_epochs(version: str) -> None:
 
 
 @core_on("8.1")
-def test_meets_an_explicit_layout_to_the_slot(version: str) -> None:
+def test_explicit_layout_is_applied_exactly(version: str) -> None:
     layout = parse_layout({0: "0-99,16000-16383", 1: "100-9999", 2: "10000-15999"})
     with Fleet(Spec("t", 3, 1, layout, explicit=True), version) as fleet:
         fleet.start()
@@ -54,46 +54,48 @@ def test_meets_an_explicit_layout_to_the_slot(version: str) -> None:
         assert cluster_helpers.layout_of(view) == dict(enumerate(layout))
 
 
-def test_serves_at_once_where_the_timeout_is_known(version: str) -> None:
+def test_node_timeout_is_shortened_during_formation_and_restored(version: str) -> None:
     spec = cluster_helpers.spec_of(3, 1, node_timeout_ms=15000)
     with Fleet(spec, version, {"cluster-node-timeout": "15000"}) as fleet:
         fleet.start()
         time.sleep(2.2)  # a new server waits 2 s before it serves
         reports = cluster_helpers.ProgressLog()
-        view = cluster_helpers.run(fleet, told=reports)
+        view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_ready(fleet, view)
-        assert SetNodeTimeout(Member(0, 0), 500).describe() in reports.done, "otherwise it waits for 5 s"
+        assert SetNodeTimeout(Member(0, 0), 500).describe() in reports.done, (
+            "with the full timeout, the node waits 5 s before serving"
+        )
         for member in spec.members:
             assert fleet.ask(member, "CONFIG", "GET", "cluster-node-timeout") == ["cluster-node-timeout", "15000"]
 
 
-def test_puts_back_a_timeout_that_a_dead_run_left_short(version: str) -> None:
+def test_node_timeout_left_short_by_killed_run_is_restored(version: str) -> None:
     spec = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
     with Fleet(spec, version) as fleet:
         fleet.start()
         cluster_helpers.run(fleet)
         fleet.ask(Member(1, 0), "CONFIG", "SET", "cluster-node-timeout", "500")
         reports = cluster_helpers.ProgressLog()
-        cluster_helpers.run(fleet, told=reports)
+        cluster_helpers.run(fleet, progress=reports)
         assert reports.done == (SetNodeTimeout(Member(1, 0), NODE_TIMEOUT_MS).describe(),)
         timeout = fleet.ask(Member(1, 0), "CONFIG", "GET", "cluster-node-timeout")
         assert timeout == ["cluster-node-timeout", str(NODE_TIMEOUT_MS)]
 
 
 @core_on("8.1")
-def test_leaves_alone_what_is_right(version: str) -> None:
+def test_healthy_cluster_receives_only_reads(version: str) -> None:
     with Fleet(cluster_helpers.spec_of(3, 1), version) as fleet:
         fleet.start()
         cluster_helpers.run(fleet)
         before = cluster_helpers.commands_counted(fleet)
         reports = cluster_helpers.ProgressLog()
-        view = cluster_helpers.run(fleet, told=reports)
+        view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
         assert reports.done == ()
         cluster_helpers.assert_ready(fleet, view)
 
 
-def test_adopts_another_even_assignment(version: str) -> None:
+def test_existing_even_layout_is_adopted(version: str) -> None:
     """An evenly split cluster from another tool is kept, although a different shard has the extra slot."""
     existing = parse_layout({0: "0-5460", 1: "5461-10922", 2: "10923-16383"})
     with Fleet(Spec("t", 3, 1, existing, explicit=True), version) as fleet:
@@ -105,17 +107,17 @@ def test_adopts_another_even_assignment(version: str) -> None:
         assert cluster_helpers.layout_of(view) == dict(enumerate(existing))
 
 
-def rights_needed(line: str) -> list[str]:
-    return [*REQUIRED_COMMANDS, *(REQUIRED_COMMANDS_SINCE_9 if line == "9.1" else ())]
+def required_commands(version: str) -> list[str]:
+    return [*REQUIRED_COMMANDS, *(REQUIRED_COMMANDS_SINCE_9 if version == "9.1" else ())]
 
 
 @core_on("9.1")
-def test_needs_no_other_rights_than_those_listed(version: str) -> None:
+def test_required_commands_suffice_to_form_and_repair(version: str) -> None:
     """A user with only the listed commands can form and repair the cluster without an ACL denial."""
     spec = cluster_helpers.spec_of(3, 1, node_timeout_ms=15000)
     with Fleet(spec, version, {"cluster-node-timeout": "15000"}) as fleet:
         fleet.start()
-        acl_rules = [f"+{command}" for command in rights_needed(version)]
+        acl_rules = [f"+{command}" for command in required_commands(version)]
         for member in spec.members:
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
@@ -130,25 +132,25 @@ def test_needs_no_other_rights_than_those_listed(version: str) -> None:
         assert [fleet.ask(member, "ACL", "LOG") for member in spec.members] == [[]] * 6
 
 
-def test_a_missing_right_is_told_by_name(version: str) -> None:
+def test_acl_denial_names_the_command(version: str) -> None:
     spec = cluster_helpers.spec_of(1, 0)
     with Fleet(spec, version) as fleet:
         fleet.start()
-        acl_rules = [f"+{command}" for command in rights_needed(version) if command != "cluster|addslotsrange"]
+        acl_rules = [f"+{command}" for command in required_commands(version) if command != "cluster|addslotsrange"]
         fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
-        error = cluster_helpers.blocked_reason(fleet)
+        error = cluster_helpers.expect_blocked(fleet)
         assert "s0-0: assign slots 0-16383 (CLUSTER ADDSLOTSRANGE) failed 5 times" in str(error)
         assert "cluster|addslotsrange" in str(error)
         assert "ACL rules" in error.remedy
 
 
 @core_on("9.1")
-def test_forms_with_a_password_and_never_tells_it(version: str) -> None:
+def test_password_is_absent_from_progress_and_reprs(version: str) -> None:
     secret = 'p"a ss\\w0rd'  # noqa: S105
     with Fleet(cluster_helpers.spec_of(3, 1), version, password=secret) as fleet:
         fleet.start()
         reports = cluster_helpers.ProgressLog()
-        view = cluster_helpers.run(fleet, told=reports)
+        view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_ready(fleet, view)
         assert secret not in repr(reports.lines) + repr(view) + repr(fleet.dialer) + str(fleet.dialer)

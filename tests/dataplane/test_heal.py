@@ -29,7 +29,7 @@ def formed(fleet: Fleet) -> tuple[View, dict[str, str]]:
 
 
 @core_on("9.1")
-def test_keeps_the_roles_after_a_failover(version: str) -> None:
+def test_roles_are_kept_after_failover(version: str) -> None:
     """The promoted member with ordinal 1 stays the primary."""
     with Fleet(SPEC, version) as fleet:
         _, keys = formed(fleet)
@@ -44,7 +44,7 @@ def test_keeps_the_roles_after_a_failover(version: str) -> None:
 
 
 @core_on("9.1")
-def test_awaits_a_failover_and_attaches_the_empty_successor(version: str) -> None:
+def test_empty_replacement_of_primary_becomes_replica_after_failover(version: str) -> None:
     """A primary's Pod returns empty with a new node ID while its replica is being elected."""
     with Fleet(SPEC, version) as fleet:
         before, keys = formed(fleet)
@@ -56,20 +56,20 @@ def test_awaits_a_failover_and_attaches_the_empty_successor(version: str) -> Non
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_attaches_a_replica_to_its_own_shards_primary(version: str) -> None:
+def test_replica_of_wrong_shard_is_reattached(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         before, keys = formed(fleet)
         wrong = before.nodes[Member(2, 0)].node_id
         fleet.ask(Member(0, 1), "CLUSTER", "REPLICATE", wrong)
         reports = cluster_helpers.ProgressLog()
-        view = cluster_helpers.run(fleet, told=reports)
+        view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_ready(fleet, view)
         assert reports.done == ("s0-1: replicate s0-0 (CLUSTER REPLICATE)",)
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 @core_on("8.1")
-def test_attaches_a_replica_that_was_reset_by_hand(version: str) -> None:
+def test_replica_is_reattached_after_cluster_reset(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         _, keys = formed(fleet)
         fleet.ask(Member(0, 1), "CLUSTER", "RESET", "SOFT")
@@ -79,7 +79,7 @@ def test_attaches_a_replica_that_was_reset_by_hand(version: str) -> None:
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_attaches_a_replica_that_was_detached_by_hand() -> None:
+def test_replica_is_reattached_after_replicate_no_one() -> None:
     with Fleet(SPEC, "9.1") as fleet:
         _, keys = formed(fleet)
         fleet.ask(Member(0, 1), "CLUSTER", "REPLICATE", "NO", "ONE")
@@ -90,7 +90,7 @@ def test_attaches_a_replica_that_was_detached_by_hand() -> None:
 
 
 @pytest.mark.parametrize("slots", [(5461, 6000), (5461, 10921)])
-def test_assigns_slots_again_that_were_deleted_by_hand(version: str, slots: tuple[int, int]) -> None:
+def test_slots_are_reassigned_after_delslotsrange(version: str, slots: tuple[int, int]) -> None:
     """Whether some or all slots of a shard were deleted, its keys still exist, so no consent is needed."""
     with Fleet(SPEC, version) as fleet:
         _, keys = formed(fleet)
@@ -104,7 +104,7 @@ def test_assigns_slots_again_that_were_deleted_by_hand(version: str, slots: tupl
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_heals_though_it_was_interrupted_after_any_step(version: str) -> None:
+def test_repair_resumes_after_any_step(version: str) -> None:
     """Inject three faults, apply one more repair step in each iteration, and finish with a full reconcile."""
     with Fleet(SPEC, version) as fleet:
         before, keys = formed(fleet)
@@ -122,10 +122,10 @@ def test_heals_though_it_was_interrupted_after_any_step(version: str) -> None:
             assert cluster_helpers.read(fleet, list(keys)) == keys
             if taken < count:
                 break
-        assert count > 3, "a repair for each, and more than one for who knows nobody"
+        assert count > 3, "expected one step per fault, and several for the reset node"
 
 
-def test_has_a_restarted_replica_elected_that_would_not_ask_for_it(version: str) -> None:
+def test_restarted_replica_is_promoted_with_forced_failover(version: str) -> None:
     """The primary's volume is lost while its replica is down, so Valkey cannot tell the age of the replica's data."""
     with Fleet(SPEC, version, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
         before, keys = formed(fleet)
@@ -133,7 +133,7 @@ def test_has_a_restarted_replica_elected_that_would_not_ask_for_it(version: str)
         fleet.resume(Member(0, 1))
         fleet.start(Member(0, 0))
         reports = cluster_helpers.ProgressLog()
-        view = cluster_helpers.run(fleet, told=reports)
+        view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_ready(fleet, view)
         assert "s0-1: start an election because its primary is gone (CLUSTER FAILOVER FORCE)" in reports.done
         assert cluster_helpers.primaries(view)[0] == Member(0, 1)
@@ -141,7 +141,7 @@ def test_has_a_restarted_replica_elected_that_would_not_ask_for_it(version: str)
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_frees_a_member_of_a_shard_all_of_which_replicate_another(version: str) -> None:
+def test_shard_that_replicates_another_shard_regains_its_slots(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         before = cluster_helpers.run_fresh(fleet)
         keys = cluster_helpers.write(fleet, Member(0, 0), SPEC.layout[0])
@@ -155,7 +155,7 @@ def test_frees_a_member_of_a_shard_all_of_which_replicate_another(version: str) 
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_forgets_an_entry_of_a_node_that_is_gone(version: str) -> None:
+def test_stale_node_is_forgotten_by_all_members(version: str) -> None:
     """All members forget the stale node in one pass, so that gossip cannot reintroduce it."""
     with Fleet(SPEC, version) as fleet:
         before, _ = formed(fleet)
@@ -169,7 +169,7 @@ def test_forgets_an_entry_of_a_node_that_is_gone(version: str) -> None:
 
 
 @core_on("9.1")
-def test_members_find_each_other_after_all_changed_their_addresses(version: str) -> None:
+def test_members_reconnect_after_all_addresses_change(version: str) -> None:
     """Every Pod restarts on its data with a new address. Node IDs and keys are preserved."""
     with Fleet(SPEC, version, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
         before, keys = formed(fleet)
@@ -181,7 +181,7 @@ def test_members_find_each_other_after_all_changed_their_addresses(version: str)
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_never_meets_an_address_that_now_belongs_to_another(version: str) -> None:
+def test_address_reused_by_other_instance_is_not_joined(version: str) -> None:
     """Another instance reuses the address of a former member. The two clusters must not merge."""
     with Fleet(SPEC, version) as fleet, Fleet(Spec("u", 3, 0, cluster_helpers.spec_of(3, 0).layout), version) as other:
         formed(fleet)
@@ -203,13 +203,13 @@ def test_never_meets_an_address_that_now_belongs_to_another(version: str) -> Non
 
 
 @core_on("9.1")
-def test_asks_for_consent_before_lost_slots_go_to_an_empty_node(version: str) -> None:
+def test_reassigning_lost_slots_requires_allow_data_loss(version: str) -> None:
     """A shard of a formed cluster lost every copy. Its slots are not reassigned without `allowDataLoss`."""
     spec = cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
     with Fleet(spec, version) as fleet:
         _, keys = formed(fleet)
         fleet.replace(Member(1, 0))
-        error = cluster_helpers.blocked_reason(fleet)
+        error = cluster_helpers.expect_blocked(fleet)
         assert "shard 1: t-s1-0" in str(error)
         assert "every copy of its data" in str(error)
         assert "allowDataLoss" in error.remedy
@@ -224,7 +224,7 @@ def test_asks_for_consent_before_lost_slots_go_to_an_empty_node(version: str) ->
         assert cluster_helpers.read(fleet, list(kept)) == kept
 
 
-def test_slots_of_a_shard_that_came_back_undeclared_take_consent(version: str) -> None:
+def test_reusing_volumes_with_fewer_shards_is_blocked(version: str) -> None:
     """The volumes of a destroyed instance are reused with fewer shards."""
     with Fleet(cluster_helpers.spec_of(4, 0), version) as fleet:
         fleet.start()
@@ -232,12 +232,12 @@ def test_slots_of_a_shard_that_came_back_undeclared_take_consent(version: str) -
         fewer = cluster_helpers.spec_of(3, 0, formed=True)
         fleet.stop(*fleet.spec.members)
         fleet.resume(*fewer.members)
-        blocked = cluster_helpers.blocked_reason(fleet, fewer)
+        blocked = cluster_helpers.expect_blocked(fleet, fewer)
         assert "slots 12288-16383 have no owner" in blocked.what
         assert "Set `shards: 4` again" in blocked.remedy
 
 
-def test_forms_again_when_every_member_came_back_empty(version: str) -> None:
+def test_cluster_is_recreated_when_all_members_return_empty(version: str) -> None:
     """No consent is needed, because no data is left to protect."""
     with Fleet(SPEC, version) as fleet:
         formed(fleet)
@@ -248,19 +248,19 @@ def test_forms_again_when_every_member_came_back_empty(version: str) -> None:
         assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
 
 
-def test_says_that_the_majority_is_lost_for_good(version: str) -> None:
+def test_permanent_loss_of_majority_is_reported(version: str) -> None:
     """Two of three primaries are replaced by empty nodes at once, so no replica can be elected."""
     with Fleet(SPEC, version) as fleet:
         _, keys = formed(fleet)
         fleet.stop(Member(0, 0), Member(1, 0))
         fleet.start(Member(0, 0), Member(1, 0))
-        error = cluster_helpers.blocked_reason(fleet)
+        error = cluster_helpers.expect_blocked(fleet)
         assert "2 of 3 primaries are permanently gone" in str(error)
-        assert fleet.ask(Member(0, 1), "DBSIZE") == len(keys) // 3, "the copies are kept"
+        assert fleet.ask(Member(0, 1), "DBSIZE") == len(keys) // 3, "the replicas keep their data"
         assert fleet.ask(Member(1, 1), "DBSIZE") == len(keys) // 3
 
 
-def test_one_broken_shard_keeps_no_other_from_being_repaired(version: str) -> None:
+def test_blocked_shard_does_not_prevent_repair_of_others(version: str) -> None:
     """Shard 0 is blocked on data loss, and the misattached replica of shard 2 is still repaired."""
     spec = cluster_helpers.spec_of(4, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
     with Fleet(spec, version) as fleet:
@@ -278,7 +278,7 @@ def test_one_broken_shard_keeps_no_other_from_being_repaired(version: str) -> No
 
 
 @core_on("9.1")
-def test_closes_slots_that_were_left_open_without_moving_a_key(version: str) -> None:
+def test_open_slot_without_migrated_keys_is_closed(version: str) -> None:
     """The slots are closed on the primaries and on their replicas."""
     with Fleet(SPEC, version) as fleet:
         before, keys = formed(fleet)
@@ -292,7 +292,7 @@ def test_closes_slots_that_were_left_open_without_moving_a_key(version: str) -> 
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_closes_a_slot_that_only_a_replica_still_has_open(version: str) -> None:
+def test_slot_open_only_on_replica_is_closed(version: str) -> None:
     """The replica was disconnected when its primary closed the slot, and a full sync leaves it open."""
     with Fleet(SPEC, version, {"repl-backlog-size": "16384"}) as fleet:
         before, keys = formed(fleet)
@@ -307,7 +307,7 @@ def test_closes_a_slot_that_only_a_replica_still_has_open(version: str) -> None:
                 client.set(cluster_helpers.key_in(SPEC.layout[0], number % 20), "x" * 1000)
         fleet.servers[replica].thaw()
         reports = cluster_helpers.ProgressLog()
-        view = cluster_helpers.run(fleet, told=reports)
+        view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_ready(fleet, view)
         assert "s0-0: close slot 77 (CLUSTER SETSLOT STABLE)" in reports.done
         assert None not in cluster_helpers.read(fleet, list(keys)).values()  # some values were overwritten above
@@ -322,7 +322,7 @@ def await_open(fleet: Fleet, member: Member) -> None:
 
 
 @core_on("8.1")
-def test_finishes_a_half_moved_slot_and_brings_it_home(version: str) -> None:
+def test_half_migrated_slot_returns_to_desired_shard(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         before, _ = formed(fleet)
         source_id, other = before.nodes[Member(0, 0)].node_id, before.nodes[Member(1, 0)].node_id

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.dataplane import cluster_helpers
-from tests.dataplane.killing import Killer
+from tests.dataplane.killer import Killer
 from tests.dataplane.test_scale import fill
 from tests.dataplane.writer import Writer
 from tests.integration.operations.test_pause import run_preflight, scale, stored_desired_state, takes_writes
@@ -31,27 +31,27 @@ WRITES = {
 class Stack:
     """A persistent instance and its outputs in the Pulumi state. A killed `pulumi up` leaves the outputs unchanged."""
 
-    scene: ClusterEnv
+    env: ClusterEnv
     killer: Killer
     outs: dict[str, Any]
 
     def up(self, *, paused: bool) -> None:
         """Simulate `pulumi up` in dependency order: `Preflight`, StatefulSets that change size, `SlotAssignment`."""
-        run_preflight(self.scene, paused=paused)
+        run_preflight(self.env, paused=paused)
         for shard in range(SHARDS):
-            if (Member(shard, 0) in self.scene.fleet.directory()) == paused:
-                scale(self.scene, 0 if paused else 1 + REPLICAS, shard)
+            if (Member(shard, 0) in self.env.fleet.directory()) == paused:
+                scale(self.env, 0 if paused else 1 + REPLICAS, shard)
                 self.killer.step("scale")
-        inputs = self.scene.props(persistent=True, paused=paused, timeout_s=cluster_helpers.DEADLINE_S)
+        inputs = self.env.props(persistent=True, paused=paused, timeout_s=cluster_helpers.DEADLINE_S)
         self.outs = SlotAssignmentProvider().update("valkey/sessions", self.outs, inputs).outs or {}
 
-    def assert_is(self, *, paused: bool) -> None:
+    def assert_state(self, *, paused: bool) -> None:
         """Assert that the Pulumi outputs, the agents' desired state and client writes all match `paused`."""
-        assert self.outs["phase"] == self.scene.status["phase"] == ("Paused" if paused else "Ready")
-        assert stored_desired_state(self.scene).paused is paused
-        assert not run_preflight(self.scene, paused=paused), "another `up` has nothing to do"
+        assert self.outs["phase"] == self.env.status["phase"] == ("Paused" if paused else "Ready")
+        assert stored_desired_state(self.env).paused is paused
+        assert not run_preflight(self.env, paused=paused), "a second `pulumi up` must be a no-op"
         if not paused:
-            assert all(takes_writes(self.scene, self.scene.primary(self.outs, shard)) for shard in range(SHARDS))
+            assert all(takes_writes(self.env, self.env.primary(self.outs, shard)) for shard in range(SHARDS))
 
 
 @pytest.mark.parametrize("revert", [False, True], ids=["resumed", "reverted"])
@@ -61,9 +61,9 @@ class Stack:
         (True, {"write_desired_state", "write_status", "set_config", "pause_writes", "scale"}),
         (False, {"write_desired_state", "write_status", "unpause_writes", "scale"}),
     ],
-    ids=["on the way down", "on the way up"],
+    ids=["pause", "resume"],
 )
-def test_killed_after_any_step_the_next_up_ends_it_and_nothing_is_lost(
+def test_pause_and_resume_survive_kill_after_any_step(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, version: str, steps: set[str], *, pauses: bool, revert: bool
 ) -> None:
     """One Valkey version covers the even steps and the other the odd steps; they swap when reverting.
@@ -76,22 +76,22 @@ def test_killed_after_any_step_the_next_up_ends_it_and_nothing_is_lost(
     for module, names in WRITES.items():
         for name in names:
             monkeypatch.setattr(module, name, killer.counting(getattr(module, name)))
-    with running(fake, version, {"appendonly": "yes"}) as scene:
-        scene.publish()
-        stack = Stack(scene, killer, scene.create(persistent=True))
-        keys, ids, layout = fill(scene.fleet), scene.fleet.ids(), stack.outs["layout"]
-        with Writer(scene.fleet) as writer:
+    with running(fake, version, {"appendonly": "yes"}) as env:
+        env.publish()
+        stack = Stack(env, killer, env.create(persistent=True))
+        keys, ids, layout = fill(env.fleet), env.fleet.ids(), stack.outs["layout"]
+        with Writer(env.fleet) as writer:
             for after in count(1 if (version == "9.1") == revert else 2, 2):
                 stack.up(paused=not pauses)
                 if pauses:
-                    writer.await_a_write()
+                    writer.await_write()
                 if not killer.kills(partial(stack.up, paused=pauses), after=after):
                     break
                 stack.up(paused=pauses != revert)
-                stack.assert_is(paused=pauses != revert)
+                stack.assert_state(paused=pauses != revert)
             stack.up(paused=False)
-            writer.await_a_write()
+            writer.await_write()
         assert set(killer.steps) == steps
-        assert (scene.fleet.ids(), stack.outs["layout"]) == (ids, layout)
+        assert (env.fleet.ids(), stack.outs["layout"]) == (ids, layout)
         assert writer.lost() == []
-        assert cluster_helpers.read(scene.fleet, list(keys)) == keys
+        assert cluster_helpers.read(env.fleet, list(keys)) == keys

@@ -23,9 +23,9 @@ def formed(fleet: Fleet) -> tuple[list[Member], list[Member], Mapping[str, str]]
     return old_primaries, [Member(primary.shard, 1 - primary.ordinal) for primary in old_primaries], keys
 
 
-def failover(fleet: Fleet, how: str, *members: Member) -> None:
+def failover(fleet: Fleet, mode: str, *members: Member) -> None:
     for member in members:
-        fleet.ask(member, "CLUSTER", "FAILOVER", how)
+        fleet.ask(member, "CLUSTER", "FAILOVER", mode)
 
 
 def await_known(fleet: Fleet, replica: Member, voters: Sequence[Member]) -> None:
@@ -43,7 +43,7 @@ def await_role(fleet: Fleet, role: Role, members: Sequence[Member], within_s: fl
         time.sleep(0.02)
 
 
-def test_a_forced_election_does_not_wait_for_the_node_timeout(version: str) -> None:
+def test_forced_failover_does_not_wait_for_node_timeout(version: str) -> None:
     timeout_s = 5
     with Fleet(SPEC, version, {"cluster-node-timeout": str(timeout_s * 1000)}) as fleet:
         old_primaries, replicas, keys = formed(fleet)
@@ -54,7 +54,7 @@ def test_a_forced_election_does_not_wait_for_the_node_timeout(version: str) -> N
         assert read(fleet, list(keys)) == keys
 
 
-def test_without_a_majority_only_a_takeover_helps_and_the_empty_primaries_follow(version: str) -> None:
+def test_only_takeover_promotes_without_majority(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         old_primaries, replicas, keys = formed(fleet)
         fleet.stop(*old_primaries)
@@ -74,10 +74,10 @@ def test_without_a_majority_only_a_takeover_helps_and_the_empty_primaries_follow
         assert read(fleet, list(keys)) == keys
         view = observe_once(fleet)
         owners = [view.nodes[replica] for replica in replicas]
-        assert len({owner.config_epoch for owner in owners}) == len(owners), "collisions of epochs are settled"
+        assert len({owner.config_epoch for owner in owners}) == len(owners), "epoch collisions must be resolved"
 
 
-def test_an_empty_primary_that_starts_before_its_replica_was_promoted_is_copied(version: str) -> None:
+def test_replica_loses_data_if_primary_restarts_empty_before_failover(version: str) -> None:
     # This data loss is the reason for the startup gate, which would be unnecessary if Valkey changed. The long node
     # timeout prevents an election, however slowly the primary restarts.
     with Fleet(SPEC, version, {"cluster-node-timeout": "30000"}) as fleet:

@@ -23,36 +23,36 @@ from valkeyctl.dataplane.view import Phase, Unreachable, UnreachableReason
 
 @core_on("9.1")
 @pytest.mark.parametrize("replicas", [0, 1, 2])
-def test_members_that_follow_nobody_become_a_primary_and_its_replicas(version: str, replicas: int) -> None:
-    with ReplicationGroup(spec_of(replicas), version) as dataset:
-        view = replication_group.run_fresh(dataset)
-        assert replication_group.primary_of(dataset, view) == FIRST
-        keys = dataset.write(FIRST, "a")
-        assert all(dataset.holds(member, keys) for member in dataset.spec.members)
+def test_new_members_form_primary_and_replicas(version: str, replicas: int) -> None:
+    with ReplicationGroup(spec_of(replicas), version) as group:
+        view = replication_group.run_fresh(group)
+        assert replication_group.primary_of(group, view) == FIRST
+        keys = group.write(FIRST, "a")
+        assert all(group.holds(member, keys) for member in group.spec.members)
         reports = ProgressLog()
-        replication_group.run(dataset, told=reports)
-        assert not reports.done, "at the goal there is nothing to do"
+        replication_group.run(group, progress=reports)
+        assert not reports.done, "a second reconcile must be a no-op"
 
 
-def test_the_member_that_is_wished_for_begins(version: str) -> None:
-    with ReplicationGroup(spec_of(2, primary=2), version) as dataset:
-        assert replication_group.primary_of(dataset, replication_group.run_fresh(dataset)) == THIRD
+def test_preferred_member_becomes_first_primary(version: str) -> None:
+    with ReplicationGroup(spec_of(2, primary=2), version) as group:
+        assert replication_group.primary_of(group, replication_group.run_fresh(group)) == THIRD
 
 
-def test_servers_that_all_started_as_primaries_are_one_dataset_afterwards(version: str) -> None:
-    with ReplicationGroup(spec_of(2), version) as dataset:
-        dataset.start(replicaof=None)
-        assert replication_group.primary_of(dataset, replication_group.run(dataset)) == FIRST
+def test_empty_primaries_are_merged_into_one_group(version: str) -> None:
+    with ReplicationGroup(spec_of(2), version) as group:
+        group.start(replicaof=None)
+        assert replication_group.primary_of(group, replication_group.run(group)) == FIRST
 
 
-def test_a_run_that_stopped_after_any_step_is_gone_on_with(version: str) -> None:
-    with ReplicationGroup(spec_of(2), version) as dataset:
+def test_formation_resumes_after_any_step(version: str) -> None:
+    with ReplicationGroup(spec_of(2), version) as group:
         steps = 0
         while True:
-            dataset.start()
-            taken = replication_group.take_steps(dataset, steps)
-            assert replication_group.primary_of(dataset, replication_group.run(dataset)) == FIRST
-            dataset.kill(*dataset.spec.members)
+            group.start()
+            taken = replication_group.take_steps(group, steps)
+            assert replication_group.primary_of(group, replication_group.run(group)) == FIRST
+            group.kill(*group.spec.members)
             if taken < steps:
                 break
             steps += 1
@@ -60,86 +60,86 @@ def test_a_run_that_stopped_after_any_step_is_gone_on_with(version: str) -> None
 
 
 @core_on("9.1")
-def test_members_come_and_go_and_the_role_leaves_before_who_has_it(version: str) -> None:
-    with ReplicationGroup(spec_of(0), version) as dataset:
-        replication_group.run_fresh(dataset)
-        keys = dataset.write(FIRST, "a")
-        dataset.spec = spec_of(2, formed=True, primary=2)
-        dataset.start(SECOND, THIRD)
-        assert replication_group.primary_of(dataset, replication_group.run(dataset)) == THIRD
-        dataset.spec = spec_of(1, formed=True, leaving=(THIRD,))
-        view = replication_group.run(dataset)
-        assert replication_group.primary_of(dataset, view) == FIRST
-        assert all(dataset.holds(member, keys) for member in (FIRST, SECOND))
-        dataset.kill(THIRD)
-        assert replication_group.current_plan(dataset) == Done()
+def test_scale_in_switches_over_before_removing_primary(version: str) -> None:
+    with ReplicationGroup(spec_of(0), version) as group:
+        replication_group.run_fresh(group)
+        keys = group.write(FIRST, "a")
+        group.spec = spec_of(2, formed=True, primary=2)
+        group.start(SECOND, THIRD)
+        assert replication_group.primary_of(group, replication_group.run(group)) == THIRD
+        group.spec = spec_of(1, formed=True, leaving=(THIRD,))
+        view = replication_group.run(group)
+        assert replication_group.primary_of(group, view) == FIRST
+        assert all(group.holds(member, keys) for member in (FIRST, SECOND))
+        group.kill(THIRD)
+        assert replication_group.current_plan(group) == Done()
 
 
 @core_on("9.1")
-def test_the_commands_named_are_enough(version: str) -> None:
+def test_required_commands_suffice_to_form_and_switch_over(version: str) -> None:
     """A user with only the listed commands can form the group and switch over without an ACL denial."""
     login = Credentials("operator", "secret")
     acl_rules = [f"+{command}" for command in COMMANDS_NEEDED]
-    with ReplicationGroup(spec_of(1), version, login=login) as dataset:
-        dataset.start()
-        for member in dataset.spec.members:
-            dataset.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
-        replication_group.run(dataset)
-        dataset.spec = spec_of(1, primary=1, formed=True)
-        assert replication_group.primary_of(dataset, replication_group.run(dataset)) == SECOND
-        assert [dataset.ask(member, "ACL", "LOG") for member in dataset.spec.members] == [[], []]
-        dataset.ask(FIRST, "ACL", "SETUSER", "operator", "-info")
-        outcome = replication_group.observe_once(dataset).outcomes[FIRST]
+    with ReplicationGroup(spec_of(1), version, login=login) as group:
+        group.start()
+        for member in group.spec.members:
+            group.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
+        replication_group.run(group)
+        group.spec = spec_of(1, primary=1, formed=True)
+        assert replication_group.primary_of(group, replication_group.run(group)) == SECOND
+        assert [group.ask(member, "ACL", "LOG") for member in group.spec.members] == [[], []]
+        group.ask(FIRST, "ACL", "SETUSER", "operator", "-info")
+        outcome = replication_group.observe_once(group).outcomes[FIRST]
         assert isinstance(outcome, Unreachable)
         assert outcome.reason is UnreachableReason.NO_PERMISSION
 
 
-def test_a_server_in_cluster_mode_is_refused_and_left_alone() -> None:
-    with ReplicationGroup(spec_of(1), NEWEST) as dataset:
-        dataset.start(FIRST)
-        dataset.options = {"cluster-enabled": "yes"}
-        dataset.start(SECOND, replicaof=None)
-        error = replication_group.blocked(dataset)
+def test_server_in_cluster_mode_blocks_reconcile() -> None:
+    with ReplicationGroup(spec_of(1), NEWEST) as group:
+        group.start(FIRST)
+        group.options = {"cluster-enabled": "yes"}
+        group.start(SECOND, replicaof=None)
+        error = replication_group.expect_blocked(group)
         assert "s0-1 runs in cluster mode" in error.problem
         assert not error.done
-        assert dataset.replication_info(FIRST)["role"] == "slave"
+        assert group.replication_info(FIRST)["role"] == "slave"
 
 
-def test_a_silent_member_is_unreachable_and_not_absent() -> None:
-    with ReplicationGroup(spec_of(1), NEWEST) as dataset:
-        replication_group.run_fresh(dataset)
-        dataset.servers[SECOND].freeze()
-        view = replication_group.observe_once(dataset)
+def test_frozen_member_is_unreachable_not_absent() -> None:
+    with ReplicationGroup(spec_of(1), NEWEST) as group:
+        replication_group.run_fresh(group)
+        group.servers[SECOND].freeze()
+        view = replication_group.observe_once(group)
         outcome = view.outcomes[SECOND]
         assert isinstance(outcome, Unreachable)
         assert outcome.reason is UnreachableReason.TIMEOUT
         status = report(spec_of(1, formed=True), view)
         assert (status.phase, status.primary) == (Phase.DEGRADED, "t-s0-0")
         assert status.condition("MembersPresent").reason == "NoReply"
-        dataset.servers[SECOND].thaw()
-        assert replication_group.primary_of(dataset, replication_group.run(dataset)) == Member(0, 0)
+        group.servers[SECOND].thaw()
+        assert replication_group.primary_of(group, replication_group.run(group)) == Member(0, 0)
 
 
 @pytest.mark.parametrize("missing", COMMANDS_NEEDED)
-def test_each_of_the_commands_named_is_needed(missing: str) -> None:
+def test_each_required_command_is_used(missing: str) -> None:
     """Without the command `missing`, the ACL log shows denials of that command and no other."""
     login = Credentials("operator", "secret")
     acl_rules = [f"+{command}" for command in COMMANDS_NEEDED if command != missing]
-    with ReplicationGroup(spec_of(1, primary=1), NEWEST, login=login) as dataset:
-        dataset.start(FIRST, replicaof=None)
-        dataset.start(SECOND, replicaof=dataset.servers[FIRST].host)
-        dataset.await_link(SECOND, to=FIRST)
-        dataset.await_listing(FIRST, SECOND)
+    with ReplicationGroup(spec_of(1, primary=1), NEWEST, login=login) as group:
+        group.start(FIRST, replicaof=None)
+        group.start(SECOND, replicaof=group.servers[FIRST].host)
+        group.await_link(SECOND, to=FIRST)
+        group.await_listing(FIRST, SECOND)
         steps = (
-            Switchover(FIRST, SECOND, Address(dataset.servers[SECOND].host, PORT)),
+            Switchover(FIRST, SECOND, Address(group.servers[SECOND].host, PORT)),
             Announce(SECOND),
             Promote(SECOND),
         )
-        for member in dataset.spec.members:
-            dataset.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
-        replication_group.observe_once(dataset)
+        for member in group.spec.members:
+            group.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
+        replication_group.observe_once(group)
         for step in steps:
             with suppress(errors.NoPermissionError):
-                apply(step, dataset.directory(), dataset.dialer)
-        refused = [entry for member in dataset.spec.members for entry in dataset.refusals(member)]
+                apply(step, group.directory(), group.dialer)
+        refused = [entry for member in group.spec.members for entry in group.denied_commands(member)]
         assert set(refused) == {missing}

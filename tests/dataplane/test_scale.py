@@ -10,7 +10,7 @@ import pytest
 
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
-from tests.dataplane.follower import Written, writing
+from tests.dataplane.redirecting_client import WriteLog, writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Credentials
@@ -20,13 +20,15 @@ from valkeyctl.dataplane.model import Member, Migration, Spec
 from valkeyctl.dataplane.slots import Layout, parse_layout, planned_layout, slots_moved
 from valkeyctl.dataplane.view import View
 
-LONG_S = 120.0
+LONG_TIMEOUT_S = 120.0
 #: Pairs of minor version and slot migration method.
-WAYS = [("9.1", "auto"), ("9.1", "keys"), ("8.1", "auto")]
-ways = pytest.mark.parametrize(("version", "method"), WAYS, ids=["9.1 atomic", "9.1 by keys", "8.1"])
+MIGRATION_CASES = [("9.1", "auto"), ("9.1", "keys"), ("8.1", "auto")]
+each_migration_method = pytest.mark.parametrize(
+    ("version", "method"), MIGRATION_CASES, ids=["9.1 atomic", "9.1 key by key", "8.1"]
+)
 
 
-def declared(shards: int, replicas: int = 0, layout: Layout | None = None, method: str = "auto") -> Spec:
+def formed_spec(shards: int, replicas: int = 0, layout: Layout | None = None, method: str = "auto") -> Spec:
     """Return the spec of a formed cluster."""
     return Spec(
         "t",
@@ -40,7 +42,7 @@ def declared(shards: int, replicas: int = 0, layout: Layout | None = None, metho
     )
 
 
-def become(fleet: Fleet, spec: Spec) -> Spec:
+def start_new_members(fleet: Fleet, spec: Spec) -> Spec:
     """Start the servers of new members, as Kubernetes would. Return `spec` with surplus members marked as leaving."""
     new = [member for member in spec.members if member not in fleet.servers]
     if new:
@@ -48,7 +50,7 @@ def become(fleet: Fleet, spec: Spec) -> Spec:
     return replace(spec, leaving=tuple(sorted(set(fleet.directory()) - set(spec.members))))
 
 
-def delete_the_left(fleet: Fleet, spec: Spec) -> None:
+def remove_leaving(fleet: Fleet, spec: Spec) -> None:
     """Assert that the leaving members are empty and remove them, as Pulumi does by deleting their StatefulSets."""
     assert all(fleet.ask(member, "DBSIZE") == 0 for member in spec.leaving)
     if spec.leaving:
@@ -58,13 +60,13 @@ def delete_the_left(fleet: Fleet, spec: Spec) -> None:
     fleet.spec = replace(spec, leaving=())
 
 
-def scale(fleet: Fleet, spec: Spec, told: cluster_helpers.ProgressLog | None = None) -> View:
+def scale(fleet: Fleet, spec: Spec, progress: cluster_helpers.ProgressLog | None = None) -> View:
     """Scale the cluster to `spec`. Unless the layout is explicit, assert that the minimum number of slots moved."""
     before = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet))
-    spec = become(fleet, spec)
-    view = cluster_helpers.run(fleet, spec, told=told, deadline_s=LONG_S)
+    spec = start_new_members(fleet, spec)
+    view = cluster_helpers.run(fleet, spec, progress=progress, deadline_s=LONG_TIMEOUT_S)
     cluster_helpers.assert_ready(fleet, view, spec)
-    delete_the_left(fleet, spec)
+    remove_leaving(fleet, spec)
     after = cluster_helpers.layout_of(view)
     assert after == dict(enumerate(spec.layout))
     old_layout = tuple(before[shard] for shard in sorted(before))
@@ -79,7 +81,7 @@ def meet_all(fleet: Fleet, spec: Spec) -> None:
         cluster_helpers.run(fleet, replace(spec, allow_migration=False))
 
 
-def assert_kept(fleet: Fleet, written: Written, keys: dict[str, str]) -> None:
+def assert_no_write_lost(fleet: Fleet, written: WriteLog, keys: dict[str, str]) -> None:
     assert written.errors == []
     assert written.count > 0
     assert cluster_helpers.read(fleet, list(written.keys)) == written.keys
@@ -96,42 +98,42 @@ def fill(fleet: Fleet, count: int = 60) -> dict[str, str]:
     return keys
 
 
-@ways
-@pytest.mark.parametrize("more", [4, pytest.param(6, marks=pytest.mark.core)])
-def test_scales_out_and_in_under_a_writer(version: str, method: str, more: int) -> None:
-    first = declared(3, 1 if more == 4 else 0)
+@each_migration_method
+@pytest.mark.parametrize("shards", [4, pytest.param(6, marks=pytest.mark.core)])
+def test_scale_out_and_in_loses_no_write(version: str, method: str, shards: int) -> None:
+    first = formed_spec(3, 1 if shards == 4 else 0)
     with Fleet(first, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         reports = cluster_helpers.ProgressLog()
         with writing(fleet) as written:
-            many = declared(more, first.replicas, planned_layout(more, first.layout), method)
+            many = formed_spec(shards, first.replicas, planned_layout(shards, first.layout), method)
             scale(fleet, many, reports)
-            scale(fleet, declared(3, first.replicas, planned_layout(3, many.layout), method), reports)
-        assert_kept(fleet, written, keys)
+            scale(fleet, formed_spec(3, first.replicas, planned_layout(3, many.layout), method), reports)
+        assert_no_write_lost(fleet, written, keys)
         assert any(re.match(r"(\d+) of \1 slots migrated", line.text) for line in reports.lines)
 
 
-@ways
-def test_meets_a_declared_layout_in_which_shards_give_and_take(version: str, method: str) -> None:
-    first = declared(3)
+@each_migration_method
+def test_shards_exchange_slots_to_match_explicit_layout(version: str, method: str) -> None:
+    first = formed_spec(3)
     layout = parse_layout({0: "5461-10921", 1: "0-99,10922-16383", 2: "100-5460"})
     with Fleet(first, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         with writing(fleet) as written:
-            spec = replace(declared(3, 0, layout, method), explicit=True)
-            view = cluster_helpers.run(fleet, spec, deadline_s=LONG_S)
+            spec = replace(formed_spec(3, 0, layout, method), explicit=True)
+            view = cluster_helpers.run(fleet, spec, deadline_s=LONG_TIMEOUT_S)
         cluster_helpers.assert_ready(fleet, view, spec)
         assert cluster_helpers.layout_of(view) == dict(enumerate(layout))
-        assert_kept(fleet, written, keys)
+        assert_no_write_lost(fleet, written, keys)
 
 
 class Killed(BaseException):
     """A simulated SIGKILL, which `except Exception` does not catch."""
 
 
-def killed_at(monkeypatch: pytest.MonkeyPatch, fleet: Fleet, spec: Spec, phase: str) -> None:
+def run_and_kill_at(monkeypatch: pytest.MonkeyPatch, fleet: Fleet, spec: Spec, phase: str) -> None:
     """Run a reconcile, and kill it when the first key-by-key migration reaches `phase`."""
 
     def die(*_: object) -> None:
@@ -150,44 +152,42 @@ PHASES = ["send", "assign"]
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("revert", [False, True], ids=["resumed", "reverted"])
 @pytest.mark.parametrize("version", ["8.1", "9.1"])
-def test_ends_what_was_killed_in_the_middle_of_a_slot(
+def test_migration_killed_mid_slot_is_resumed_or_reverted(
     monkeypatch: pytest.MonkeyPatch,
     version: str,
     phase: str,
     revert: bool,  # noqa: FBT001
 ) -> None:
-    first = declared(3, 0, method="keys")
+    first = formed_spec(3, 0, method="keys")
     with Fleet(first, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        four = declared(4, 0, planned_layout(4, first.layout), "keys")
-        spec = become(fleet, four)
+        four = formed_spec(4, 0, planned_layout(4, first.layout), "keys")
+        spec = start_new_members(fleet, four)
         with writing(fleet) as written:
-            killed_at(monkeypatch, fleet, spec, phase)
+            run_and_kill_at(monkeypatch, fleet, spec, phase)
             assert any(node.migrating for node in cluster_helpers.observe_once(fleet, spec).nodes.values())
             scale(fleet, first if revert else four)
-        assert_kept(fleet, written, keys)
+        assert_no_write_lost(fleet, written, keys)
 
 
 @pytest.mark.parametrize("phase", PHASES)
-def test_while_slots_stay_one_that_was_on_its_way_to_a_newer_server_is_ended(
-    monkeypatch: pytest.MonkeyPatch, phase: str
-) -> None:
+def test_keep_slots_completes_slot_already_sent_to_newer_server(monkeypatch: pytest.MonkeyPatch, phase: str) -> None:
     """Sent keys cannot return to an older server, so their slot completes its migration. Other slots stay."""
-    first = declared(3)
+    first = formed_spec(3)
     with Fleet(first, "8.1") as fleet:
         cluster_helpers.run_fresh(fleet)
         fleet.version = "9.1"
-        spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
+        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
         keys = cluster_helpers.write(fleet, Member(0, 0), spec.layout[3] & first.layout[0])
-        killed_at(monkeypatch, fleet, spec, phase)
+        run_and_kill_at(monkeypatch, fleet, spec, phase)
         view = cluster_helpers.run(fleet, replace(spec, keep_slots=True))
         assert not any(node.migrating or node.importing for node in view.nodes.values())
         taken = view.nodes[Member(3, 0)].slots
         assert len(taken) == (0 if phase == "send" else 1)
         assert cluster_helpers.read(fleet, list(keys)) == keys
         if taken:
-            error = cluster_helpers.blocked_reason(fleet, become(fleet, first))
+            error = cluster_helpers.expect_blocked(fleet, start_new_members(fleet, first))
             assert "cannot read the keys of a newer server" in str(error)
             assert '`version: "9.1"` and `shards: 3`' in str(error)
 
@@ -202,20 +202,20 @@ LAYOUTS = {
 @pytest.mark.parametrize("revert", [False, True], ids=["resumed", "reverted"])
 @pytest.mark.parametrize("version", ["8.1", "9.1"])
 @pytest.mark.parametrize(("shards", "to"), [(3, 4), (4, 3)])
-def test_ends_what_was_interrupted_after_any_step(version: str, shards: int, to: int, revert: bool) -> None:  # noqa: FBT001
+def test_shard_scaling_survives_interruption_after_any_step(version: str, shards: int, to: int, revert: bool) -> None:  # noqa: FBT001
     """Interrupt a scaling after every second step in turn, then reconcile to the former or the same spec.
 
     One Valkey version covers the even steps and the other the odd steps; they swap when reverting. Each version, and
     each of resuming and reverting, therefore covers every step.
     """
-    first, target = (replace(declared(number, 0, LAYOUTS[number]), explicit=True) for number in (shards, to))
+    first, target = (replace(formed_spec(number, 0, LAYOUTS[number]), explicit=True) for number in (shards, to))
     with Fleet(first, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         steps = -1 if (version == "9.1") == revert else 0
         with writing(fleet) as written:
             while True:
-                spec = become(fleet, target)
+                spec = start_new_members(fleet, target)
                 steps += 2
                 taken = cluster_helpers.take_steps(fleet, steps, spec)
                 scale(fleet, first if revert else target)
@@ -224,13 +224,13 @@ def test_ends_what_was_interrupted_after_any_step(version: str, shards: int, to:
                 if taken < steps:
                     break
         assert steps > 4
-        assert_kept(fleet, written, keys)
+        assert_no_write_lost(fleet, written, keys)
 
 
 @pytest.mark.parametrize("version", ["8.1", "9.1"])
-def test_replicas_come_and_go_though_each_step_is_interrupted(version: str) -> None:
+def test_replica_scaling_survives_interruption_after_any_step(version: str) -> None:
     """One Valkey version covers the even steps, and the other the odd steps."""
-    without, with_replicas = declared(3), declared(3, 1)
+    without, with_replicas = formed_spec(3), formed_spec(3, 1)
     with Fleet(without, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
@@ -240,22 +240,22 @@ def test_replicas_come_and_go_though_each_step_is_interrupted(version: str) -> N
                 steps += 2
                 taken: list[int] = []
                 for wanted in (with_replicas, without):
-                    taken.append(cluster_helpers.take_steps(fleet, steps, become(fleet, wanted)))
+                    taken.append(cluster_helpers.take_steps(fleet, steps, start_new_members(fleet, wanted)))
                     scale(fleet, wanted)
                 if max(taken) < steps:
                     break
         assert steps > 2
-        assert_kept(fleet, written, keys)
+        assert_no_write_lost(fleet, written, keys)
 
 
 @pytest.mark.core
-def test_a_key_that_is_on_both_sides_keeps_the_value_of_its_owner() -> None:
+def test_key_on_source_and_target_keeps_source_value() -> None:
     """After an aborted `MIGRATE`, the target has a stale copy of a key that the source has since updated."""
-    first = declared(3)
+    first = formed_spec(3)
     with Fleet(first, "8.1") as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
+        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
         meet_all(fleet, spec)
         source, target = Member(0, 0), Member(3, 0)
         slot = min(spec.layout[3] & first.layout[0])
@@ -274,11 +274,11 @@ def test_a_key_that_is_on_both_sides_keeps_the_value_of_its_owner() -> None:
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_keys_of_a_slot_that_its_holder_does_not_own_are_left_to_a_person() -> None:
-    first = declared(3)
+def test_keys_in_unowned_slot_block_reconcile() -> None:
+    first = formed_spec(3)
     with Fleet(first, "8.1") as fleet:
         cluster_helpers.run_fresh(fleet)
-        spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
+        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
         source, target = Member(0, 0), Member(3, 0)
         slot = min(spec.layout[3] & first.layout[0])
         # Leave a stray key: the target receives it while importing, and the import is then canceled.
@@ -289,50 +289,52 @@ def test_keys_of_a_slot_that_its_holder_does_not_own_are_left_to_a_person() -> N
             client.execute_command("ASKING")
             client.set(cluster_helpers.key_in(first.layout[0] & spec.layout[3], 0), "stray")
         fleet.ask(target, "CLUSTER", "SETSLOT", slot, "STABLE")
-        error = cluster_helpers.blocked_reason(fleet, spec)
+        error = cluster_helpers.expect_blocked(fleet, spec)
         assert f"holds keys of 1 slots that it does not own, starting at {slot}" in str(error)
 
 
 @pytest.mark.core
-@ways
-def test_large_keys_expiries_and_functions_come_along(version: str, method: str) -> None:
-    first = replace(declared(3), node_timeout_ms=5000)
+@each_migration_method
+def test_large_keys_ttls_and_functions_are_migrated(version: str, method: str) -> None:
+    first = replace(formed_spec(3), node_timeout_ms=5000)
     with Fleet(first, version, {"cluster-node-timeout": "5000"}, password="p w") as fleet:  # noqa: S106
         cluster_helpers.run_fresh(fleet)
         fleet.ask(Member(0, 0), "FUNCTION", "LOAD", LIBRARY)
-        four = replace(declared(4, 0, planned_layout(4, first.layout), method), node_timeout_ms=5000)
+        four = replace(formed_spec(4, 0, planned_layout(4, first.layout), method), node_timeout_ms=5000)
         moving_slots = four.layout[3] & first.layout[0]
-        large, brief, many = (cluster_helpers.key_in(moving_slots, number) for number in (0, 1, 2))
+        large, expiring, many = (cluster_helpers.key_in(moving_slots, number) for number in (0, 1, 2))
         with fleet.client(Member(0, 0)) as client:
             client.set(large, b"x" * (64 << 20))
-            client.set(brief, "soon gone", ex=1000)
+            client.set(expiring, "soon gone", ex=1000)
             client.hset(many, mapping={str(field): "v" * 100 for field in range(20000)})
         reports = cluster_helpers.ProgressLog()
         scale(fleet, four, reports)
         with fleet.client(Member(3, 0)) as client:
             assert client.strlen(large) == 64 << 20
             assert client.hlen(many) == 20000
-            assert 0 < int(str(client.ttl(brief))) <= 1000
-            assert client.fcall("answer", 1, brief) == 42
+            assert 0 < int(str(client.ttl(expiring))) <= 1000
+            assert client.fcall("answer", 1, expiring) == 42
         assert "p w" not in repr(reports.lines)
 
 
 @pytest.mark.parametrize(
     ("name", "short", "enough"), [("cluster-node-timeout", 1000, 5000), ("proto-max-bulk-len", 16 << 20, 64 << 20)]
 )
-def test_a_key_that_cannot_be_sent_in_time_keeps_its_slot_where_it_is(name: str, short: int, enough: int) -> None:
+def test_oversized_key_blocks_migration_of_its_slot(name: str, short: int, enough: int) -> None:
     """The transfer blocks both servers, so both could be failed over, and the key would be lost with the target."""
-    first, source = declared(3), Member(0, 0)
+    first, source = formed_spec(3), Member(0, 0)
     with Fleet(first, "8.1", {"cluster-node-timeout": "5000"}) as fleet:
         cluster_helpers.run_fresh(fleet)
-        four = become(fleet, replace(declared(4, 0, planned_layout(4, first.layout)), node_timeout_ms=None))
+        four = start_new_members(
+            fleet, replace(formed_spec(4, 0, planned_layout(4, first.layout)), node_timeout_ms=None)
+        )
         slot = min(four.layout[3] & first.layout[0])
         large = cluster_helpers.key_in(cluster_helpers.SlotSet.span(slot, slot), 0)
         with fleet.client(source) as client:
             client.set(large, b"x" * (32 << 20))
         for member in four.members:
             fleet.ask(member, "CONFIG", "SET", name, short)
-        error = str(cluster_helpers.blocked_reason(fleet, four))
+        error = str(cluster_helpers.expect_blocked(fleet, four))
         assert f"slot {slot} has a key of about 33 MB" in error
         assert f"or set `{name}: " in error
         assert f"[{slot}->-" not in str(fleet.ask(source, "CLUSTER", "NODES"))
@@ -343,11 +345,11 @@ def test_a_key_that_cannot_be_sent_in_time_keeps_its_slot_where_it_is(name: str,
             assert client.strlen(large) == 32 << 20
 
 
-def test_no_more_keys_go_in_a_batch_than_declared() -> None:
-    first, source = declared(3), Member(0, 0)
+def test_migrate_batch_size_respects_pipeline_setting() -> None:
+    first, source = formed_spec(3), Member(0, 0)
     with Fleet(first, "8.1") as fleet:
         cluster_helpers.run_fresh(fleet)
-        four = replace(declared(4, 0, planned_layout(4, first.layout)), migration=Migration(pipeline=5))
+        four = replace(formed_spec(4, 0, planned_layout(4, first.layout)), migration=Migration(pipeline=5))
         slot = min(four.layout[3] & first.layout[0])
         keys = cluster_helpers.write(fleet, source, cluster_helpers.SlotSet.span(slot, slot), 60)
         scale(fleet, four)
@@ -359,14 +361,14 @@ LIBRARY = "#!lua name=lib\nserver.register_function('answer', function(keys, arg
 OLD_LIBRARY = LIBRARY.replace("42", "41")
 
 
-@ways
+@each_migration_method
 @pytest.mark.parametrize("loaded", [LIBRARY, ""], ids=["replaced", "deleted"])
-def test_a_shard_that_comes_back_gives_up_the_functions_on_its_disk(version: str, method: str, loaded: str) -> None:
+def test_stale_functions_of_returning_shard_are_discarded(version: str, method: str, loaded: str) -> None:
     """Neither `FLUSHALL` nor `CLUSTER RESET` removes the functions of a leaving member."""
-    first = declared(3)
+    first = formed_spec(3)
     with Fleet(first, version) as fleet:
         cluster_helpers.run_fresh(fleet)
-        spec = become(fleet, declared(4, 0, planned_layout(4, first.layout), method))
+        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout), method))
         # Simulate a library loaded from its retained volume.
         fleet.ask(Member(3, 0), "FUNCTION", "LOAD", OLD_LIBRARY)
         for member in first.members if loaded else ():
@@ -379,36 +381,36 @@ def test_a_shard_that_comes_back_gives_up_the_functions_on_its_disk(version: str
             assert fleet.ask(Member(3, 0), "FUNCTION", "LIST") == []
 
 
-def test_a_move_that_servers_fail_is_told_in_their_words_and_tried_again() -> None:
+def test_failed_migration_reports_server_error_and_is_retried() -> None:
     """The server accepts the migration and fails later, here because AUTH at the target fails."""
-    first = declared(3)
+    first = formed_spec(3)
     with Fleet(first, "9.1", password="right") as fleet:  # noqa: S106
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
+        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
         fleet.ask(Member(0, 0), "CONFIG", "SET", "primaryauth", "wrong")
         reports = cluster_helpers.ProgressLog()
         with pytest.raises(errors.BlockedError) as caught:
-            cluster_helpers.run(fleet, spec, told=reports)
+            cluster_helpers.run(fleet, spec, progress=reports)
         assert "s0-0: migrate slots 4096-5460 to s3-0 (CLUSTER MIGRATESLOTS) failed 5 times" in str(caught.value)
         assert "WRONGPASS" in str(caught.value)
         assert "right" not in str(caught.value)
         moved = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet, spec))
-        assert moved[1] == spec.layout[1], "what the others had to give, they gave"
+        assert moved[1] == spec.layout[1], "the other shards must have migrated their slots"
         assert cluster_helpers.read(fleet, list(keys)) == keys
         fleet.ask(Member(0, 0), "CONFIG", "SET", "primaryauth", "right")
         scale(fleet, spec)
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@ways
-def test_needs_no_other_rights_than_those_listed(version: str, method: str) -> None:
-    first = declared(3)
+@each_migration_method
+def test_required_commands_suffice_to_scale(version: str, method: str) -> None:
+    first = formed_spec(3)
     with Fleet(first, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        four = declared(4, 0, planned_layout(4, first.layout), method)
-        spec = become(fleet, four)
+        four = formed_spec(4, 0, planned_layout(4, first.layout), method)
+        spec = start_new_members(fleet, four)
         names = [*REQUIRED_COMMANDS, *(REQUIRED_COMMANDS_SINCE_9 if version == "9.1" else ())]
         for member in spec.members:
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names))
@@ -421,19 +423,19 @@ def test_needs_no_other_rights_than_those_listed(version: str, method: str) -> N
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@ways
-def test_nobody_gives_slots_to_who_cant_be_given_functions(version: str, method: str) -> None:
+@each_migration_method
+def test_no_slots_migrate_if_function_restore_fails(version: str, method: str) -> None:
     """Functions are not checked again once a node owns slots, so clients would call missing functions."""
-    first = declared(3)
+    first = formed_spec(3)
     with Fleet(first, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         fleet.ask(Member(0, 0), "FUNCTION", "LOAD", LIBRARY)
-        spec = become(fleet, declared(4, 0, planned_layout(4, first.layout), method))
+        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout), method))
         for member in spec.members:
             acl_rules = ["-function|restore"] if member == Member(3, 0) else []
             fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "+@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
-        error = cluster_helpers.blocked_reason(fleet, spec)
+        error = cluster_helpers.expect_blocked(fleet, spec)
         assert "function|restore" in str(error)
         assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet, spec)) == dict(enumerate(first.layout))
         fleet.ask(Member(3, 0), "ACL", "SETUSER", "op", "+@all")
@@ -442,32 +444,32 @@ def test_nobody_gives_slots_to_who_cant_be_given_functions(version: str, method:
 
 
 @core_on("9.1")
-def test_members_that_leave_are_forgotten_with_their_replicas_and_replicate_nobody(version: str) -> None:
-    first = declared(4, 1)
+def test_removed_members_are_reset_and_can_rejoin_immediately(version: str) -> None:
+    first = formed_spec(4, 1)
     with Fleet(first, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         ids = fleet.ids()
-        three = become(fleet, declared(3, 1, planned_layout(3, first.layout)))
-        view = cluster_helpers.run(fleet, three, deadline_s=LONG_S)
+        three = start_new_members(fleet, formed_spec(3, 1, planned_layout(3, first.layout)))
+        view = cluster_helpers.run(fleet, three, deadline_s=LONG_TIMEOUT_S)
         cluster_helpers.assert_ready(fleet, view, three)
         for member in three.leaving:
             assert view.nodes[member].node_id != ids[member]
             assert view.nodes[member].peers == {}
             assert view.nodes[member].primary_id == ""
         # Scale out again at once, before the 60 s ban on the forgotten node IDs expires.
-        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, first, deadline_s=LONG_S), first)
+        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, first, deadline_s=LONG_TIMEOUT_S), first)
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_an_agent_moves_nothing_and_says_what_is_to_be_moved() -> None:
-    first = declared(3)
+def test_disabled_migration_joins_nodes_and_reports_pending_slots() -> None:
+    first = formed_spec(3)
     with Fleet(first, "9.1") as fleet:
         cluster_helpers.run_fresh(fleet)
-        spec = become(fleet, declared(4, 0, planned_layout(4, first.layout)))
-        error = cluster_helpers.blocked_reason(fleet, replace(spec, allow_migration=False))
+        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
+        error = cluster_helpers.expect_blocked(fleet, replace(spec, allow_migration=False))
         assert "4096 slots are not on their desired shard" in str(error)
         assert "`pulumi up` to migrate them" in str(error)
         view = cluster_helpers.observe_once(fleet, spec)
         assert cluster_helpers.layout_of(view) == dict(enumerate(first.layout))
-        assert len(view.nodes[Member(3, 0)].peers) == 3, "but it has joined"
+        assert len(view.nodes[Member(3, 0)].peers) == 3, "the new node must have joined"

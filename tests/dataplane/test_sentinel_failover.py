@@ -24,19 +24,19 @@ from valkeyctl.dataplane.sentinel.state import ReportedPrimary, primary_reported
 FIRST, SECOND, THIRD = Member(0, 0), Member(0, 1), Member(0, 2)
 
 
-class StubbornWriter(Background):
+class StickyWriter(Background):
     """A writer that ignores the Sentinels and stays on one server for as long as it accepts writes."""
 
-    def __init__(self, dataset: ReplicationGroup) -> None:
+    def __init__(self, group: ReplicationGroup) -> None:
         super().__init__()
-        self._dataset = dataset
+        self._group = group
         self._first_write = threading.Event()
         self.acknowledged: dict[str, str] = {}
         self.longest_gap_s = 0.0
 
     def lost(self, primary: Member) -> list[str]:
         """Return the acknowledged keys whose value is missing or different on `primary`."""
-        with self._dataset.servers[primary].client() as client:
+        with self._group.servers[primary].client() as client:
             values = client.mget(list(self.acknowledged))
         return [key for (key, value), actual in zip(self.acknowledged.items(), values, strict=True) if actual != value]
 
@@ -48,8 +48,8 @@ class StubbornWriter(Background):
     def _run(self) -> None:
         number, last = 0, time.monotonic()
         while not self._ending.is_set():
-            for member in list(self._dataset.server_directory()):
-                client = self._dataset.servers[member].client()
+            for member in list(self._group.server_directory()):
+                client = self._group.servers[member].client()
                 try:
                     while not self._ending.is_set():
                         number += 1
@@ -66,147 +66,145 @@ class StubbornWriter(Background):
 
 
 @pytest.fixture
-def dataset(version: str) -> ReplicationGroup:
+def group(version: str) -> ReplicationGroup:
     return ReplicationGroup(version)
 
 
 @core_on("9.1")
-def test_a_failover_is_left_to_the_sentinels(dataset: ReplicationGroup) -> None:
-    with dataset:
-        dataset.start()
-        spec = dataset.spec
-        dataset.run(spec)
-        dataset.servers[FIRST].kill()
+def test_failover_is_left_to_sentinels(group: ReplicationGroup) -> None:
+    with group:
+        group.start()
+        spec = group.spec
+        group.run(spec)
+        group.servers[FIRST].kill()
         reports = ProgressLog()
-        view = dataset.run(spec, told=reports)
-        assert reports.done == (), "nobody was told anything"
+        view = group.run(spec, progress=reports)
+        assert reports.done == (), "the reconcile must not modify anything"
         assert any("may be the primary" in wait for line in reports.lines for wait in line.waiting)
-        primary = next(member for member in (SECOND, THIRD) if dataset.role(member) == "master")
-        assert all(dataset.named_primary(ordinal) == dataset.address(primary) for ordinal in range(3))
+        primary = next(member for member in (SECOND, THIRD) if group.role(member) == "master")
+        assert all(group.named_primary(ordinal) == group.address(primary) for ordinal in range(3))
         assert {s.monitored.config_epoch for s in view.sentinels.values() if s.monitored} != {0}
 
         # The former primary returns at its old address, as a replica.
-        server = dataset.servers[FIRST]
-        address = dataset.address(primary)
+        server = group.servers[FIRST]
+        address = group.address(primary)
         server.options = {**server.options, "replicaof": f"{address.host} {address.port}"}
         server.start()
         server.await_ping()
         reports = ProgressLog()
-        dataset.run(spec, told=reports)
-        dataset.assert_as_declared(spec, primary)
+        group.run(spec, progress=reports)
+        group.assert_matches_spec(spec, primary)
         assert reports.done == ()
 
 
-def test_in_a_failover_their_word_is_for_whom_they_have_promoted(dataset: ReplicationGroup) -> None:
+def test_promoted_replica_is_reported_primary_during_failover(group: ReplicationGroup) -> None:
     """The leading Sentinel still lists the former primary. Trusting that would demote the promoted replica."""
-    with dataset:
-        dataset.start()
-        spec = dataset.spec
-        dataset.run(spec)
-        dataset.servers[FIRST].kill()
+    with group:
+        group.start()
+        spec = group.spec
+        group.run(spec)
+        group.servers[FIRST].kill()
         reported, promoting = ReportedPrimary(authoritative=True, primary=FIRST), True
         while promoting and reported.primary == FIRST:
-            views = dataset.observe_once(spec).sentinels
+            views = group.observe_once(spec).sentinels
             reported = primary_reported_by(spec, views)
             promoting = not any(o.monitored and o.monitored.failover_state == "reconf_slaves" for o in views.values())
-        promoted = next(member for member in (SECOND, THIRD) if dataset.role(member) == "master")
+        promoted = next(member for member in (SECOND, THIRD) if group.role(member) == "master")
         assert reported == ReportedPrimary(authoritative=True, primary=promoted)
 
 
 @core_on("8.1")
-def test_the_role_is_handed_over_under_a_writer(dataset: ReplicationGroup) -> None:
-    with dataset:
-        dataset.start()
-        spec = dataset.spec
-        dataset.run(spec)
+def test_switchover_loses_no_acknowledged_write(group: ReplicationGroup) -> None:
+    with group:
+        group.start()
+        spec = group.spec
+        group.run(spec)
         for wanted in (THIRD, FIRST):
-            with StubbornWriter(dataset) as writer:
+            with StickyWriter(group) as writer:
                 reports = ProgressLog()
-                dataset.run(replace(spec, requested_primary=wanted), told=reports)
+                group.run(replace(spec, requested_primary=wanted), progress=reports)
                 time.sleep(0.2)
-            dataset.assert_as_declared(spec, wanted)
+            group.assert_matches_spec(spec, wanted)
             assert len([line for line in reports.done if "switch over orders" in line]) == 1, reports.done
             assert writer.lost(wanted) == []
             # The temporary priorities are restored.
             for member in spec.servers:
-                assert dataset.ask(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
+                assert group.ask(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
         rerun_reports = ProgressLog()
-        dataset.run(replace(spec, requested_primary=FIRST), told=rerun_reports)
+        group.run(replace(spec, requested_primary=FIRST), progress=rerun_reports)
         assert rerun_reports.done == ()
 
 
-def test_newer_sentinels_hand_over_between_older_servers() -> None:
-    with ReplicationGroup("8.1", members=2, newer=True) as dataset:
-        dataset.start()
-        spec = replace(dataset.spec, requested_primary=SECOND)
+def test_newer_sentinels_coordinate_switchover_of_older_servers() -> None:
+    with ReplicationGroup("8.1", members=2, newer=True) as group:
+        group.start()
+        spec = replace(group.spec, requested_primary=SECOND)
         reports = ProgressLog()
-        with StubbornWriter(dataset) as writer:
-            dataset.run(spec, told=reports)
-        dataset.assert_as_declared(spec, SECOND)
+        with StickyWriter(group) as writer:
+            group.run(spec, progress=reports)
+        group.assert_matches_spec(spec, SECOND)
         assert any("coordinated" in line for line in reports.done)
         assert writer.lost(SECOND) == []
 
 
-def test_a_handover_stopped_after_each_step_is_finished_by_the_next_run(dataset: ReplicationGroup) -> None:
-    with dataset:
-        dataset.start()
-        spec = dataset.spec
-        dataset.run(spec)
-        with StubbornWriter(dataset) as writer:
+def test_switchover_resumes_after_any_step(group: ReplicationGroup) -> None:
+    with group:
+        group.start()
+        spec = group.spec
+        group.run(spec)
+        with StickyWriter(group) as writer:
             for _ in range(8):
-                if not dataset.take_steps(replace(spec, requested_primary=SECOND), 1):
+                if not group.take_steps(replace(spec, requested_primary=SECOND), 1):
                     break
-            dataset.run(replace(spec, requested_primary=SECOND))
-        dataset.assert_as_declared(spec, SECOND)
+            group.run(replace(spec, requested_primary=SECOND))
+        group.assert_matches_spec(spec, SECOND)
         assert writer.lost(SECOND) == []
 
 
-@pytest.mark.parametrize("prepared", [True, False], ids=["priorities set", "by hand"])
-def test_sentinels_follow_a_role_that_moved_without_them(dataset: ReplicationGroup, *, prepared: bool) -> None:
+@pytest.mark.parametrize("prepared", [True, False], ids=["priorities set", "manual"])
+def test_sentinels_are_updated_after_direct_failover_to(group: ReplicationGroup, *, prepared: bool) -> None:
     """This is the state after a run is killed between `FAILOVER TO` and the update of the Sentinels."""
-    with dataset:
-        dataset.start()
-        spec = dataset.spec
-        dataset.run(spec)
+    with group:
+        group.start()
+        spec = group.spec
+        group.run(spec)
         if prepared:
             for member in (FIRST, SECOND):
-                dataset.ask(member, "CONFIG", "SET", "replica-priority", 101)
-            dataset.await_(
-                lambda: sorted(e["slave-priority"] for e in dataset.entries(0, "REPLICAS")) == ["100", "101"]
-            )
-        with StubbornWriter(dataset) as writer:
-            endpoint = dataset.server_directory()[FIRST]
+                group.ask(member, "CONFIG", "SET", "replica-priority", 101)
+            group.await_(lambda: sorted(e["slave-priority"] for e in group.entries(0, "REPLICAS")) == ["100", "101"])
+        with StickyWriter(group) as writer:
+            endpoint = group.server_directory()[FIRST]
             session = Session(endpoint, DirectDialer(APPLICATION), 5.0)
-            address = dataset.address(THIRD)
+            address = group.address(THIRD)
             run_switchover(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 2000))
             session.close()
-            assert dataset.role(THIRD) == "master"
-            dataset.run(spec)
-        dataset.assert_as_declared(spec, THIRD)
+            assert group.role(THIRD) == "master"
+            group.run(spec)
+        group.assert_matches_spec(spec, THIRD)
         assert writer.lost(THIRD) == []
         for member in spec.servers:
-            assert dataset.ask(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
+            assert group.ask(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
 
 
-def test_a_replica_that_cannot_catch_up_takes_nothing_over_and_writes_go_on(dataset: ReplicationGroup) -> None:
-    with dataset:
-        dataset.start()
-        spec = dataset.spec
-        dataset.run(spec)
-        frozen = dataset.servers[SECOND]
+def test_switchover_to_frozen_replica_aborts_and_writes_resume(group: ReplicationGroup) -> None:
+    with group:
+        group.start()
+        spec = group.spec
+        group.run(spec)
+        frozen = group.servers[SECOND]
         frozen.freeze()
         try:
-            session = Session(dataset.server_directory()[FIRST], DirectDialer(APPLICATION), 5.0)
-            with StubbornWriter(dataset) as writer:
-                address = dataset.address(SECOND)
+            session = Session(group.server_directory()[FIRST], DirectDialer(APPLICATION), 5.0)
+            with StickyWriter(group) as writer:
+                address = group.address(SECOND)
                 with pytest.raises(errors.ReplyError, match="remains the primary"):
                     run_switchover(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 300))
                 count, deadline = len(writer.acknowledged), time.monotonic() + TIMEOUT_S
                 while len(writer.acknowledged) < count + 10:
-                    assert time.monotonic() < deadline, "nothing is written any more"
+                    assert time.monotonic() < deadline, "writes did not resume"
                     time.sleep(0.01)
             session.close()
-            assert dataset.role(FIRST) == "master"
+            assert group.role(FIRST) == "master"
             assert writer.longest_gap_s < TIMEOUT_S
         finally:
             frozen.thaw()

@@ -22,7 +22,7 @@ SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=Tru
 
 
 @core_on("9.1")
-def test_copies_take_over_when_declared_and_the_lost_come_back_as_replicas(version: str) -> None:
+def test_replicas_take_over_only_if_enabled_and_old_primaries_rejoin(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         view = cluster_helpers.run_fresh(fleet)
         keys: dict[str, str] = {}
@@ -34,13 +34,13 @@ def test_copies_take_over_when_declared_and_the_lost_come_back_as_replicas(versi
         with pytest.raises(errors.DeadlineExceededError, match="a majority of the primaries returns and elects"):
             cluster_helpers.run(fleet, deadline_s=3 * NODE_TIMEOUT_MS / 1000 + 2)
         assert not any(cluster_helpers.observe_once(fleet).nodes[replica].slots for replica in replicas), (
-            "nobody declared it"
+            "takeover is not enabled"
         )
 
         reports = cluster_helpers.ProgressLog()
         with_takeover = replace(SPEC, takeover_after_s=1.0)
         with pytest.raises(errors.DeadlineExceededError, match="Pod is running"):
-            cluster_helpers.run(fleet, with_takeover, told=reports, deadline_s=15)
+            cluster_helpers.run(fleet, with_takeover, progress=reports, deadline_s=15)
         assert any("CLUSTER FAILOVER TAKEOVER" in step for step in reports.done)
         for replica, gone in zip(replicas, lost, strict=True):
             fleet.await_state_ok(replica)
@@ -54,7 +54,7 @@ def test_copies_take_over_when_declared_and_the_lost_come_back_as_replicas(versi
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_a_takeover_that_was_stopped_between_two_shards_is_finished_by_the_next_run(version: str) -> None:
+def test_takeover_interrupted_between_shards_is_resumed(version: str) -> None:
     """The first takeover restores a majority, which then elects the other replica."""
     with_takeover, reports = replace(SPEC, takeover_after_s=1.0), cluster_helpers.ProgressLog()
 
@@ -95,7 +95,7 @@ def test_a_takeover_that_was_stopped_between_two_shards_is_finished_by_the_next_
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_disks_that_are_all_empty_are_formed_anew_with_consent_only(version: str) -> None:
+def test_all_empty_volumes_require_allow_data_loss(version: str) -> None:
     persistent = replace(SPEC, persistent=True)
     with Fleet(persistent, version) as fleet:
         fleet.start()

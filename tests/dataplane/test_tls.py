@@ -51,7 +51,7 @@ def dialer(authority: Authority) -> DirectDialer:
     return DirectDialer(Credentials("op", "secret", Certificates(*authority.secret("op").values())))
 
 
-def test_talks_where_the_certificate_bears_the_pods_name_and_shows_its_own(tmp_path: Path) -> None:
+def test_mutual_tls_succeeds_if_certificate_has_pod_name(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     server = authority.server(NAME)
     server.load_verify_locations(authority.ca)
@@ -63,7 +63,7 @@ def test_talks_where_the_certificate_bears_the_pods_name_and_shows_its_own(tmp_p
 
 
 @pytest.mark.parametrize("name", ["t-s0-1.t-headless.test.svc", "somebody.else"])
-def test_refuses_a_certificate_with_another_name(tmp_path: Path, name: str) -> None:
+def test_certificate_with_other_name_is_rejected(tmp_path: Path, name: str) -> None:
     authority = Authority(tmp_path)
     with (
         listening(authority.server(name)) as endpoint,
@@ -72,7 +72,7 @@ def test_refuses_a_certificate_with_another_name(tmp_path: Path, name: str) -> N
         dialer(authority).dial(endpoint, 5)
 
 
-def test_refuses_a_certificate_that_nobody_vouches_for(tmp_path: Path) -> None:
+def test_certificate_from_unknown_ca_is_rejected(tmp_path: Path) -> None:
     with (
         listening(Authority(tmp_path / "one").server(NAME)) as endpoint,
         pytest.raises(errors.ConnectFailedError, match="Check that the server has TLS enabled"),
@@ -80,7 +80,7 @@ def test_refuses_a_certificate_that_nobody_vouches_for(tmp_path: Path) -> None:
         dialer(Authority(tmp_path / "other")).dial(endpoint, 5)
 
 
-def test_neither_password_nor_key_is_ever_shown(tmp_path: Path) -> None:
+def test_repr_hides_password_and_private_key(tmp_path: Path) -> None:
     credentials = dialer(Authority(tmp_path)).credentials
     assert credentials.certificates is not None
     for text in (repr(credentials), repr(credentials.certificates)):

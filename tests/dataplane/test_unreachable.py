@@ -28,8 +28,8 @@ PORT = 7479
 
 
 @contextmanager
-def something_that_answers(answer: Callable[[socket.socket], None]) -> Iterator[Endpoint]:
-    """Run a TCP listener that passes each connection to `answer`."""
+def tcp_listener(handler: Callable[[socket.socket], None]) -> Iterator[Endpoint]:
+    """Run a TCP listener that passes each connection to `handler`."""
     address = new_address()
     with socket.create_server((address, PORT)) as listener:
 
@@ -44,7 +44,7 @@ def something_that_answers(answer: Callable[[socket.socket], None]) -> Iterator[
         def handle(connection: socket.socket) -> None:
             with connection:
                 try:
-                    answer(connection)
+                    handler(connection)
                 except OSError:
                     return
 
@@ -53,28 +53,28 @@ def something_that_answers(answer: Callable[[socket.socket], None]) -> Iterator[
         listener.shutdown(socket.SHUT_RDWR)
 
 
-def always(reply: bytes) -> Callable[[socket.socket], None]:
+def reply_with(reply: bytes) -> Callable[[socket.socket], None]:
     """Return a handler that sends `reply` for each command in a request."""
 
-    def answer(connection: socket.socket) -> None:
+    def handler(connection: socket.socket) -> None:
         while request := connection.recv(65536):
             connection.sendall(reply * max(1, request.count(b"*")))
 
-    return answer
+    return handler
 
 
-def hangs_up(connection: socket.socket) -> None:
+def close_connection(connection: socket.socket) -> None:
     connection.recv(1)
 
 
-def drips(connection: socket.socket) -> None:
+def trickle_bytes(connection: socket.socket) -> None:
     """Send one byte every 0.1 s, so that reads never time out but the reply never completes."""
     while True:
         connection.sendall(b"$")
         time.sleep(0.1)
 
 
-def is_silent(connection: socket.socket) -> None:
+def never_reply(connection: socket.socket) -> None:
     connection.recv(65536)
     time.sleep(30)
 
@@ -90,69 +90,75 @@ def outcome_of(endpoint: Endpoint, *, password: str | None = None) -> Unreachabl
 
 @pytest.mark.core
 @pytest.mark.parametrize(
-    ("answer", "why", "text"),
+    ("handler", "reason", "text"),
     [
         (
-            always(b"-LOADING server is loading the dataset in memory\r\n"),
+            reply_with(b"-LOADING server is loading the dataset in memory\r\n"),
             UnreachableReason.LOADING,
             "still loading its dataset",
         ),
-        (always(b"-NOAUTH Authentication required.\r\n"), UnreachableReason.AUTH_FAILED, "authentication failed"),
+        (reply_with(b"-NOAUTH Authentication required.\r\n"), UnreachableReason.AUTH_FAILED, "authentication failed"),
         (
-            always(b"-WRONGPASS invalid username-password pair\r\n"),
+            reply_with(b"-WRONGPASS invalid username-password pair\r\n"),
             UnreachableReason.AUTH_FAILED,
             "password in the Secret",
         ),
-        (always(b"-NOPERM User default has no permissions\r\n"), UnreachableReason.NO_PERMISSION, "ACL rules"),
-        (always(b"-ERR something is odd\r\n"), UnreachableReason.ERROR_REPLY, "something is odd"),
+        (reply_with(b"-NOPERM User default has no permissions\r\n"), UnreachableReason.NO_PERMISSION, "ACL rules"),
+        (reply_with(b"-ERR something is odd\r\n"), UnreachableReason.ERROR_REPLY, "something is odd"),
         (
-            always(b"-ERR This instance has cluster support disabled\r\n"),
+            reply_with(b"-ERR This instance has cluster support disabled\r\n"),
             UnreachableReason.ERROR_REPLY,
             "cluster support disabled",
         ),
-        (always(b"-ERR max number of clients reached\r\n"), UnreachableReason.CONNECT_FAILED, "max number of clients"),
-        (always(b"+OK\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (always(b":1\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (always(b"$-1\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (always(b"*0\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
         (
-            always(b"$5\r\n\xff\xfe\xfd\xfc\xfb\r\n"),
+            reply_with(b"-ERR max number of clients reached\r\n"),
+            UnreachableReason.CONNECT_FAILED,
+            "max number of clients",
+        ),
+        (reply_with(b"+OK\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
+        (reply_with(b":1\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
+        (reply_with(b"$-1\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
+        (reply_with(b"*0\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
+        (
+            reply_with(b"$5\r\n\xff\xfe\xfd\xfc\xfb\r\n"),
             UnreachableReason.INVALID_REPLY,
             "not that of a Valkey cluster node",
         ),
-        (always(b"HTTP/1.1 400 Bad Request\r\n\r\n"), UnreachableReason.INVALID_REPLY, "not valid RESP"),
-        (always(b"$nonsense\r\n"), UnreachableReason.INVALID_REPLY, "cannot parse the reply"),
-        (hangs_up, UnreachableReason.CONNECT_FAILED, ""),
-        (drips, UnreachableReason.TIMEOUT, "no reply within 0.7 s"),
-        (is_silent, UnreachableReason.TIMEOUT, "reply"),
+        (reply_with(b"HTTP/1.1 400 Bad Request\r\n\r\n"), UnreachableReason.INVALID_REPLY, "not valid RESP"),
+        (reply_with(b"$nonsense\r\n"), UnreachableReason.INVALID_REPLY, "cannot parse the reply"),
+        (close_connection, UnreachableReason.CONNECT_FAILED, ""),
+        (trickle_bytes, UnreachableReason.TIMEOUT, "no reply within 0.7 s"),
+        (never_reply, UnreachableReason.TIMEOUT, "reply"),
     ],
 )
-def test_tells_failures_apart(answer: Callable[[socket.socket], None], why: UnreachableReason, text: str) -> None:
-    with something_that_answers(answer) as endpoint:
+def test_failure_is_classified_by_reply(
+    handler: Callable[[socket.socket], None], reason: UnreachableReason, text: str
+) -> None:
+    with tcp_listener(handler) as endpoint:
         began = time.monotonic()
         outcome = outcome_of(endpoint)
         assert time.monotonic() - began < TIMEOUT_S
-        assert outcome.reason is why, outcome.detail
+        assert outcome.reason is reason, outcome.detail
         assert text in outcome.detail
 
 
-def test_tells_a_login_apart_that_the_server_did_not_expect() -> None:
-    with something_that_answers(
-        always(b"-ERR AUTH <password> called without any password configured for the default user.\r\n")
+def test_auth_to_server_without_password_is_auth_failure() -> None:
+    with tcp_listener(
+        reply_with(b"-ERR AUTH <password> called without any password configured for the default user.\r\n")
     ) as endpoint:
         outcome = outcome_of(endpoint, password="hunter2")  # noqa: S106
         assert outcome.reason is UnreachableReason.AUTH_FAILED
         assert "hunter2" not in repr(outcome)
 
 
-def test_nobody_listening_is_unreachable_and_no_endpoint_is_absent() -> None:
+def test_closed_port_is_unreachable_and_missing_endpoint_is_absent() -> None:
     endpoint = Endpoint(Member(0, 0), "t-s0-0", "t-s0-0.t-headless.test.svc", new_address(), PORT, PORT + 10000)
     assert outcome_of(endpoint).reason is UnreachableReason.NOT_LISTENING
     view = observe(ONE, {}, DirectDialer(Credentials()))
     assert view.outcomes == {Member(0, 0): Absent(Member(0, 0))}
 
 
-def test_a_silent_member_holds_up_no_other(version: str) -> None:
+def test_frozen_member_does_not_delay_observing_others(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         fleet.start()
         cluster_helpers.run(fleet)
@@ -168,7 +174,7 @@ def test_a_silent_member_holds_up_no_other(version: str) -> None:
         assert len(view.nodes) == 5
 
 
-def test_a_member_that_is_busy_for_a_moment_is_asked_once_more() -> None:
+def test_observation_is_retried_after_timeout() -> None:
     with Fleet(ONE, "9.1") as fleet:
         fleet.start()
         cluster_helpers.run(fleet)
@@ -180,10 +186,10 @@ def test_a_member_that_is_busy_for_a_moment_is_asked_once_more() -> None:
         assert list(view.nodes) == [Member(0, 0)]
 
 
-def test_a_member_that_could_not_be_reached_for_a_moment_is_tried_once_more() -> None:
+def test_observation_is_retried_after_connect_failure() -> None:
     """On a loaded machine, a port-forward may open too late. That must not be reported as a lost member."""
 
-    class Late(DirectDialer):
+    class FailsOnceDialer(DirectDialer):
         def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
             if not tried:
                 tried.append(endpoint)
@@ -194,11 +200,11 @@ def test_a_member_that_could_not_be_reached_for_a_moment_is_tried_once_more() ->
     with Fleet(ONE, "9.1") as fleet:
         fleet.start()
         cluster_helpers.run(fleet)
-        view = observe(ONE, fleet.directory(), Late(Credentials(password=fleet.password)))
+        view = observe(ONE, fleet.directory(), FailsOnceDialer(Credentials(password=fleet.password)))
         assert list(view.nodes) == [Member(0, 0)]
 
 
-def test_a_frozen_replica_is_awaited_and_nothing_is_written_meanwhile(version: str) -> None:
+def test_reconcile_only_reads_while_waiting_for_frozen_replica(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         fleet.start()
         cluster_helpers.run(fleet)
@@ -212,7 +218,7 @@ def test_a_frozen_replica_is_awaited_and_nothing_is_written_meanwhile(version: s
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
 
 
-def test_a_frozen_primary_is_taken_over_from_and_taken_back(version: str) -> None:
+def test_frozen_primary_is_failed_over_and_rejoins_as_replica(version: str) -> None:
     """Valkey fails over by itself. The former primary resumes with its stale claim and becomes a replica."""
     with Fleet(SPEC, version) as fleet:
         fleet.start()
@@ -233,16 +239,16 @@ def test_a_frozen_primary_is_taken_over_from_and_taken_back(version: str) -> Non
 
 
 @core_on("9.1")
-def test_a_wrong_password_needs_a_person(version: str) -> None:
+def test_wrong_password_blocks_reconcile(version: str) -> None:
     with Fleet(SPEC, version, password="right") as fleet:  # noqa: S106
         fleet.start()
         fleet.password = "wr0ng!"  # noqa: S105
-        error = cluster_helpers.blocked_reason(fleet)
+        error = cluster_helpers.expect_blocked(fleet)
         assert "password in the Secret" in str(error)
         assert "wr0ng!" not in str(error) + repr(error)
 
 
-def test_a_loading_member_is_live_and_awaited(version: str) -> None:
+def test_loading_member_reports_node_id_and_is_awaited(version: str) -> None:
     """A server that is loading its dataset reports its node ID, and counts as neither absent nor empty."""
     with Fleet(
         ONE, version, {"save": "3600 1", "key-load-delay": "5000", "loading-process-events-interval-bytes": "1024"}

@@ -13,9 +13,9 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.background import Background
 from tests.dataplane.servers import Fleet
 
-PAUSE_S, NOBODY_S = 0.002, 0.02
+PAUSE_S, RECONNECT_S = 0.002, 0.02
 #: Client errors caused by unavailable servers. The error for "no node is reachable" is not a `ValkeyError`.
-AWAY = (valkey.ValkeyError, valkey.exceptions.ValkeyClusterException)
+UNAVAILABLE_ERRORS = (valkey.ValkeyError, valkey.exceptions.ValkeyClusterException)
 
 
 class Writer(Background):
@@ -35,14 +35,14 @@ class Writer(Background):
         values = cluster_helpers.read(self._fleet, list(self.acknowledged))
         return [key for key, value in self.acknowledged.items() if values[key] != value]
 
-    def await_a_write(self) -> None:
+    def await_write(self) -> None:
         """Wait until one more write is acknowledged."""
         self._written.clear()
         assert self._written.wait(20), "no write is acknowledged"
 
     def __enter__(self) -> Self:
         super().__enter__()
-        self.await_a_write()
+        self.await_write()
         return self
 
     def _run(self) -> None:
@@ -50,7 +50,7 @@ class Writer(Background):
         while not self._ending.is_set():
             client = self._connected()
             if client is None:
-                time.sleep(NOBODY_S)
+                time.sleep(RECONNECT_S)
                 continue
             try:
                 while not self._ending.is_set():
@@ -60,7 +60,7 @@ class Writer(Background):
                     self.acknowledged[key] = value
                     self._written.set()
                     time.sleep(PAUSE_S)
-            except AWAY:
+            except UNAVAILABLE_ERRORS:
                 continue
             finally:
                 client.close()
@@ -71,6 +71,6 @@ class Writer(Background):
                 return valkey.ValkeyCluster(
                     host=endpoint.address, port=endpoint.port, password=self._fleet.password, socket_timeout=2
                 )
-            except AWAY:
+            except UNAVAILABLE_ERRORS:
                 continue
         return None

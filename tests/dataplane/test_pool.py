@@ -14,24 +14,24 @@ from valkeyctl.dataplane.pool import ConnectionPool
 MEMBER = Member(0, 0)
 
 
-def test_a_talk_that_was_given_up_leaves_the_next_one_alone(version: str) -> None:
+def test_timed_out_call_does_not_disturb_next_call(version: str) -> None:
     # The thread of a timed-out call runs until it notices its closed connection, by which time a new call may have
     # begun.
     with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
         fleet.start()
         may_end, threads = threading.Event(), list[threading.Thread]()
 
-        def given_up(_: Session) -> list[Reply]:
+        def timed_out_call(_: Session) -> list[Reply]:
             threads.append(threading.current_thread())
             may_end.wait(10)
             raise UnreachableError("its connection was closed")
 
-        def next_one(session: Session) -> list[Reply]:
+        def next_call(session: Session) -> list[Reply]:
             may_end.set()
             threads[0].join(10)
             return session.execute([("PING",)])
 
         with ConnectionPool(fleet.dialer, timeout_s=1, max_parallel=8) as pool:
-            assert isinstance(pool.each(fleet.directory(), given_up)[MEMBER], ReplyTimeoutError)
-            assert pool.each(fleet.directory(), next_one) == {MEMBER: [b"PONG"]}
+            assert isinstance(pool.each(fleet.directory(), timed_out_call)[MEMBER], ReplyTimeoutError)
+            assert pool.each(fleet.directory(), next_call) == {MEMBER: [b"PONG"]}
             assert not threads[0].is_alive()

@@ -23,37 +23,37 @@ from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import View
 
 LIMIT = 20 << 20
-LONG_S = 120.0
+LONG_TIMEOUT_S = 120.0
 FOUR = Spec("t", 4, 0, planned_layout(4), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
 THREE = replace(FOUR, shards=3, layout=planned_layout(3, FOUR.layout), leaving=(Member(3, 0),))
 #: Bytes that a 10,000-byte value occupies in a server.
-TAKES = 10_240
+BYTES_PER_KEY = 10_240
 
 
 @contextmanager
-def filled(line: str, part: float, policy: str = "noeviction", slots: int = 4096) -> Iterator[Fleet]:
-    """Run four shards, each filled to the fraction `part` of `maxmemory` with keys in `slots` slots."""
-    with Fleet(FOUR, line, options={"maxmemory": str(LIMIT), "maxmemory-policy": policy}) as fleet:
+def filled(version: str, fraction: float, policy: str = "noeviction", slots: int = 4096) -> Iterator[Fleet]:
+    """Run four shards, each filled to `fraction` of `maxmemory` with keys in `slots` slots."""
+    with Fleet(FOUR, version, options={"maxmemory": str(LIMIT), "maxmemory-policy": policy}) as fleet:
         cluster_helpers.run_fresh(fleet)
         for shard in range(4):
-            used = int(fleet_info(fleet, shard)["used_memory"])
-            fill(fleet, shard, FOUR.layout[shard].lowest(slots), int((part * LIMIT - used) / TAKES))
-            assert part - 0.03 < int(fleet_info(fleet, shard)["used_memory"]) / LIMIT < part + 0.03
+            used = int(memory_info(fleet, shard)["used_memory"])
+            fill(fleet, shard, FOUR.layout[shard].lowest(slots), int((fraction * LIMIT - used) / BYTES_PER_KEY))
+            assert fraction - 0.03 < int(memory_info(fleet, shard)["used_memory"]) / LIMIT < fraction + 0.03
         yield fleet
 
 
-def fleet_info(fleet: Fleet, shard: int) -> dict[str, str]:
+def memory_info(fleet: Fleet, shard: int) -> dict[str, str]:
     with fleet.client(Member(shard, 0)) as client:
         return client.info("memory")
 
 
-def run(fleet: Fleet, spec: Spec, warned: list[str], **settings: str) -> View:
-    check = CapacityCheck(fleet.dialer, settings, warned.append)
+def run(fleet: Fleet, spec: Spec, warnings: list[str], **settings: str) -> View:
+    check = CapacityCheck(fleet.dialer, settings, warnings.append)
     return reconcile_cluster(
         spec,
         fleet.directory,
         fleet.dialer,
-        deadline_s=LONG_S,
+        deadline_s=LONG_TIMEOUT_S,
         progress=cluster_helpers.ProgressLog(),
         check_interrupted=lambda: None,
         planner=lambda spec, view: check.filter_plan(spec, view, plan(spec, view)),
@@ -65,7 +65,7 @@ def keys(fleet: Fleet) -> int:
 
 
 @core_on("9.1")
-def test_what_would_stop_writes_is_refused_before_a_slot_moves(version: str) -> None:
+def test_scale_in_over_maxmemory_is_refused_before_migration(version: str) -> None:
     with filled(version, 0.85) as fleet:
         before, count = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet)), keys(fleet)
         with pytest.raises(errors.BlockedError) as refused:
@@ -78,7 +78,7 @@ def test_what_would_stop_writes_is_refused_before_a_slot_moves(version: str) -> 
             fill(fleet, shard, FOUR.layout[shard], 10)
 
 
-def test_what_was_moved_in_part_can_go_back(version: str) -> None:
+def test_partial_scale_in_can_be_reverted_with_full_shards(version: str) -> None:
     """A scale-in without the check stops in the middle of a migration, with the remaining shards full."""
     with filled(version, 0.85, slots=16) as fleet:
         count = keys(fleet)
@@ -89,31 +89,31 @@ def test_what_was_moved_in_part_can_go_back(version: str) -> None:
         assert keys(fleet) == count
 
 
-def test_a_cache_is_warned_of_and_evicts(version: str) -> None:
+def test_scale_in_with_eviction_policy_warns_and_evicts(version: str) -> None:
     with filled(version, 0.85, "allkeys-lru") as fleet:
-        warned: list[str] = []
-        view = run(fleet, THREE, warned)
-        assert len(warned) == 1
-        assert "`allkeys-lru` will evict about 6 MB of keys: shard 0 would need" in warned[0]
+        warnings: list[str] = []
+        view = run(fleet, THREE, warnings)
+        assert len(warnings) == 1
+        assert "`allkeys-lru` will evict about 6 MB of keys: shard 0 would need" in warnings[0]
         assert set(cluster_helpers.layout_of(view)) == {0, 1, 2}
         for shard in range(3):
-            assert int(fleet_info(fleet, shard)["used_memory"]) <= 1.05 * LIMIT
+            assert int(memory_info(fleet, shard)["used_memory"]) <= 1.05 * LIMIT
 
 
-def test_what_fits_into_the_declared_memory_waits_until_the_servers_have_it(version: str) -> None:
+def test_scale_in_waits_until_larger_maxmemory_is_applied(version: str) -> None:
     larger_limit = str(2 * LIMIT)
     with filled(version, 0.85) as fleet:
         count = keys(fleet)
 
-        def tell() -> None:
+        def raise_maxmemory() -> None:
             time.sleep(1.0)
             for shard in range(3):
                 fleet.ask(Member(shard, 0), "CONFIG", "SET", "maxmemory", larger_limit)
 
-        agents = threading.Thread(target=tell)
+        agents = threading.Thread(target=raise_maxmemory)
         agents.start()
-        warned: list[str] = []
-        view = run(fleet, THREE, warned, maxmemory=larger_limit)
+        warnings: list[str] = []
+        view = run(fleet, THREE, warnings, maxmemory=larger_limit)
         agents.join()
         assert set(cluster_helpers.layout_of(view)) == {0, 1, 2}
-        assert (keys(fleet), warned) == (count, [])
+        assert (keys(fleet), warnings) == (count, [])

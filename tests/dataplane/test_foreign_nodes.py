@@ -15,9 +15,9 @@ from valkeyctl.dataplane.model import Member
 SPEC = cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS)
 
 
-def other_cluster(line: str) -> Fleet:
+def other_cluster(version: str) -> Fleet:
     """Return the fleet of another instance, whose host names are in a different domain."""
-    return Fleet(cluster_helpers.other_spec(3, 0), line)
+    return Fleet(cluster_helpers.other_spec(3, 0), version)
 
 
 def await_text(fleet: Fleet, member: Member, text: str) -> None:
@@ -29,7 +29,7 @@ def await_text(fleet: Fleet, member: Member, text: str) -> None:
 
 
 @core_on("9.1")
-def test_refuses_a_cluster_that_another_one_was_joined_with(version: str) -> None:
+def test_reconcile_is_blocked_by_foreign_node_with_slots(version: str) -> None:
     with Fleet(SPEC, version) as fleet, other_cluster(version) as other:
         fleet.start()
         other.start(Member(0, 0))
@@ -41,14 +41,14 @@ def test_refuses_a_cluster_that_another_one_was_joined_with(version: str) -> Non
         fleet.ask(Member(0, 0), "CLUSTER", "MEET", foreign.address, PORT, BUS_PORT)
         await_text(fleet, Member(1, 0), "connected 6000-6005")
         before = cluster_helpers.commands_counted(fleet)
-        error = cluster_helpers.blocked_reason(fleet)
+        error = cluster_helpers.expect_blocked(fleet)
         cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
         assert "u-s" in str(error)
         assert "does not belong to this instance" in str(error)
         assert "First block the cluster bus" in error.remedy
 
 
-def test_a_pod_of_ours_leaves_the_cluster_that_it_was_pulled_into(version: str) -> None:
+def test_new_member_leaves_foreign_cluster(version: str) -> None:
     """The Pod belongs to a new instance, which then forms normally. The other cluster is not modified."""
     with Fleet(SPEC, version) as fleet, other_cluster(version) as other:
         fleet.start()
@@ -64,7 +64,7 @@ def test_a_pod_of_ours_leaves_the_cluster_that_it_was_pulled_into(version: str) 
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
 
 
-def test_an_instance_is_healed_beside_a_stranger_until_that_leaves(version: str) -> None:
+def test_cluster_is_repaired_while_empty_foreign_node_is_joined(version: str) -> None:
     """The foreign node is a new Pod of another instance, and the reconcile of that instance takes it back."""
     with Fleet(SPEC, version) as fleet, other_cluster(version) as other:
         fleet.start()
@@ -76,7 +76,7 @@ def test_an_instance_is_healed_beside_a_stranger_until_that_leaves(version: str)
         for member in SPEC.members:
             await_text(fleet, member, "u-s0-0")
         before = cluster_helpers.commands_counted(other)
-        error = cluster_helpers.blocked_reason(fleet)
+        error = cluster_helpers.expect_blocked(fleet)
         cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(other))
         assert "does not belong to this instance" in str(error)
         assert "CLUSTER RESET HARD on that node" in error.remedy
@@ -85,7 +85,7 @@ def test_an_instance_is_healed_beside_a_stranger_until_that_leaves(version: str)
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
 
 
-def test_is_not_done_beside_a_stranger_without_a_name(version: str) -> None:
+def test_reconcile_waits_for_unknown_node_without_hostname(version: str) -> None:
     """The node could be a member that has not announced its host name yet, so the reconcile waits and names it."""
     with Fleet(SPEC, version) as fleet, Fleet(SPEC, version, {"cluster-announce-hostname": ""}) as nameless:
         fleet.start()
@@ -102,7 +102,7 @@ def test_is_not_done_beside_a_stranger_without_a_name(version: str) -> None:
         assert f"learns the host name of {foreign}:{PORT} (node {foreign_id[:8]})" in str(caught.value)
 
 
-def test_two_strangers_with_keys_for_the_same_slots_never_meet(version: str) -> None:
+def test_nodes_with_keys_in_same_slots_are_not_joined(version: str) -> None:
     """After `CLUSTER MEET`, the servers would resolve the conflict by deleting the keys of one side."""
     spec = cluster_helpers.spec_of(2, 0, node_timeout_ms=NODE_TIMEOUT_MS)
     with Fleet(spec, version) as fleet:
@@ -112,13 +112,13 @@ def test_two_strangers_with_keys_for_the_same_slots_never_meet(version: str) -> 
             fleet.await_state_ok(member)
             cluster_helpers.write(fleet, member, spec.layout[0], 1)
         before = cluster_helpers.commands_counted(fleet)
-        error = cluster_helpers.blocked_reason(fleet)
+        error = cluster_helpers.expect_blocked(fleet)
         cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
         assert "s0-0 and s1-0 are not connected, both claim slots 0-16383, and both hold keys" in str(error)
         assert [fleet.ask(member, "DBSIZE") for member in spec.members] == [1, 1]
 
 
-def test_an_empty_stranger_gives_way_to_the_one_that_holds_keys(version: str) -> None:
+def test_empty_node_yields_conflicting_slots_to_node_with_keys(version: str) -> None:
     spec = cluster_helpers.spec_of(2, 0, node_timeout_ms=NODE_TIMEOUT_MS)
     with Fleet(spec, version) as fleet:
         fleet.start()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from tests.dataplane import cluster_helpers
-from tests.dataplane.follower import writing
+from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.cluster.apply import apply
 from valkeyctl.dataplane.model import Member
@@ -14,7 +14,7 @@ from valkeyctl.dataplane.steps import ClusterSwitchover
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=5000, formed=True)
 
 
-def test_a_handover_whose_request_for_votes_is_lost_is_asked_for_again_at_once(version: str) -> None:
+def test_switchover_is_retried_promptly_if_vote_request_is_lost(version: str) -> None:
     """A server closes its link to a node that connects on another one, which drops messages in flight."""
     with Fleet(SPEC, version, {"cluster-node-timeout": "5000"}) as fleet:
         cluster_helpers.run_fresh(fleet)

@@ -14,10 +14,10 @@ from valkey.crc import key_slot
 from tests.dataplane.servers import PORT, Fleet
 
 PAUSE_S = 0.001
-MOST_REDIRECTIONS = 8
+MAX_REDIRECTIONS = 8
 
 
-class Follower:
+class RedirectingClient:
     """A minimal client that implements the cluster redirection protocol.
 
     It follows and caches `MOVED`, follows `ASK` once, and falls back to the seed node when a cached node is gone. It is
@@ -31,15 +31,15 @@ class Follower:
         self._clients: dict[str, valkey.Valkey] = {}
         self._last_address = self._seed
 
-    def ask(self, command: str, key: str, *words: str) -> object:
+    def execute(self, command: str, key: str, *args: str) -> object:
         """Run a single-key command, following redirections. Raises any other error."""
         slot = key_slot(key.encode())
         address, asking = self._owners.get(slot, self._seed), False
         redirections: list[str] = []
-        for _ in range(MOST_REDIRECTIONS):
+        for _ in range(MAX_REDIRECTIONS):
             try:
                 self._last_address = address
-                return self._execute(address, command, key, *words, asking=asking)
+                return self._execute(address, command, key, *args, asking=asking)
             except valkey.ConnectionError:
                 # The node may have left the cluster while this client still cached it as the slot owner.
                 self._clients.pop(address, None)
@@ -60,13 +60,13 @@ class Follower:
                     address, asking = self._seed, False
                 else:
                     raise
-        raise AssertionError(f"{MOST_REDIRECTIONS} redirections: {redirections}")
+        raise AssertionError(f"{MAX_REDIRECTIONS} redirections: {redirections}")
 
-    def ask_again(self, *words: str) -> object:
+    def execute_on_last_node(self, *args: str) -> object:
         """Run another command on the connection that replied last."""
-        return self._execute(self._last_address, *words, asking=False)
+        return self._execute(self._last_address, *args, asking=False)
 
-    def _execute(self, address: str, *words: str, asking: bool) -> object:
+    def _execute(self, address: str, *args: str, asking: bool) -> object:
         if address not in self._clients:
             self._clients[address] = valkey.Valkey(
                 host=address,
@@ -79,7 +79,7 @@ class Follower:
         client = self._clients[address]
         if asking:
             client.execute_command("ASKING")
-        return client.execute_command(*words)
+        return client.execute_command(*args)
 
     def close(self) -> None:
         """Close all connections."""
@@ -88,7 +88,7 @@ class Follower:
 
 
 @dataclass
-class Written:
+class WriteLog:
     """The outcome of `writing`.
 
     Attributes:
@@ -107,10 +107,10 @@ class Written:
 
 
 @contextmanager
-def writing(fleet: Fleet, spread: int = 400) -> Iterator[Written]:
+def writing(fleet: Fleet, spread: int = 400) -> Iterator[WriteLog]:
     """Write, overwrite and delete `spread` keys across all slots in a thread while the block runs."""
-    written, stop = Written(), threading.Event()
-    client = Follower(fleet)
+    written, stop = WriteLog(), threading.Event()
+    client = RedirectingClient(fleet)
 
     def work() -> None:
         number = 0
@@ -119,11 +119,11 @@ def writing(fleet: Fleet, spread: int = 400) -> Iterator[Written]:
             key, value, began = f"w{number % spread}", str(number), time.monotonic()
             try:
                 if number % 11 == 0:
-                    client.ask("DEL", key)
+                    client.execute("DEL", key)
                     written.keys.pop(key, None)
                     written.deleted.add(key)
                 else:
-                    client.ask("SET", key, value)
+                    client.execute("SET", key, value)
                     written.keys[key] = value
                     written.deleted.discard(key)
                 written.count += 1

@@ -11,7 +11,7 @@ import valkey
 
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
-from tests.dataplane.follower import writing
+from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.dataplane.writer import Writer
 from valkeyctl.dataplane import errors
@@ -26,36 +26,36 @@ from valkeyctl.dataplane.steps import ClusterSwitchover
 from valkeyctl.dataplane.view import View
 
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
-WANTED = replace(SPEC, primaries={0: 1, 1: 1, 2: 1})
+SWITCHED = replace(SPEC, primaries={0: 1, 1: 1, 2: 1})
 
 
 def roles(view: View) -> dict[int, int]:
     return {shard: member.ordinal for shard, member in cluster_helpers.primaries(view).items()}
 
 
-def handed_over(shard: int) -> str:
+def switchover_message(shard: int) -> str:
     return f"s{shard}-1: switch over from s{shard}-0 (CLUSTER FAILOVER)"
 
 
 @core_on("9.1")
-def test_roles_move_under_a_writer_and_nothing_acknowledged_is_lost(version: str) -> None:
+def test_switchover_loses_no_acknowledged_write(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         reports = cluster_helpers.ProgressLog()
         with Writer(fleet) as writer:
-            view = cluster_helpers.run(fleet, WANTED, told=reports)
-        cluster_helpers.assert_ready(fleet, view, WANTED)
+            view = cluster_helpers.run(fleet, SWITCHED, progress=reports)
+        cluster_helpers.assert_ready(fleet, view, SWITCHED)
         assert roles(view) == {0: 1, 1: 1, 2: 1}
         # On a loaded machine, a switchover may time out and be retried, and shards become ready in any order.
         requested = {line.removesuffix(RETRY_SUFFIX) for line in reports.done if "switch over" in line}
-        assert requested == {handed_over(shard) for shard in range(3)}
+        assert requested == {switchover_message(shard) for shard in range(3)}
         assert writer.lost() == []
         before = cluster_helpers.commands_counted(fleet)
-        cluster_helpers.run(fleet, WANTED)
+        cluster_helpers.run(fleet, SWITCHED)
         cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
 
 
-def test_a_replica_that_has_just_come_takes_over_without_a_pause(version: str) -> None:
+def test_switchover_to_new_replica_does_not_stall_writes(version: str) -> None:
     """As in a rolling update, the replica's Pod is new and is promoted as soon as it is in sync."""
     spec = replace(SPEC, node_timeout_ms=5000)
     with Fleet(spec, version, {"cluster-node-timeout": "5000"}) as fleet:
@@ -77,7 +77,7 @@ def test_a_replica_that_has_just_come_takes_over_without_a_pause(version: str) -
         assert sorted(gaps)[1] < 0.5
 
 
-def test_a_role_comes_back_after_an_incident(version: str) -> None:
+def test_preferred_primary_is_restored_after_failover(version: str) -> None:
     wanted = replace(SPEC, primaries={1: 0})
     with Fleet(SPEC, version) as fleet:
         cluster_helpers.run_fresh(fleet)
@@ -88,18 +88,18 @@ def test_a_role_comes_back_after_an_incident(version: str) -> None:
         assert writer.lost() == []
 
 
-def test_a_handover_stopped_after_each_step_is_finished_by_the_next_run(version: str) -> None:
+def test_switchover_resumes_after_any_step(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         with Writer(fleet) as writer:
             for _ in range(3):
-                cluster_helpers.take_steps(fleet, 1, WANTED)
-            view = cluster_helpers.run(fleet, WANTED)
+                cluster_helpers.take_steps(fleet, 1, SWITCHED)
+            view = cluster_helpers.run(fleet, SWITCHED)
         assert roles(view) == {0: 1, 1: 1, 2: 1}
         assert writer.lost() == []
 
 
-def test_a_handover_that_took_place_already_is_no_error(version: str) -> None:
+def test_switchover_to_current_primary_succeeds(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         apply(ClusterSwitchover(Member(0, 0), Member(0, 1)), fleet.directory(), fleet.dialer)
@@ -114,11 +114,11 @@ def await_busy(fleet: Fleet, member: Member) -> None:
                 client.ping()
             except valkey.TimeoutError:
                 return
-            assert time.monotonic() < deadline, "it answers"
+            assert time.monotonic() < deadline, "the server still responds"
             time.sleep(0.01)
 
 
-def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(version: str) -> None:
+def test_timed_out_switchover_is_reported_and_retried(version: str) -> None:
     """`CLUSTER FAILOVER` returns OK at once and reports a timeout only in the log. Here the primary is blocked."""
     spec = replace(SPEC, node_timeout_ms=5000)
     wanted, primary, replica = replace(spec, primaries={1: 1}), Member(1, 0), Member(1, 1)
@@ -129,7 +129,7 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(ver
         messages: list[str] = []
         plans: list[ClusterPlan] = []
 
-        def decide(spec: Spec, view: View) -> ClusterPlan:
+        def planner(spec: Spec, view: View) -> ClusterPlan:
             next_plan = plan(spec, view)
             if isinstance(next_plan, Steps) and ClusterSwitchover(replica, primary) in next_plan.actions:
                 plans.append(next_plan)
@@ -139,7 +139,7 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(ver
                     await_busy(fleet, primary)
             return next_plan
 
-        def listen(progress: Progress) -> None:
+        def on_progress(progress: Progress) -> None:
             messages.extend(step.message for step in progress.new if step.step_type is ClusterSwitchover)
             if busy.ident and not busy.is_alive():
                 fleet.ask(replica, "CONFIG", "SET", "cluster-manual-failover-timeout", 5000)
@@ -150,44 +150,44 @@ def test_a_handover_that_servers_give_up_is_told_as_such_and_asked_for_again(ver
                 fleet.directory,
                 fleet.dialer,
                 deadline_s=cluster_helpers.DEADLINE_S,
-                progress=listen,
+                progress=on_progress,
                 check_interrupted=lambda: None,
-                planner=decide,
+                planner=planner,
             )
             busy.join()
         assert roles(view) == {0: 0, 1: 1, 2: 0}
-        assert messages[0] == handed_over(1)
-        assert set(messages[1:]) == {f"{handed_over(1)}{RETRY_SUFFIX}"}
+        assert messages[0] == switchover_message(1)
+        assert set(messages[1:]) == {f"{switchover_message(1)}{RETRY_SUFFIX}"}
         assert writer.lost() == []
 
 
-def test_a_frozen_replica_takes_nothing_over_and_the_others_do(version: str) -> None:
+def test_frozen_replica_does_not_block_switchover_of_other_shards(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         fleet.servers[Member(0, 1)].freeze()
         try:
             with pytest.raises(errors.DeadlineExceededError):
-                cluster_helpers.run(fleet, WANTED, deadline_s=12.0)
+                cluster_helpers.run(fleet, SWITCHED, deadline_s=12.0)
             assert {s: o for s, o in roles(cluster_helpers.observe_once(fleet)).items() if s} == {1: 1, 2: 1}
         finally:
             fleet.servers[Member(0, 1)].thaw()
-        assert roles(cluster_helpers.run(fleet, WANTED)) == {0: 1, 1: 1, 2: 1}
+        assert roles(cluster_helpers.run(fleet, SWITCHED)) == {0: 1, 1: 1, 2: 1}
 
 
 @core_on("8.1")
-def test_primaries_retreat_before_members_go_and_these_are_forgotten(version: str) -> None:
+def test_scale_in_switches_over_before_removing_replicas(version: str) -> None:
     wide = cluster_helpers.spec_of(3, 2, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
     with Fleet(wide, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         view = cluster_helpers.run(fleet, replace(wide, primaries={0: 2, 1: 1, 2: 2}))
         assert [str(node.member) for node in leaving_primaries(wide, view, keep=2)] == ["s0-2", "s2-2"]
 
-        def retreat(spec: Spec, view: View) -> ClusterPlan:
+        def scale_in_planner(spec: Spec, view: View) -> ClusterPlan:
             return plan_scale_in(spec, view, keep=2)
 
         with Writer(fleet) as writer:
             # Simulate a run that stopped between its two switchovers. The next run continues.
-            assert cluster_helpers.take_steps(fleet, 1, wide, retreat) == 1
+            assert cluster_helpers.take_steps(fleet, 1, wide, scale_in_planner) == 1
             view = reconcile_cluster(
                 wide,
                 fleet.directory,
@@ -195,11 +195,11 @@ def test_primaries_retreat_before_members_go_and_these_are_forgotten(version: st
                 deadline_s=cluster_helpers.DEADLINE_S,
                 progress=cluster_helpers.ProgressLog(),
                 check_interrupted=lambda: None,
-                planner=retreat,
+                planner=scale_in_planner,
             )
             final_roles = roles(view)
             assert max(final_roles.values()) < 2
-            assert final_roles[1] == 1, "one that stays keeps its role"
+            assert final_roles[1] == 1, "a primary that is not removed keeps its role"
             fleet.stop(*(Member(shard, 2) for shard in range(3)))
             view = cluster_helpers.run(fleet, SPEC)
         cluster_helpers.assert_ready(fleet, view, SPEC)
@@ -207,7 +207,7 @@ def test_primaries_retreat_before_members_go_and_these_are_forgotten(version: st
         assert writer.lost() == []
 
 
-def test_roles_alone_are_moved_though_a_former_primary_cannot_follow() -> None:
+def test_switchover_completes_if_old_primary_cannot_replicate() -> None:
     """An older server may be unable to replicate from a newer one. The rolling update replaces it next."""
     with Fleet(SPEC, "8.1") as fleet:
         cluster_helpers.run_fresh(fleet)

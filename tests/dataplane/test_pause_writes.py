@@ -27,12 +27,12 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.pool import TIMEOUT_S
 from valkeyctl.dataplane.view import Role, View
 
-LOG = {"appendonly": "yes", "appendfsync": "everysec"}
-AT_REST = {"cluster-replica-no-failover": "yes", "shutdown-on-sigterm": "default"}
+AOF = {"appendonly": "yes", "appendfsync": "everysec"}
+SHUTDOWN_DIRECTIVES = {"cluster-replica-no-failover": "yes", "shutdown-on-sigterm": "default"}
 SPEC = cluster_helpers.spec_of(3, 1)
 
 
-class Writing:
+class PrimaryWriter:
     """A thread that writes to one primary as fast as possible. `acknowledged` counts the successful writes."""
 
     def __init__(self, fleet: Fleet, member: Member, slot: str) -> None:
@@ -47,7 +47,7 @@ class Writing:
                 client.set(f"{{{self._slot}}}{self.acknowledged}", "x")
                 self.acknowledged += 1
 
-    def until(self, count: int) -> None:
+    def await_count(self, count: int) -> None:
         deadline = time.monotonic() + 20
         while self.acknowledged < count:
             assert time.monotonic() < deadline
@@ -59,12 +59,12 @@ class Writing:
         return self.acknowledged
 
 
-def come_to_rest(fleet: Fleet, primaries: Collection[Member]) -> View:
-    assert set_config(fleet.dialer, fleet.directory(), AT_REST) == {}
+def quiesce(fleet: Fleet, primaries: Collection[Member]) -> View:
+    assert set_config(fleet.dialer, fleet.directory(), SHUTDOWN_DIRECTIVES) == {}
     endpoints = {member: fleet.directory()[member] for member in primaries}
     assert pause_writes(fleet.dialer, endpoints, for_s=60) == {}
 
-    def decide(spec: Spec, view: View) -> ClusterPlan:
+    def planner(spec: Spec, view: View) -> ClusterPlan:
         return plan_pause(spec, view, members=spec.members, exactly=True)
 
     return reconcile_cluster(
@@ -74,7 +74,7 @@ def come_to_rest(fleet: Fleet, primaries: Collection[Member]) -> View:
         deadline_s=20,
         progress=cluster_helpers.ProgressLog(),
         check_interrupted=lambda: None,
-        planner=decide,
+        planner=planner,
     )
 
 
@@ -101,70 +101,70 @@ def keys(fleet: Fleet) -> Mapping[Member, int]:
 
 
 @core_on("9.1")
-def test_every_copy_has_all_that_was_acknowledged_when_all_stop_at_once(version: str) -> None:
-    with Fleet(SPEC, version, LOG) as fleet:
+def test_simultaneous_shutdown_after_pause_loses_no_write(version: str) -> None:
+    with Fleet(SPEC, version, AOF) as fleet:
         fleet.start()
         view = cluster_helpers.run(fleet)
         primary = next(member for member, node in view.nodes.items() if member.shard == 0 and node.slots)
         slot = next(str(number) for number in range(1000) if Fleet.slot(str(number)) in view.nodes[primary].slots)
-        writing = Writing(fleet, primary, slot)
-        writing.until(500)
-        come_to_rest(fleet, [member for member, node in view.nodes.items() if node.slots])
+        writer = PrimaryWriter(fleet, primary, slot)
+        writer.await_count(500)
+        quiesce(fleet, [member for member, node in view.nodes.items() if node.slots])
         assert disk_problems(fleet.dialer, fleet.directory()) == {}
-        held = keys(fleet)
-        assert {held[Member(0, 0)], held[Member(0, 1)]} == {writing.acknowledged}
+        key_counts = keys(fleet)
+        assert {key_counts[Member(0, 0)], key_counts[Member(0, 1)]} == {writer.acknowledged}
         roles = {member: node.role for member, node in view.nodes.items()}
         ids = fleet.ids()
         terminate(fleet)
-        assert {member: role_on_disk(fleet, member) for member in roles} == roles, "nobody took over from anybody"
-        assert writing.end() == held[primary], "what was held was never acknowledged"
+        assert {member: role_on_disk(fleet, member) for member in roles} == roles, "no failover during shutdown"
+        assert writer.end() == key_counts[primary], "the paused write must not be acknowledged"
 
         fleet.resume(*SPEC.members)
         after = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, after)
-        assert keys(fleet) == held
+        assert keys(fleet) == key_counts
         assert fleet.ids() == ids
 
 
-def test_each_disk_alone_has_everything(version: str) -> None:
-    with Fleet(cluster_helpers.spec_of(1, 1), version, LOG) as fleet:
+def test_replica_disk_alone_has_all_writes_after_pause(version: str) -> None:
+    with Fleet(cluster_helpers.spec_of(1, 1), version, AOF) as fleet:
         fleet.start()
         view = cluster_helpers.run(fleet)
         primary, replica = sorted(view.nodes, key=lambda member: not view.nodes[member].slots)
-        writing = Writing(fleet, primary, "a")
-        writing.until(500)
-        come_to_rest(fleet, [primary])
+        writer = PrimaryWriter(fleet, primary, "a")
+        writer.await_count(500)
+        quiesce(fleet, [primary])
         terminate(fleet)
-        acknowledged = writing.end()
+        acknowledged = writer.end()
         # The primary's disk is lost during the pause.
         fleet.resume(replica)
         assert fleet.ask(replica, "DBSIZE") == acknowledged
 
 
-def test_writes_go_on_when_they_are_released_or_when_nobody_comes(version: str) -> None:
+def test_writes_resume_after_unpause_or_timeout(version: str) -> None:
     with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
         fleet.start()
         cluster_helpers.run(fleet)
         member = Member(0, 0)
         pause_writes(fleet.dialer, fleet.directory(), for_s=60)
-        writing = Writing(fleet, member, "a")
+        writer = PrimaryWriter(fleet, member, "a")
         assert "paused_actions:write" in str(fleet.ask(member, "INFO", "clients"))
-        assert writing.acknowledged == 0
+        assert writer.acknowledged == 0
         assert unpause_writes(fleet.dialer, fleet.directory()) == {}
-        writing.until(1)
+        writer.await_count(1)
         pause_writes(fleet.dialer, fleet.directory(), for_s=0.2)
-        writing.until(writing.acknowledged + 10)
+        writer.await_count(writer.acknowledged + 10)
         fleet.servers[member].kill()
-        writing.end()
+        writer.end()
 
 
-def test_who_gives_no_answer_for_a_moment_is_told_all_the_same(version: str) -> None:
+def test_command_is_retried_on_briefly_unresponsive_server(version: str) -> None:
     with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
         fleet.start()
         server = fleet.servers[Member(0, 0)]
         server.freeze()
         threading.Timer(1.5 * TIMEOUT_S, server.thaw).start()
-        assert set_config(fleet.dialer, fleet.directory(), AT_REST) == {}
+        assert set_config(fleet.dialer, fleet.directory(), SHUTDOWN_DIRECTIVES) == {}
         server.freeze()
         try:
             assert list(pause_writes(fleet.dialer, fleet.directory(), for_s=1)) == [Member(0, 0)]
@@ -172,20 +172,20 @@ def test_who_gives_no_answer_for_a_moment_is_told_all_the_same(version: str) -> 
             server.thaw()
 
 
-def test_it_needs_no_other_rights_than_those_listed(version: str) -> None:
+def test_pause_commands_suffice_as_acl_rules(version: str) -> None:
     with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
         fleet.start()
         acl_rules = [f"+{command}" for command in PAUSE_COMMANDS]
         fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
-        assert set_config(fleet.dialer, fleet.directory(), AT_REST) == {}
+        assert set_config(fleet.dialer, fleet.directory(), SHUTDOWN_DIRECTIVES) == {}
         assert pause_writes(fleet.dialer, fleet.directory(), for_s=1) == {}
         assert disk_problems(fleet.dialer, fleet.directory()) == {}
         assert unpause_writes(fleet.dialer, fleet.directory()) == {}
         assert fleet.ask(Member(0, 0), "ACL", "LOG") == []
 
 
-def test_a_setting_that_a_server_refuses_is_told_with_its_name(version: str) -> None:
+def test_rejected_directive_is_named_in_error(version: str) -> None:
     with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
         fleet.start()
         refused = set_config(fleet.dialer, fleet.directory(), {"shutdown-on-sigterm": "never"})

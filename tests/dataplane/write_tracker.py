@@ -8,14 +8,14 @@ from dataclasses import dataclass, field
 import valkey
 
 from tests.dataplane import cluster_helpers
-from tests.dataplane.follower import Follower
+from tests.dataplane.redirecting_client import RedirectingClient
 from tests.dataplane.servers import Fleet
 
 WAIT_MS = 500
 
 
 @dataclass
-class Kept:
+class WriteTracker:
     """A record of the values that each key may have. None means that the key is absent.
 
     Replication is asynchronous, so a failover can undo an acknowledged write. A new value therefore replaces the
@@ -28,7 +28,7 @@ class Kept:
 
     def write(self, keys: Sequence[str], *, delete: bool = False) -> None:
         """Set `keys` to new values, or delete them. A write that fails may or may not have taken effect."""
-        client = Follower(self.fleet)
+        client = RedirectingClient(self.fleet)
         try:
             for key in keys:
                 self.count += 1
@@ -40,24 +40,24 @@ class Kept:
         """Assert that every key has an allowed value. From then on, only that value is allowed."""
         actual = cluster_helpers.read(self.fleet, list(self.values))
         wrong = {key: (actual[key], allowed) for key, allowed in self.values.items() if actual[key] not in allowed}
-        assert not wrong, "keys with another value than was acknowledged"
+        assert not wrong, "keys differ from their acknowledged values"
         self.values = {key: {value} for key, value in actual.items()}
 
-    def _write(self, client: Follower, key: str, value: str | None) -> None:
+    def _write(self, client: RedirectingClient, key: str, value: str | None) -> None:
         previous = self.values.get(key, {None})
         command = ("DEL", key) if value is None else ("SET", key, value)
         try:
-            client.ask(*command)
+            client.execute(*command)
             durable = self._survives_failover(client)
         except (valkey.ValkeyError, AssertionError, OSError):
             durable = False
         self.values[key] = {value} if durable else previous | {value}
 
-    def _survives_failover(self, client: Follower) -> bool:
+    def _survives_failover(self, client: RedirectingClient) -> bool:
         """Return whether the last write survives a failover: a replica confirmed it, or there is no replica."""
-        if int(str(client.ask_again("WAIT", "1", str(WAIT_MS)))) > 0:
+        if int(str(client.execute_on_last_node("WAIT", "1", str(WAIT_MS)))) > 0:
             return True
-        primary_id = client.ask_again("CLUSTER", "MYID")
+        primary_id = client.execute_on_last_node("CLUSTER", "MYID")
         return not any(
             node.primary_id == primary_id for node in cluster_helpers.observe_once(self.fleet).nodes.values()
         )

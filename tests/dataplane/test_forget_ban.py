@@ -9,9 +9,9 @@ from dataclasses import replace
 import pytest
 
 from tests.dataplane import cluster_helpers
-from tests.dataplane.follower import writing
+from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from tests.dataplane.test_scale import LAYOUTS, assert_kept, become, declared, fill
+from tests.dataplane.test_scale import LAYOUTS, assert_no_write_lost, fill, formed_spec, start_new_members
 from valkeyctl.dataplane.cluster.membership import knows
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
@@ -20,21 +20,21 @@ from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.steps import Leave
 from valkeyctl.dataplane.view import View
 
-FOUR, THREE = (replace(declared(shards, 0, LAYOUTS[shards]), explicit=True) for shards in (4, 3))
+FOUR, THREE = (replace(formed_spec(shards, 0, LAYOUTS[shards]), explicit=True) for shards in (4, 3))
 THREE_WITH_REPLICAS = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
-LEAVES = Member(3, 0)
-WATCHED_S = NODE_TIMEOUT_MS / 1000
+LEAVING = Member(3, 0)
+WATCH_S = NODE_TIMEOUT_MS / 1000
 """Twice the time that gossip needs to spread a ban to all nodes."""
-AGAIN_S = 30.0
+SHORTER_THAN_BAN_S = 30.0
 """A timeout shorter than the 60 s ban, so that a test cannot pass by waiting for the ban to expire."""
 
 
 def drain(fleet: Fleet, spec: Spec) -> None:
     """Scale in up to the point where the leaving member would leave the cluster."""
 
-    def decide(spec: Spec, view: View) -> ClusterPlan:
+    def planner(spec: Spec, view: View) -> ClusterPlan:
         next_plan = plan(spec, view)
-        return Done() if isinstance(next_plan, Steps) and Leave(LEAVES) in next_plan.actions else next_plan
+        return Done() if isinstance(next_plan, Steps) and Leave(LEAVING) in next_plan.actions else next_plan
 
     reconcile_cluster(
         spec,
@@ -43,20 +43,20 @@ def drain(fleet: Fleet, spec: Spec) -> None:
         deadline_s=cluster_helpers.DEADLINE_S,
         progress=cluster_helpers.ProgressLog(),
         check_interrupted=lambda: None,
-        planner=decide,
+        planner=planner,
     )
     assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet, spec)).keys() == set(range(spec.shards))
 
 
-def introduce_until_known(fleet: Fleet, member: Member) -> None:
+def meet_until_known(fleet: Fleet, member: Member) -> None:
     """Repeat `CLUSTER MEET` until `member` and all other nodes know each other over connected links."""
-    deadline, met_at = time.monotonic() + AGAIN_S, 0.0
+    deadline, met_at = time.monotonic() + SHORTER_THAN_BAN_S, 0.0
     while True:
         nodes = cluster_helpers.observe_once(fleet, FOUR).nodes
         target, others = nodes[member], [node for node in nodes.values() if node.member != member]
         if all(knows(node, target) and knows(target, node) for node in others):
             return
-        assert time.monotonic() < deadline, "a ban turns introductions away"
+        assert time.monotonic() < deadline, "the ban rejects CLUSTER MEET"
         if time.monotonic() - met_at > 0.3:
             for node in others:
                 fleet.meet(node.member, member)
@@ -64,17 +64,17 @@ def introduce_until_known(fleet: Fleet, member: Member) -> None:
         time.sleep(0.01)
 
 
-def watch(fleet: Fleet) -> None:
-    """Assert that every node keeps all slots covered for `WATCHED_S`, long enough for a ban to take effect."""
-    until = time.monotonic() + WATCHED_S
+def assert_slots_stay_covered(fleet: Fleet) -> None:
+    """Assert that every node keeps all slots covered for `WATCH_S`, long enough for a ban to take effect."""
+    until = time.monotonic() + WATCH_S
     while time.monotonic() < until:
         assert all("cluster_slots_ok:16384" in str(fleet.ask(m, "CLUSTER", "INFO")) for m in fleet.directory())
         time.sleep(0.05)
 
 
-def watch_tables(fleet: Fleet, ids: set[str]) -> None:
-    """Assert that every node keeps knowing exactly `ids` for `WATCHED_S`, long enough for a ban to take effect."""
-    until = time.monotonic() + WATCHED_S
+def assert_nodes_stay_known(fleet: Fleet, ids: set[str]) -> None:
+    """Assert that every node keeps knowing exactly `ids` for `WATCH_S`, long enough for a ban to take effect."""
+    until = time.monotonic() + WATCH_S
     while time.monotonic() < until:
         for member, node in cluster_helpers.observe_once(fleet).nodes.items():
             assert {node.node_id, *node.peers} == ids, str(member)
@@ -82,45 +82,45 @@ def watch_tables(fleet: Fleet, ids: set[str]) -> None:
 
 
 @pytest.mark.parametrize("moment", ["forgotten", "known again"])
-def test_who_is_banned_takes_slots_under_a_new_id(version: str, moment: str) -> None:
+def test_banned_node_gets_new_id_before_receiving_slots(version: str, moment: str) -> None:
     """A banned node that is reintroduced stays known to its peers only until the next pings."""
     with Fleet(FOUR, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        drain(fleet, become(fleet, THREE))
-        banned_id = fleet.ids()[LEAVES]
+        drain(fleet, start_new_members(fleet, THREE))
+        banned_id = fleet.ids()[LEAVING]
         fleet.ask(Member(0, 0), "CLUSTER", "FORGET", banned_id)
         with writing(fleet) as written:
             if moment == "known again":
-                introduce_until_known(fleet, LEAVES)
+                meet_until_known(fleet, LEAVING)
             view = cluster_helpers.run(fleet, FOUR)
             cluster_helpers.assert_ready(fleet, view, FOUR)
-            watch(fleet)
-        assert fleet.ids()[LEAVES] != banned_id
-        assert_kept(fleet, written, keys)
+            assert_slots_stay_covered(fleet)
+        assert fleet.ids()[LEAVING] != banned_id
+        assert_no_write_lost(fleet, written, keys)
 
 
-def test_a_scale_in_that_was_stopped_while_it_let_go_is_reverted_at_once(version: str) -> None:
+def test_scale_in_interrupted_during_removal_reverts_without_ban_wait(version: str) -> None:
     """No running node is banned after any step, so reverting does not have to wait for a ban to expire."""
     with Fleet(FOUR, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         with writing(fleet) as written:
             for count in itertools.count(1):
-                spec = become(fleet, THREE)
+                spec = start_new_members(fleet, THREE)
                 drain(fleet, spec)
                 taken = cluster_helpers.take_steps(fleet, count, spec)
-                view = cluster_helpers.run(fleet, FOUR, deadline_s=AGAIN_S)
+                view = cluster_helpers.run(fleet, FOUR, deadline_s=SHORTER_THAN_BAN_S)
                 cluster_helpers.assert_ready(fleet, view, FOUR)
-                watch(fleet)
+                assert_slots_stay_covered(fleet)
                 if taken < count:
                     break
-        assert count > 2, "it leaves, and then the others forget its former id"
-        assert_kept(fleet, written, keys)
+        assert count > 2, "expected a reset step, then CLUSTER FORGET of the old node ID"
+        assert_no_write_lost(fleet, written, keys)
 
 
 @pytest.mark.parametrize("ordinal", [0, 1])
-def test_ready_means_that_nobody_forgets_a_member_again(version: str, ordinal: int) -> None:
+def test_forgotten_member_stays_known_once_ready(version: str, ordinal: int) -> None:
     """For 60 s, the node that ran `CLUSTER FORGET` makes all others forget the target after every `MEET`."""
     with Fleet(THREE_WITH_REPLICAS, version) as fleet:
         cluster_helpers.run_fresh(fleet)
@@ -129,6 +129,6 @@ def test_ready_means_that_nobody_forgets_a_member_again(version: str, ordinal: i
         fleet.ask(Member(1, 0), "CLUSTER", "FORGET", ids[Member(0, ordinal)])
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)
-        watch_tables(fleet, set(ids.values()))
+        assert_nodes_stay_known(fleet, set(ids.values()))
         assert fleet.ids() == ids
         assert cluster_helpers.read(fleet, list(keys)) == keys

@@ -30,7 +30,7 @@ def write_where_safe(fleet: Fleet, view: View, dropped: Member) -> dict[str, str
 
 
 @pytest.mark.parametrize(("version", "steps"), CASES)
-def test_completes_what_was_interrupted_and_lost_a_node(version: str, steps: int) -> None:
+def test_formation_resumes_after_any_step_and_node_loss(version: str, steps: int) -> None:
     dropped = SPEC.members[steps * 5 % len(SPEC.members)]
     with Fleet(SPEC, version) as fleet:
         fleet.start()
@@ -47,9 +47,9 @@ def test_completes_what_was_interrupted_and_lost_a_node(version: str, steps: int
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@pytest.mark.parametrize(("version", "rounds"), [("9.1", 1), ("8.1", 3), ("9.1", 4), ("8.1", 6), ("9.1", 8)])
-def test_completes_what_was_interrupted_between_rounds(version: str, rounds: int) -> None:
-    remaining = iter(range(rounds))
+@pytest.mark.parametrize(("version", "passes"), [("9.1", 1), ("8.1", 3), ("9.1", 4), ("8.1", 6), ("9.1", 8)])
+def test_formation_resumes_after_interruption_between_passes(version: str, passes: int) -> None:
+    remaining = iter(range(passes))
 
     def check_interrupted() -> None:
         if next(remaining, None) is None:
@@ -66,7 +66,7 @@ def test_completes_what_was_interrupted_between_rounds(version: str, rounds: int
 
 
 @core_on("9.1")
-def test_completes_nodes_that_know_different_parts(version: str) -> None:
+def test_partially_joined_halves_are_merged(version: str) -> None:
     """Two halves have met only among themselves, and each has some slots assigned."""
     with Fleet(SPEC, version) as fleet:
         fleet.start()
@@ -82,7 +82,7 @@ def test_completes_nodes_that_know_different_parts(version: str) -> None:
         assert cluster_helpers.primaries(view) == {0: Member(0, 0), 1: Member(1, 0), 2: Member(2, 1)}
 
 
-def test_assigns_what_is_left_of_a_shards_slots(version: str) -> None:
+def test_remaining_slots_of_shard_are_assigned(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         fleet.start()
         fleet.ask(Member(1, 0), "CLUSTER", "ADDSLOTSRANGE", 5461, 6000, 7000, 7000)
@@ -91,7 +91,7 @@ def test_assigns_what_is_left_of_a_shards_slots(version: str) -> None:
         assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
 
 
-def test_attaches_to_the_member_that_owns_the_slots_whatever_its_ordinal(version: str) -> None:
+def test_slot_owner_stays_primary_regardless_of_ordinal(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         fleet.start()
         fleet.ask(Member(1, 1), "CLUSTER", "ADDSLOTSRANGE", 5461, 10921)
@@ -101,7 +101,7 @@ def test_attaches_to_the_member_that_owns_the_slots_whatever_its_ordinal(version
         assert view.nodes[Member(1, 0)].primary_id == view.nodes[Member(1, 1)].node_id
 
 
-def test_goes_on_without_a_pod_that_never_comes() -> None:
+def test_formation_proceeds_without_missing_pod() -> None:
     """The rest of the cluster is formed, and the error names the missing member."""
     with Fleet(SPEC, "9.1") as fleet:
         fleet.start(*(member for member in SPEC.members if member != Member(2, 1)))
