@@ -14,11 +14,11 @@ from dataclasses import asdict, dataclass
 from bench.namespaces import temporary_sandbox
 from bench.record import argument_parser, print_sample, save
 from bench.table import Row, report
-from tests.e2e.harness import inside
-from tests.e2e.harness.breakable import Breakable
+from tests.e2e.harness import pod_processes
 from tests.e2e.harness.client import Client
-from tests.e2e.harness.inside import AGENT
+from tests.e2e.harness.fault_injector import FaultInjector
 from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.pod_processes import AGENT
 from tests.e2e.harness.sandbox import INSTANCE, small
 
 NODE_TIMEOUT_MS = 2000
@@ -42,7 +42,7 @@ class Scenario:
 
     name: str
     spec: dict[str, object]
-    inject: Callable[[Breakable], None]
+    inject: Callable[[FaultInjector], None]
     wait_replicas: int = 0
     before_s: float = 3.0
     under_load: bool = True
@@ -70,19 +70,19 @@ class IdleUsage:
     cpu_percent: float
 
 
-def _kill_primary(cluster: Breakable) -> None:
+def _kill_primary(cluster: FaultInjector) -> None:
     cluster.kill(cluster.primaries()[:1])
 
 
-def _kill_all_primaries(cluster: Breakable) -> None:
+def _kill_all_primaries(cluster: FaultInjector) -> None:
     cluster.kill(cluster.primaries())
 
 
-def _delete_primary_pod(cluster: Breakable) -> None:
+def _delete_primary_pod(cluster: FaultInjector) -> None:
     cluster.delete(cluster.primaries()[:1])
 
 
-def _delete_all_pods(cluster: Breakable) -> None:
+def _delete_all_pods(cluster: FaultInjector) -> None:
     cluster.delete(cluster.nodes())
 
 
@@ -127,20 +127,20 @@ def measure(kube: Kube, scenario: Scenario, *, baseline: bool) -> Sample:
         stack = sandbox.stack(config=small(agent={}, **scenario.spec))
         stack.up()
         client = sandbox.client(stack)
-        frozen = list(inside.find(sandbox.namespace, AGENT).values()) if baseline else []
+        frozen = list(pod_processes.find(sandbox.namespace, AGENT).values()) if baseline else []
         try:
             for process in frozen:
                 process.freeze()
-            return _inject(scenario, Breakable(kube, sandbox.namespace), client, baseline=baseline)
+            return _inject(scenario, FaultInjector(kube, sandbox.namespace), client, baseline=baseline)
         finally:
             for process in frozen:
                 process.thaw()
 
 
-def _inject(scenario: Scenario, cluster: Breakable, client: Client, *, baseline: bool) -> Sample:
+def _inject(scenario: Scenario, cluster: FaultInjector, client: Client, *, baseline: bool) -> Sample:
     timeout_s = BASELINE_RECOVERY_TIMEOUT_S if baseline else RECOVERY_TIMEOUT_S
     if scenario.under_load:
-        writer = client.writing(INSTANCE, wait=scenario.wait_replicas, every_ms=5, most_gap_ms=None)
+        writer = client.writing(INSTANCE, wait=scenario.wait_replicas, every_ms=5, max_gap_ms=None)
         with ThreadPoolExecutor(1) as pool, writer as writes:
             time.sleep(scenario.before_s)
             started = time.monotonic()
@@ -159,12 +159,12 @@ def _inject(scenario: Scenario, cluster: Breakable, client: Client, *, baseline:
 
 
 def _recovery_s(
-    cluster: Breakable, started: float, timeout_s: float, *, delay_s: float = 0.2, interval_s: float = 0.1
+    cluster: FaultInjector, started: float, timeout_s: float, *, delay_s: float = 0.2, interval_s: float = 0.1
 ) -> float | None:
     """Return the seconds from `started` until the cluster is healthy, or None on timeout."""
     time.sleep(delay_s)
     while time.monotonic() - started < timeout_s:
-        if cluster.whole():
+        if cluster.is_healthy():
             return round(time.monotonic() - started, 1)
         time.sleep(interval_s)
     return None
@@ -175,7 +175,7 @@ def measure_idle(kube: Kube, seconds: float = 60.0) -> list[IdleUsage]:
     with temporary_sandbox(kube, "idle") as sandbox:
         sandbox.stack(config=small(agent={})).up()
         time.sleep(10)
-        agents = inside.find(sandbox.namespace, AGENT)
+        agents = pod_processes.find(sandbox.namespace, AGENT)
         cpu_before = {pod: agent.cpu_s for pod, agent in agents.items()}
         time.sleep(seconds)
         return [

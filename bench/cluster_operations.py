@@ -90,7 +90,7 @@ class Workload:
         return sample
 
     def _layout(self) -> dict[int, frozenset[int]]:
-        return probe.layout(probe.ask_those_that_answer(self.kube, self.namespace, INSTANCE))
+        return probe.layout(probe.observe_reachable(self.kube, self.namespace, INSTANCE))
 
 
 @dataclass
@@ -147,7 +147,7 @@ class Scenarios:
         return self.stack.up(timeout_s=ROLLOUT_TIMEOUT_S).seconds
 
     def _replica_ordinal(self, shard: int) -> int:
-        nodes = probe.ask(self.kube, self.stack.namespace, INSTANCE)
+        nodes = probe.observe(self.kube, self.stack.namespace, INSTANCE)
         return int(probe.replica_of(nodes, shard).pod.rsplit("-", 1)[1])
 
 

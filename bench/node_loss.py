@@ -53,7 +53,7 @@ def measure(kube: Kube) -> Sample:
         written = client.write(INSTANCE, KEYS)
         number = _choose_kubernetes_node(kube, stack.namespace).removeprefix("node")
         try:
-            with client.writing(INSTANCE, most_gap_ms=None) as writes:
+            with client.writing(INSTANCE, max_gap_ms=None) as writes:
                 time.sleep(BEFORE_S)
                 _local("node", "kill", number)
                 time.sleep(AFTER_S)

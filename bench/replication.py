@@ -21,12 +21,12 @@ from bench.namespaces import baseline_namespace, temporary_sandbox
 from bench.record import argument_parser, core_ms, print_sample, save
 from bench.table import Row, report
 from components.config.versions import DEFAULT_VERSION
-from tests.e2e.harness import dataset_probe, inside
-from tests.e2e.harness.dataset import BOTH, FAILOVER, REPLICA, Dataset, client_of, small
-from tests.e2e.harness.inside import AGENT, SERVER
+from tests.e2e.harness import pod_processes, replication_probe
 from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.pod_processes import AGENT, SERVER
+from tests.e2e.harness.replication import ARCHITECTURES, FAILOVER, REPLICA, ReplicationGroup, client_of, small
 from tests.e2e.harness.sandbox import INSTANCE
-from tests.e2e.harness.writer import side_by_side
+from tests.e2e.harness.writer import find_split_brain
 
 CREATE, SWITCHOVER, ROLLOUT, KILL, FREEZE = "create", "switchover", "rollout", "kill", "freeze"
 FAULTS = (KILL, FREEZE)
@@ -35,7 +35,7 @@ LEASE_S = 10.0
 TARGET_S = {(REPLICA, CREATE): 12.0, (FAILOVER, CREATE): 20.0}
 #: Targets for the median write gap. The Sentinels' `down-after-milliseconds` is 2000.
 TARGET_GAP_MS = {
-    **{(architecture, scenario): 1000.0 for architecture in BOTH for scenario in (SWITCHOVER, ROLLOUT)},
+    **{(architecture, scenario): 1000.0 for architecture in ARCHITECTURES for scenario in (SWITCHOVER, ROLLOUT)},
     (FAILOVER, KILL): 5000.0,
     (REPLICA, KILL): (LEASE_S + 2) * 1000,
     (REPLICA, FREEZE): (LEASE_S + 2) * 1000,
@@ -71,7 +71,7 @@ class Sample:
 class Scenarios:
     """The scenarios of one run, which share one replication group. Every spec includes the keys of `base_config`."""
 
-    group: Dataset
+    group: ReplicationGroup
     base_config: dict[str, Any]
 
     def switchover(self) -> Iterator[Sample]:
@@ -91,7 +91,7 @@ class Scenarios:
     def freeze(self) -> Iterator[Sample]:
         """Freeze the primary's server and agent. To the other members this is the loss of a Kubernetes node."""
         primary = self.group.primary()
-        processes = [inside.one(self.group.namespace, primary, kind) for kind in (AGENT, SERVER)]
+        processes = [pod_processes.one(self.group.namespace, primary, kind) for kind in (AGENT, SERVER)]
 
         def freeze() -> None:
             for process in processes:
@@ -114,7 +114,9 @@ class Scenarios:
         with ExitStack() as writers:
             addresses = [server.ip for server in group.ready().servers.values()]
             # Only writes sent directly to each Pod can reveal two primaries at the same time.
-            direct_writes = [writers.enter_context(group.client.rivalling(addresses))] if scenario == FREEZE else []
+            direct_writes = (
+                [writers.enter_context(group.client.writing_directly(addresses))] if scenario == FREEZE else []
+            )
             records = writers.enter_context(group.writing(every_ms=5))
             time.sleep(BEFORE_S)
             started = time.monotonic()
@@ -133,7 +135,7 @@ class Scenarios:
                 seconds=round(seconds, 2),
                 lost_writes=len(group.missing([record])),
                 gap_ms=record.gap_ms,
-                stale_primaries=len(side_by_side(direct_writes)) if direct_writes and not baseline else 0,
+                stale_primaries=len(find_split_brain(direct_writes)) if direct_writes and not baseline else 0,
                 version=self.base_config["version"],
             )
 
@@ -156,10 +158,10 @@ def measure(
         base_config = {"agent": {}, "version": version}
         stack = sandbox.stack(config=small(architecture, **base_config))
         seconds = stack.up().seconds
-        dataset_probe.assert_ready(kube, stack.namespace, INSTANCE, REPLICAS, sentinels)
+        replication_probe.assert_ready(kube, stack.namespace, INSTANCE, REPLICAS, sentinels)
         yield Sample(architecture, CREATE, baseline=False, seconds=round(seconds, 2), version=version)
         manifests = export_manifests(kube, stack.namespace)
-        group = Dataset(sandbox, stack, client_of(sandbox, stack), architecture, REPLICAS, sentinels)
+        group = ReplicationGroup(sandbox, stack, client_of(sandbox, stack), architecture, REPLICAS, sentinels)
         scenarios = Scenarios(group, base_config)
         for name in names:
             yield from SCENARIOS[name](scenarios)
@@ -202,7 +204,9 @@ def _scenario_rows(architecture: str, scenario: str, samples: Sequence[Sample]) 
 def main() -> int:
     """Run the benchmark. Returns 1 if a target is missed."""
     parser = argument_parser("replication", __doc__)
-    parser.add_argument("--architectures", default=",".join(BOTH), help="comma-separated (default: %(default)s)")
+    parser.add_argument(
+        "--architectures", default=",".join(ARCHITECTURES), help="comma-separated (default: %(default)s)"
+    )
     parser.add_argument("--only", default="", help=f"run the scenarios that contain this text: {', '.join(SCENARIOS)}")
     parser.add_argument("--version", default=DEFAULT_VERSION, help="Valkey version, as in a stack config")
     parser.add_argument("--no-baseline", action="store_true", help="skip the creation with kubectl and valkey-cli")

@@ -44,7 +44,7 @@ def break_rollout(kube: Kube, stack: Stack, config: dict[str, Any]) -> None:
     stuck = {pod for pod in after if after[pod] != before.get(pod)}
     if len(stuck) != 1:
         raise RuntimeError(f"the rollout should have stopped after one Pod, but it replaced {sorted(stuck)}")
-    nodes = probe.ask_those_that_answer(kube, namespace, INSTANCE)
+    nodes = probe.observe_reachable(kube, namespace, INSTANCE)
     replica = next(node.pod for node in nodes.values() if not node.is_primary and node.pod not in stuck)
     kube.delete("pods", namespace, replica, grace_s=0)
     eventually(

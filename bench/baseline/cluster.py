@@ -36,7 +36,7 @@ def create(kube: Kube, namespace: str, manifests: Manifests, *, shards: int, rep
 def switchover(kube: Kube, namespace: str, shard: int) -> float:
     """Run `CLUSTER FAILOVER` on the shard's replica."""
     started = time.monotonic()
-    pod = probe.replica_of(probe.ask(kube, namespace, INSTANCE), shard).pod
+    pod = probe.replica_of(probe.observe(kube, namespace, INSTANCE), shard).pod
     last_attempt = float("-inf")
 
     def promoted() -> bool:
@@ -61,7 +61,7 @@ def rollout(kube: Kube, namespace: str) -> float:
     """
     started = time.monotonic()
     for shard in range(SHARDS):
-        nodes = probe.ask(kube, namespace, INSTANCE)
+        nodes = probe.observe(kube, namespace, INSTANCE)
         primary, replica = probe.primary_of(nodes, shard).pod, probe.replica_of(nodes, shard).pod
         _replace_pod(kube, namespace, replica, started)
         switchover(kube, namespace, shard)
@@ -80,7 +80,7 @@ def scale_out(kube: Kube, namespace: str, manifests: Manifests) -> float:
     primary_id = probe.command(kube, namespace, primary, "CLUSTER MYID").strip()
 
     def primary_is_known() -> bool:
-        nodes = probe.ask_those_that_answer(kube, namespace, INSTANCE)
+        nodes = probe.observe_reachable(kube, namespace, INSTANCE)
         entries = [node.view.get(primary_id) for pod, node in nodes.items() if pod != replica]
         return all(entry is not None and "handshake" not in entry.flags for entry in entries)
 
@@ -96,7 +96,7 @@ def scale_out(kube: Kube, namespace: str, manifests: Manifests) -> float:
 def scale_in(kube: Kube, namespace: str) -> float:
     """Drain the fourth shard with `rebalance`, run `del-node` for its nodes, and delete its StatefulSet."""
     started = time.monotonic()
-    nodes = probe.ask(kube, namespace, INSTANCE)
+    nodes = probe.observe(kube, namespace, INSTANCE)
     primary, replica = probe.primary_of(nodes, NEW_SHARD), probe.replica_of(nodes, NEW_SHARD)
     seed = f"{nodes[_CLI_POD].ip}:{probe.PORT}"
     _cluster_cli(kube, namespace, f"rebalance {seed} --cluster-weight {primary.node_id}=0", started)
@@ -116,8 +116,8 @@ def wait_until_healthy(kube: Kube, namespace: str, shards: int, replicas: int, s
 
 def _is_healthy(kube: Kube, namespace: str, shards: int, replicas: int) -> bool:
     try:
-        return not probe.faults(probe.ask(kube, namespace, INSTANCE), INSTANCE, shards, replicas, any_shard=True)
-    except (probe.SilentError, KeyError):  # KeyError: a new Pod has no IP address yet.
+        return not probe.faults(probe.observe(kube, namespace, INSTANCE), INSTANCE, shards, replicas, any_shard=True)
+    except (probe.NoResponseError, KeyError):  # KeyError: a new Pod has no IP address yet.
         return False
 
 

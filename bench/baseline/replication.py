@@ -4,7 +4,7 @@ import time
 from typing import Any
 
 from bench.baseline.common import PORT, TIMEOUT_S, Manifests, apply, check_deadline, wait_for_pods
-from tests.e2e.harness import dataset_probe, probe
+from tests.e2e.harness import probe, replication_probe
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE
 
@@ -45,10 +45,10 @@ def create(kube: Kube, namespace: str, manifests: Manifests, replicas: int, sent
 def _faults(kube: Kube, namespace: str, replicas: int, sentinels: int) -> list[str]:
     """Return the probe's faults, except those of the `rw` and `ro` EndpointSlices, which only the agents maintain."""
     try:
-        observed = dataset_probe.ask(kube, namespace, INSTANCE, monitored=sentinels > 0)
-    except probe.SilentError as error:
+        observed = replication_probe.observe(kube, namespace, INSTANCE, monitored=sentinels > 0)
+    except probe.NoResponseError as error:
         return [str(error)]
-    faults = dataset_probe.faults(observed, INSTANCE, replicas, sentinels)
+    faults = replication_probe.faults(observed, INSTANCE, replicas, sentinels)
     return [fault for fault in faults if not fault.startswith("behind ")]
 
 

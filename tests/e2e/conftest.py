@@ -12,14 +12,14 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.harness import inside
-from tests.e2e.harness.both import Both, make_both
+from tests.e2e.harness import pod_processes
 from tests.e2e.harness.client import Client
-from tests.e2e.harness.dataset import BOTH, Dataset
 from tests.e2e.harness.environment import CHECKOUT
+from tests.e2e.harness.group_pair import GroupPair, deploy_group_pair
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.probe import Node, ask, ask_those_that_answer, assert_ready, command, faults
+from tests.e2e.harness.probe import Node, assert_ready, command, faults, observe, observe_reachable
 from tests.e2e.harness.program import Result, Stack
+from tests.e2e.harness.replication import ARCHITECTURES, ReplicationGroup
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 from tests.e2e.platform.platform import local
 
@@ -64,7 +64,7 @@ def sandbox(request: pytest.FixtureRequest, kube: Kube, tmp_path: Path) -> Itera
 
 
 @dataclass(frozen=True)
-class Formed:
+class FormedCluster:
     """A deployed cluster with one replica per shard, shared by several tests.
 
     `config` is its initial spec, `first` is the result of the `pulumi up` that created it, and `nodes` is the state
@@ -82,18 +82,18 @@ class Formed:
     def namespace(self) -> str:
         return self.stack.namespace
 
-    def sound(self) -> dict[str, Node]:
+    def ensure_ready(self) -> dict[str, Node]:
         """Assert that the cluster is Ready and return its nodes. Run `pulumi up` first if an earlier test broke it."""
         kube = self.sandbox.kube
         shards = self.config["shards"]
-        if faults(ask_those_that_answer(kube, self.namespace, INSTANCE), INSTANCE, shards, replicas=1):
+        if faults(observe_reachable(kube, self.namespace, INSTANCE), INSTANCE, shards, replicas=1):
             self.stack.up()
         return assert_ready(kube, self.namespace, INSTANCE, shards)
 
-    def emptied(self) -> dict[str, Node]:
-        """Restore the initial spec, call `sound`, and flush all keys, so that old keys cannot mask a lost write."""
+    def reset(self) -> dict[str, Node]:
+        """Restore the initial spec, call `ensure_ready`, and flush all keys, which could mask a lost write."""
         self.stack.configure({INSTANCE: self.config})
-        nodes = self.sound()
+        nodes = self.ensure_ready()
         for node in nodes.values():
             if node.is_primary:
                 command(self.sandbox.kube, self.namespace, node.pod, "FLUSHALL")
@@ -111,7 +111,7 @@ def module_sandbox(
 
 
 @pytest.fixture(scope="module")
-def formed(request: pytest.FixtureRequest, module_sandbox: Sandbox, kube: Kube) -> Formed:
+def formed(request: pytest.FixtureRequest, module_sandbox: Sandbox, kube: Kube) -> FormedCluster:
     """Deploy one cluster per module, with the module's `FORMED` spec or else `small()`.
 
     The module must use an `xdist_group`, so that one worker runs all of its tests.
@@ -119,28 +119,28 @@ def formed(request: pytest.FixtureRequest, module_sandbox: Sandbox, kube: Kube) 
     return _formed(module_sandbox, kube, getattr(request.module, "FORMED", small()))
 
 
-def _formed(sandbox: Sandbox, kube: Kube, config: dict[str, Any]) -> Formed:
+def _formed(sandbox: Sandbox, kube: Kube, config: dict[str, Any]) -> FormedCluster:
     stack = sandbox.stack(config=config)
     first = stack.up()
-    nodes = ask(kube, stack.namespace, INSTANCE)
-    return Formed(sandbox, stack, config, first, nodes, sandbox.client(stack))
+    nodes = observe(kube, stack.namespace, INSTANCE)
+    return FormedCluster(sandbox, stack, config, first, nodes, sandbox.client(stack))
 
 
 @pytest.fixture(scope="module")
-def shared(
+def shared_cluster(
     request: pytest.FixtureRequest, kube: Kube, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Callable[..., Formed]]:
-    """Provide `shared(**changes)`, which returns a cluster with the spec `small(**changes)`, cached per module.
+) -> Iterator[Callable[..., FormedCluster]]:
+    """Provide `shared_cluster(**changes)`, which returns a cluster with the spec `small(**changes)`, cached per module.
 
-    A reused cluster is reset with `Formed.emptied`. Tests that share a cluster must be in the same `xdist_group`.
+    A reused cluster is reset with `FormedCluster.reset`. Tests that share a cluster must be in the same `xdist_group`.
     """
-    created: dict[str, Formed] = {}
+    created: dict[str, FormedCluster] = {}
     with ExitStack() as sandboxes:
 
-        def get(**changes: object) -> Formed:
+        def get(**changes: object) -> FormedCluster:
             key = repr(sorted(changes.items()))
             if key in created:
-                created[key].emptied()
+                created[key].reset()
                 return created[key]
             label = Path(request.node.name).stem.removeprefix("test_")
             sandbox = sandboxes.enter_context(_sandbox(request.node, kube, tmp_path_factory.mktemp(label), label))
@@ -151,20 +151,20 @@ def shared(
 
 
 @pytest.fixture(scope="module")
-def both(module_sandbox: Sandbox) -> Both:
+def groups(module_sandbox: Sandbox) -> GroupPair:
     """Deploy a `replica` and a `failover` instance in one stack. The module must use an `xdist_group`."""
-    return make_both(module_sandbox)
+    return deploy_group_pair(module_sandbox)
 
 
-@pytest.fixture(params=BOTH)
-def dataset(request: pytest.FixtureRequest, both: Both) -> Dataset:
-    """Run the test once for each instance of `both`. The test must leave the instance Ready."""
-    return next(item for item in both.each if item.architecture == request.param)
+@pytest.fixture(params=ARCHITECTURES)
+def group(request: pytest.FixtureRequest, groups: GroupPair) -> ReplicationGroup:
+    """Run the test once for each instance of `groups`. The test must leave the instance Ready."""
+    return next(item for item in groups.instances if item.architecture == request.param)
 
 
 @pytest.fixture
-def form(sandbox: Sandbox) -> Callable[..., Stack]:
-    """Return `form(**changes)`, which deploys a cluster with the spec `small(**changes)` for this test only."""
+def deploy_cluster(sandbox: Sandbox) -> Callable[..., Stack]:
+    """Return a function that deploys a cluster with the spec `small(**changes)` for this test only."""
 
     def make(**changes: object) -> Stack:
         stack = sandbox.stack(config=small(**changes))
@@ -190,9 +190,9 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def thaw() -> Iterator[list[inside.Process]]:
+def frozen_processes() -> Iterator[list[pod_processes.Process]]:
     """Provide a list for the processes that a test suspends, and resume them at teardown."""
-    frozen: list[inside.Process] = []
+    frozen: list[pod_processes.Process] = []
     yield frozen
     for process in frozen:
         process.thaw()

@@ -7,13 +7,13 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.e2e.conftest import Formed
+from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 
 POLICY = "maxmemory-policy"
-FIRST = {POLICY: "allkeys-lru", "hz": 20}
+INITIAL_CONFIG = {POLICY: "allkeys-lru", "hz": 20}
 SHARED = pytest.mark.xdist_group("live_settings")
 
 
@@ -23,7 +23,7 @@ def pods_of(kube: Kube, namespace: str) -> list[dict[str, object]]:
     )
 
 
-def lives(kube: Kube, namespace: str) -> list[tuple[object, ...]]:
+def pod_identities(kube: Kube, namespace: str) -> list[tuple[object, ...]]:
     """Return each Pod's UID, revision, container IDs and restart counts, to detect any restart or replacement."""
     return [
         (
@@ -38,7 +38,7 @@ def lives(kube: Kube, namespace: str) -> list[tuple[object, ...]]:
     ]
 
 
-def told(kube: Kube, namespace: str, name: str) -> set[str]:
+def config_values(kube: Kube, namespace: str, name: str) -> set[str]:
     """Return the distinct `CONFIG GET` values of a setting across all servers."""
     return {
         probe.command(kube, namespace, str(pod["metadata"]["name"]), f"CONFIG GET {name}").split("\n", 1)[1].strip()
@@ -52,13 +52,11 @@ def current_revisions(kube: Kube, namespace: str) -> set[str]:
 
 
 @SHARED
-def test_a_changed_setting_is_live_on_every_node_and_no_pod_is_outdated(
-    shared: Callable[..., Formed], kube: Kube
-) -> None:
-    formed = shared(config=FIRST)
+def test_changed_setting_applies_live_without_restart(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> None:
+    formed = shared_cluster(config=INITIAL_CONFIG)
     stack, namespace, client = formed.stack, formed.namespace, formed.client
-    assert told(kube, namespace, POLICY) == {"allkeys-lru"}
-    before, revisions = lives(kube, namespace), current_revisions(kube, namespace)
+    assert config_values(kube, namespace, POLICY) == {"allkeys-lru"}
+    before, revisions = pod_identities(kube, namespace), current_revisions(kube, namespace)
     assert {str(revision) for _, revision, _ in before} == revisions
 
     stack.configure({INSTANCE: small(config={POLICY: "volatile-ttl", "cluster-node-timeout": 4000})})
@@ -68,42 +66,42 @@ def test_a_changed_setting_is_live_on_every_node_and_no_pod_is_outdated(
     with client.writing(INSTANCE) as record:
         stack.up()
         # No polling: `pulumi up` must return only after every server has the setting.
-        assert told(kube, namespace, POLICY) == {"volatile-ttl"}
-        assert told(kube, namespace, "cluster-node-timeout") == {"4000"}
-        assert told(kube, namespace, "hz") == {"10"}, "the server's default, where it was taken out"
+        assert config_values(kube, namespace, POLICY) == {"volatile-ttl"}
+        assert config_values(kube, namespace, "cluster-node-timeout") == {"4000"}
+        assert config_values(kube, namespace, "hz") == {"10"}, "a removed directive returns to its default"
     assert record.errors == {}
     assert client.lost(INSTANCE, record.acknowledged) == []
-    assert lives(kube, namespace) == before, "no Pod and no container was started anew"
+    assert pod_identities(kube, namespace) == before, "no Pod or container restarted"
     assert current_revisions(kube, namespace) == revisions, "no Pod is outdated"
     stack.run("preview", "--expect-no-changes")
 
     probe.command(kube, namespace, f"{INSTANCE}-s1-0", f"CONFIG SET {POLICY} noeviction")
     eventually(
-        "what was changed by hand is set back", lambda: told(kube, namespace, POLICY) == {"volatile-ttl"}, timeout_s=60
+        "the manual CONFIG SET is reverted",
+        lambda: config_values(kube, namespace, POLICY) == {"volatile-ttl"},
+        timeout_s=60,
     )
 
 
 @SHARED
-def test_an_up_that_was_killed_when_the_file_was_written_is_finished(shared: Callable[..., Formed], kube: Kube) -> None:
-    formed = shared(config=FIRST)
-    stack, before = formed.stack, lives(kube, formed.namespace)
+def test_killed_up_after_configmap_write_is_resumed(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> None:
+    formed = shared_cluster(config=INITIAL_CONFIG)
+    stack, before = formed.stack, pod_identities(kube, formed.namespace)
     stack.configure({INSTANCE: small(config={POLICY: "volatile-lru"})})
     running = stack.start("up", "--yes", "--skip-preview")
     running.until(lambda mark: re.match(r"end update ConfigMap", mark) is not None)
     running.kill()
     stack.cancel()
     stack.up()
-    assert told(kube, formed.namespace, POLICY) == {"volatile-lru"}
-    assert told(kube, formed.namespace, "hz") == {"10"}
-    assert lives(kube, formed.namespace) == before
+    assert config_values(kube, formed.namespace, POLICY) == {"volatile-lru"}
+    assert config_values(kube, formed.namespace, "hz") == {"10"}
+    assert pod_identities(kube, formed.namespace) == before
     stack.run("preview", "--expect-no-changes")
 
 
 @SHARED
-def test_a_setting_that_the_servers_refuse_is_told_in_their_words_and_in_effect_nowhere(
-    shared: Callable[..., Formed], kube: Kube
-) -> None:
-    formed = shared(config=FIRST)
+def test_rejected_setting_is_reported_and_not_applied(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> None:
+    formed = shared_cluster(config=INITIAL_CONFIG)
     stack, namespace = formed.stack, formed.namespace
     stack.up()
     # Schema validation accepts any string here. Only a server can reject an unknown locale.
@@ -111,25 +109,25 @@ def test_a_setting_that_the_servers_refuse_is_told_in_their_words_and_in_effect_
     failed = stack.up(expect=None)
     assert failed.code != 0
     assert "locale-collate" in failed.output
-    assert "CONFIG SET failed" in failed.output, "the servers' own words"
-    assert told(kube, namespace, POLICY) == {"allkeys-lru"}, "nothing is half applied"
+    assert "CONFIG SET failed" in failed.output, "the output quotes the server's error"
+    assert config_values(kube, namespace, POLICY) == {"allkeys-lru"}, "the valid directive is not applied either"
     stack.configure({INSTANCE: small(config={POLICY: "noeviction"})})
     stack.up()
-    assert told(kube, namespace, POLICY) == {"noeviction"}
+    assert config_values(kube, namespace, POLICY) == {"noeviction"}
     probe.assert_ready(kube, namespace, INSTANCE)
 
 
-def test_an_instance_is_not_made_with_a_setting_that_its_server_refuses(sandbox: Sandbox, kube: Kube) -> None:
+def test_first_up_with_rejected_setting_creates_nothing(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=small(replicas=0, config={"locale-collate": "xx_NOWHERE"}))
     failed = stack.up(expect=None)
     assert failed.code != 0
     assert "nothing was written" in failed.output
-    assert "Failed to configure LOCALE" in failed.output, "the server's own words"
+    assert "Failed to configure LOCALE" in failed.output, "the output quotes the server's error"
     for kind in ("configmaps", "statefulsets", "jobs"):
         left = [item["metadata"]["name"] for item in kube.items(kind, stack.namespace)]
         assert [name for name in left if name.startswith(INSTANCE)] == [], kind
     stack.configure({INSTANCE: small(replicas=0, config={"locale-collate": "C", "tcp-backlog": 100})})
     result = stack.up()
     assert "skipped the config dry run" not in result.output
-    assert told(kube, stack.namespace, "tcp-backlog") == {"100"}
+    assert config_values(kube, stack.namespace, "tcp-backlog") == {"100"}
     probe.assert_ready(kube, stack.namespace, INSTANCE, replicas=0)

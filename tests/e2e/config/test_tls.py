@@ -3,17 +3,15 @@
 from pathlib import Path
 from typing import Any
 
-from tests.e2e.harness import dataset, probe
-from tests.e2e.harness.certified import SECRET, Certified, await_renewed, served_certificates
+from tests.e2e.harness import probe, replication
+from tests.e2e.harness.certificates import SECRET, TlsSecret, await_renewed, served_certificates
 from tests.e2e.harness.client import sentinels, service
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 
 
-def test_a_cluster_speaks_nothing_else_and_takes_renewed_certificates(
-    sandbox: Sandbox, kube: Kube, tmp_path: Path
-) -> None:
-    certified = Certified(sandbox, kube, tmp_path)
+def test_tls_cluster_reloads_renewed_certificate(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:
+    tls_secret = TlsSecret(sandbox, kube, tmp_path)
     tls: dict[str, Any] = {"tls": {"secretName": SECRET}}
     stack = sandbox.stack(config=small(**tls))
     stack.up()
@@ -24,18 +22,18 @@ def test_a_cluster_speaks_nothing_else_and_takes_renewed_certificates(
     before = served_certificates(kube, namespace)
     assert len(before) == 6
     with client.writing(INSTANCE) as record:
-        certified.renew()
+        tls_secret.renew()
         stack.configure({INSTANCE: small(shards=4, **tls)})
         stack.up()
         probe.assert_ready(kube, namespace, INSTANCE, shards=4)
         await_renewed(kube, namespace, before)
     assert record.errors == {}
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
-    assert pods < {pod["metadata"]["uid"] for pod in kube.items("pods", namespace)}, "none was replaced"
+    assert pods < {pod["metadata"]["uid"] for pod in kube.items("pods", namespace)}, "no Pod was replaced"
     stack.run("preview", "--expect-no-changes")
 
     # After a broken renewal, the servers keep their current certificate and `status` reports the problem.
-    certified.spoil()
+    tls_secret.corrupt()
     status = " ".join(stack.valkeyctl("status", "-n", namespace).split())
     assert "the private key does not match the certificate" in status
     assert "unreachable" not in status.lower()
@@ -44,19 +42,17 @@ def test_a_cluster_speaks_nothing_else_and_takes_renewed_certificates(
     assert "cannot disable TLS while the servers are running" in stack.run("preview", expect=-1).output
 
 
-def test_sentinels_speak_it_too_and_start_anew_with_a_renewed_certificate(
-    sandbox: Sandbox, kube: Kube, tmp_path: Path
-) -> None:
-    certified = Certified(sandbox, kube, tmp_path)
-    stack = sandbox.stack(config=dataset.small(dataset.FAILOVER, tls={"secretName": SECRET}))
+def test_tls_sentinels_restart_with_renewed_certificate(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:
+    tls_secret = TlsSecret(sandbox, kube, tmp_path)
+    stack = sandbox.stack(config=replication.small(replication.FAILOVER, tls={"secretName": SECRET}))
     stack.up()
     namespace = sandbox.namespace
-    client = dataset.client_of(sandbox, stack, tls=SECRET)
+    client = replication.client_of(sandbox, stack, tls=SECRET)
     via_sentinels = sentinels(f"{INSTANCE}-sentinel", f"{namespace}.{INSTANCE}")
     written = client.write(via_sentinels, 1000)
     before = served_certificates(kube, namespace)
     assert len(before) == 6
-    certified.renew()
+    tls_secret.renew()
     with client.writing(service(f"{INSTANCE}-rw")) as record:
         kube.delete("pods", namespace, f"{INSTANCE}-s0-0")
         await_renewed(kube, namespace, before)

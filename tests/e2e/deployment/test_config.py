@@ -11,7 +11,7 @@ from tests.e2e.harness.leaks import leaks
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 
 
-def test_unreachable_api_server_is_told_and_drops_nothing(sandbox: Sandbox, tmp_path: Path) -> None:
+def test_unreachable_api_server_is_reported_and_state_is_kept(sandbox: Sandbox, tmp_path: Path) -> None:
     stack = sandbox.stack(config=tiny())
     stack.up()
     before = [(item["urn"], item.get("id")) for item in stack.resources()]
@@ -30,7 +30,7 @@ def test_unreachable_api_server_is_told_and_drops_nothing(sandbox: Sandbox, tmp_
     stack.up("--expect-no-changes")
 
 
-def test_contents_of_a_kubeconfig_are_used_and_kept_secret(sandbox: Sandbox, kube: Kube) -> None:
+def test_inline_kubeconfig_is_used_and_not_leaked(sandbox: Sandbox, kube: Kube) -> None:
     contents = Path(kube.kubeconfig).read_text()
     user = yaml.safe_load(contents)["users"][0]["user"]
     stack = sandbox.stack(config=tiny())
@@ -46,7 +46,7 @@ def test_contents_of_a_kubeconfig_are_used_and_kept_secret(sandbox: Sandbox, kub
     assert stack.resources() == []
 
 
-def test_a_renamed_stack_keeps_its_instance(sandbox: Sandbox, kube: Kube) -> None:
+def test_renamed_stack_keeps_its_instance(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=tiny())
     stack.up()
     before = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)

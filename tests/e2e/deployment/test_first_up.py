@@ -5,12 +5,12 @@ import re
 
 import pytest
 
-from tests.e2e.conftest import Formed
+from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, Object
 from tests.e2e.harness.leaks import leaks, secret_of
-from tests.e2e.harness.rest import at_rest
 from tests.e2e.harness.sandbox import INSTANCE, small
+from tests.e2e.harness.steady_state import wait_for_steady_state
 from valkeyctl.kube.labels import bus_port
 
 # Use the default images, as users do.
@@ -20,25 +20,25 @@ pytestmark = pytest.mark.xdist_group("first_up")
 PODS = [f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(2)]
 
 
-def test_up_returns_when_every_node_is_ready(formed: Formed) -> None:
+def test_up_returns_when_every_node_is_ready(formed: FormedCluster) -> None:
     # `formed.nodes` was captured as soon as `pulumi up` returned.
     assert probe.faults(formed.nodes, INSTANCE, shards=3, replicas=1) == []
     assert probe.spread(formed.nodes) == [5461, 5461, 5462]
 
 
-def test_slots_are_contiguous_and_in_the_order_of_the_shards(formed: Formed) -> None:
+def test_slots_are_contiguous_in_shard_order(formed: FormedCluster) -> None:
     layout = probe.layout(formed.nodes)
     assert layout == {0: frozenset(range(5461)), 1: frozenset(range(5461, 10922)), 2: frozenset(range(10922, 16384))}
 
 
-def test_a_cluster_client_inside_writes_and_reads(formed: Formed) -> None:
+def test_cluster_client_writes_and_reads(formed: FormedCluster) -> None:
     written = formed.client.write(INSTANCE, 2000)
     assert len(written) == 2000
     assert formed.client.lost(INSTANCE, written) == []
     assert formed.client.count(INSTANCE) == 2000
 
 
-def test_outputs_tell_where_and_what(formed: Formed) -> None:
+def test_outputs_report_phase_layout_and_endpoints(formed: FormedCluster) -> None:
     output = formed.stack.outputs()[INSTANCE]
     assert output["phase"] == "Ready"
     assert output["primaries"] == {f"s{shard}": probe.primary_of(formed.nodes, shard).pod for shard in range(3)}
@@ -51,8 +51,8 @@ def test_outputs_tell_where_and_what(formed: Formed) -> None:
     assert {condition["type"]: condition["status"] for condition in output["conditions"]}["Ready"] == "True"
 
 
-def test_second_up_changes_nothing(formed: Formed, kube: Kube) -> None:
-    before = at_rest(kube, formed.namespace)
+def test_second_up_changes_nothing(formed: FormedCluster, kube: Kube) -> None:
+    before = wait_for_steady_state(kube, formed.namespace)
     again = formed.stack.up("--expect-no-changes")
     assert again.changes() == {}
     after = kube.snapshot(formed.namespace)
@@ -62,15 +62,15 @@ def test_second_up_changes_nothing(formed: Formed, kube: Kube) -> None:
     assert set(after) - set(before) <= volatile
 
 
-def test_preview_without_change_says_so(formed: Formed) -> None:
+def test_preview_shows_no_changes(formed: FormedCluster) -> None:
     assert formed.stack.run("preview", "--expect-no-changes").changes() == {}
 
 
-def test_refresh_finds_no_drift(formed: Formed) -> None:
+def test_refresh_finds_no_drift(formed: FormedCluster) -> None:
     formed.stack.run("refresh", "--yes", "--skip-preview", "--expect-no-changes")
 
 
-def test_no_secret_is_readable_outside_its_secret(formed: Formed, kube: Kube) -> None:
+def test_no_secret_is_readable_outside_its_secret(formed: FormedCluster, kube: Kube) -> None:
     output = formed.stack.outputs()[INSTANCE]
     password = secret_of(kube, formed.namespace, output["secretName"], output.get("secretKey", "password"))
     assert len(password) >= 16
@@ -80,7 +80,7 @@ def test_no_secret_is_readable_outside_its_secret(formed: Formed, kube: Kube) ->
     assert leaks(kube, formed.stack, formed.namespace, [password]) == []
 
 
-def test_pods_meet_the_restricted_standard(formed: Formed, kube: Kube) -> None:
+def test_pods_meet_restricted_pod_security_standard(formed: FormedCluster, kube: Kube) -> None:
     namespace = kube.namespace(formed.namespace)
     assert namespace is not None
     # Admission enforces the standard, so the existence of the Pods proves that they comply.
@@ -89,14 +89,14 @@ def test_pods_meet_the_restricted_standard(formed: Formed, kube: Kube) -> None:
 
 
 @pytest.mark.parametrize("path", ["/", "/etc", "/etc/valkey", "/usr/local/bin", "/var"])
-def test_root_file_system_is_read_only(formed: Formed, kube: Kube, path: str) -> None:
+def test_root_file_system_is_read_only(formed: FormedCluster, kube: Kube, path: str) -> None:
     result = kube.execute(formed.namespace, PODS[0], ["sh", "-c", f"echo x > {path}/written"])
     assert result.code != 0
     assert "Read-only file system" in result.err
 
 
-def test_server_runs_as_an_ordinary_user_and_without_the_api(formed: Formed, kube: Kube) -> None:
-    result = kube.execute_again(
+def test_server_runs_unprivileged_without_api_token(formed: FormedCluster, kube: Kube) -> None:
+    result = kube.execute_with_retry(
         formed.namespace, PODS[0], ["sh", "-c", "id -u; grep CapEff /proc/1/status; ls /var/run/secrets 2>&1"]
     )
     user, capabilities, rest = result.out.split("\n", 2)
@@ -105,7 +105,7 @@ def test_server_runs_as_an_ordinary_user_and_without_the_api(formed: Formed, kub
     assert "kubernetes.io" not in rest
 
 
-def test_bus_port_is_open_only_within_the_instance(formed: Formed, kube: Kube) -> None:
+def test_bus_port_is_open_only_within_the_instance(formed: FormedCluster, kube: Kube) -> None:
     target = formed.nodes[PODS[3]].ip
     assert formed.client.connects(target, 6379)
     port = bus_port(INSTANCE, formed.namespace)
@@ -113,11 +113,11 @@ def test_bus_port_is_open_only_within_the_instance(formed: Formed, kube: Kube) -
     # Control: a member can reach the port, which closes the connection on a non-bus message. So it is the NetworkPolicy
     # that blocks the client.
     ping = ["timeout", "5", "valkey-cli", "-h", target, "-p", str(port), "PING"]
-    peer = kube.execute_again(formed.namespace, PODS[0], ping)
+    peer = kube.execute_with_retry(formed.namespace, PODS[0], ping)
     assert "closed the connection" in peer.out + peer.err
 
 
-def test_every_object_says_whose_it_is(formed: Formed, kube: Kube) -> None:
+def test_every_object_has_owner_annotation_and_labels(formed: FormedCluster, kube: Kube) -> None:
     expected = f"organization/valkey/{formed.stack.name}/{INSTANCE}"
     kinds = (
         "statefulsets",
@@ -142,7 +142,7 @@ def test_every_object_says_whose_it_is(formed: Formed, kube: Kube) -> None:
     assert set(counts) == set(kinds)
 
 
-def test_pods_carry_shard_and_ordinal(formed: Formed, kube: Kube) -> None:
+def test_pods_have_shard_and_ordinal_labels(formed: FormedCluster, kube: Kube) -> None:
     labels = {pod["metadata"]["name"]: pod["metadata"]["labels"] for pod in _pods(kube, formed)}
     for name in PODS:
         shard, ordinal = re.fullmatch(rf"{INSTANCE}-s(\d)-(\d)", name).groups()  # type: ignore[union-attr]
@@ -150,7 +150,7 @@ def test_pods_carry_shard_and_ordinal(formed: Formed, kube: Kube) -> None:
         assert labels[name]["apps.kubernetes.io/pod-index"] == ordinal
 
 
-def test_status_and_events_tell_what_was_done(formed: Formed, kube: Kube) -> None:
+def test_status_and_events_report_ready(formed: FormedCluster, kube: Kube) -> None:
     status = kube.get("configmaps", formed.namespace, f"{INSTANCE}-status")
     assert status is not None
     assert status["data"]["phase"] == "Ready"
@@ -162,11 +162,11 @@ def test_status_and_events_tell_what_was_done(formed: Formed, kube: Kube) -> Non
         for event in kube.items("events", formed.namespace)
         if event["involvedObject"]["kind"] == "StatefulSet" and event["source"].get("component") == "valkeyctl"
     ]
-    assert events, "no Event of ours on any StatefulSet"
+    assert events, "no StatefulSet has an Event from valkeyctl"
     assert any("Ready" in event["reason"] or "Ready" in event["message"] for event in events)
 
 
-def test_status_command_shows_the_instance_and_its_members(formed: Formed, kube: Kube) -> None:
+def test_status_command_shows_instance_and_members(formed: FormedCluster, kube: Kube) -> None:
     shown = formed.stack.valkeyctl("status")
     line = next(line for line in shown.splitlines() if f"{formed.namespace}/{INSTANCE}" in line)
     assert "Ready" in line
@@ -185,5 +185,5 @@ def test_status_command_shows_the_instance_and_its_members(formed: Formed, kube:
         assert name in primaries or (members[name]["role"] == "replica" and members[name]["lag"] >= 0)
 
 
-def _pods(kube: Kube, formed: Formed) -> list[Object]:
+def _pods(kube: Kube, formed: FormedCluster) -> list[Object]:
     return kube.items("pods", formed.namespace, f"app.kubernetes.io/instance={INSTANCE}")

@@ -6,13 +6,13 @@ from typing import Any
 
 import yaml
 
-from tests.e2e.harness import dataset_probe, inside, probe
+from tests.e2e.harness import pod_processes, probe, replication_probe
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox
 
 PROGRAM = '''
-"""A program of somebody else, which happens to have a package `components` of its own."""
+"""A third-party program that has its own package named `components`."""
 
 import json
 
@@ -30,8 +30,8 @@ args = ClusterArgs(namespace=place, **json.loads(config.require("cluster")))
 cluster = ValkeyCluster(NAME, args, pulumi.ResourceOptions(providers=[provider], depends_on=[namespace]))
 pulumi.export("cluster", cluster.summary)
 '''
-WATCHED = '''
-"""Two instances that one set of Sentinels watches."""
+SHARED_SENTINELS_PROGRAM = '''
+"""Two instances that share one set of Sentinels."""
 
 import pulumi
 import pulumi_kubernetes as kubernetes
@@ -71,7 +71,7 @@ def _configure(stack: Stack, **changes: Any) -> None:
     stack.config_file.write_text(yaml.safe_dump(document))
 
 
-def test_the_component_serves_another_program(sandbox: Sandbox, kube: Kube, installed: Path) -> None:
+def test_installed_component_works_in_another_program(sandbox: Sandbox, kube: Kube, installed: Path) -> None:
     stack = sandbox.stack(main=PROGRAM, site=installed)
     _configure(stack)
     stack.up()
@@ -95,15 +95,13 @@ def test_the_component_serves_another_program(sandbox: Sandbox, kube: Kube, inst
     assert stack.resources() == []
 
 
-def test_a_set_of_sentinels_by_itself_fails_over_whoever_refers_to_it(
-    sandbox: Sandbox, kube: Kube, installed: Path
-) -> None:
-    stack = sandbox.stack(main=WATCHED, site=installed)
+def test_shared_sentinels_fail_over_each_instance(sandbox: Sandbox, kube: Kube, installed: Path) -> None:
+    stack = sandbox.stack(main=SHARED_SENTINELS_PROGRAM, site=installed)
     _configure(stack)
     stack.up()
     for name in ("orders", "carts"):
-        old_primary = dataset_probe.assert_ready(kube, sandbox.namespace, name, replicas=1).primary.pod
-        inside.one(sandbox.namespace, old_primary, inside.SERVER).kill()
-        dataset_probe.eventually_moved(kube, sandbox.namespace, name, old_primary)
+        old_primary = replication_probe.assert_ready(kube, sandbox.namespace, name, replicas=1).primary.pod
+        pod_processes.one(sandbox.namespace, old_primary, pod_processes.SERVER).kill()
+        replication_probe.wait_for_failover(kube, sandbox.namespace, name, old_primary)
     stack.destroy()
     assert stack.resources() == []

@@ -16,7 +16,7 @@ import yaml
 from policies.model import Resource
 from policies.rules import BY_NAME, RULES
 from tests.e2e.harness.environment import CHECKOUT
-from tests.e2e.harness.program import Result, Stack, lay_out
+from tests.e2e.harness.program import Result, Stack, create_project
 from tests.unit.policies.cases import BAD, Case
 from tests.unit.policies.objects import (
     SLOT_ASSIGNMENT,
@@ -74,11 +74,11 @@ for entry in json.loads(config.get("resources") or "[]"):
 CASES = {rule.name: next(iter(BAD[rule.name].values())) for rule in RULES}
 
 
-class Team:
+class PolicyStack:
     """A stack of that program, and a profile that each test controls."""
 
     def __init__(self, folder: Path) -> None:
-        project = lay_out(folder / "project", PROGRAM)
+        project = create_project(folder / "project", PROGRAM)
         # Rendered files cannot be refreshed.
         described = yaml.safe_load((project / "Pulumi.yaml").read_text())
         (project / "Pulumi.yaml").write_text(yaml.safe_dump({**described, "options": {}}))
@@ -87,7 +87,7 @@ class Team:
         self._stack.env.pop("KUBECONFIG", None)
         self._stack.init()
 
-    def declare(self, resources: Sequence[Resource], **config: str) -> None:
+    def configure(self, resources: Sequence[Resource], **config: str) -> None:
         """Set the resources that the program creates."""
         listed = [
             {
@@ -143,8 +143,8 @@ class Team:
 
 
 @pytest.fixture
-def team(tmp_path: Path) -> Any:
-    created = Team(tmp_path)
+def policy_stack(tmp_path: Path) -> Any:
+    created = PolicyStack(tmp_path)
     yield created
     created.close()
 
@@ -156,38 +156,46 @@ def flattened(result: Result) -> str:
 
 #: Per-resource rules can share one preview. Rules that depend on other resources, the previous state or the stack
 #: config each need their own.
-TOGETHER = [rule.name for rule in RULES if rule.check and not CASES[rule.name].before and not CASES[rule.name].config]
-ALONE = [name for name in CASES if name not in TOGETHER]
+BATCHED_RULES = [
+    rule.name for rule in RULES if rule.check and not CASES[rule.name].before and not CASES[rule.name].config
+]
+ISOLATED_RULES = [name for name in CASES if name not in BATCHED_RULES]
 
 
-def test_each_resource_rule_fails_a_preview_with_its_message(team: Team) -> None:
-    team.declare(
-        [replace(resource, name=f"{rule}-{resource.name}") for rule in TOGETHER for resource in CASES[rule].resources]
+def test_each_resource_rule_fails_preview_with_its_message(policy_stack: PolicyStack) -> None:
+    policy_stack.configure(
+        [
+            replace(resource, name=f"{rule}-{resource.name}")
+            for rule in BATCHED_RULES
+            for resource in CASES[rule].resources
+        ]
     )
-    refused = team.run("preview", *TOGETHER, expect=1, params={rule: CASES[rule].params for rule in TOGETHER})
-    assert len(TOGETHER) > len(ALONE)
-    for rule in TOGETHER:
+    refused = policy_stack.run(
+        "preview", *BATCHED_RULES, expect=1, params={rule: CASES[rule].params for rule in BATCHED_RULES}
+    )
+    assert len(BATCHED_RULES) > len(ISOLATED_RULES)
+    for rule in BATCHED_RULES:
         assert_reported(refused, rule)
 
 
-@pytest.mark.parametrize("rule", ALONE)
-def test_each_other_rule_fails_a_preview_with_its_message(team: Team, rule: str) -> None:
+@pytest.mark.parametrize("rule", ISOLATED_RULES)
+def test_each_stack_rule_fails_preview_with_its_message(policy_stack: PolicyStack, rule: str) -> None:
     case: Case = CASES[rule]
     if case.before:
         # With `protect`, the engine would refuse the deletion before any rule runs.
-        team.declare([replace(resource, protect=False) for resource in case.before])
-        team.run("up")
-    team.declare(case.resources, **case.config)
-    assert_reported(team.run("preview", rule, expect=1, params={rule: case.params}), rule)
+        policy_stack.configure([replace(resource, protect=False) for resource in case.before])
+        policy_stack.run("up")
+    policy_stack.configure(case.resources, **case.config)
+    assert_reported(policy_stack.run("preview", rule, expect=1, params={rule: case.params}), rule)
 
 
-def test_previous_state_is_read_from_the_backend_in_the_project_file(team: Team) -> None:
+def test_previous_state_is_read_from_project_backend(policy_stack: PolicyStack) -> None:
     """The pack is outside the project, and the engine passes it neither the backend nor the project directory."""
-    team.move_backend_to_project_file()
-    team.declare([replace(statefulset(), protect=False)])
-    team.run("up")
-    team.declare([])
-    assert_reported(team.run("preview", "data-kept", expect=1), "data-kept")
+    policy_stack.move_backend_to_project_file()
+    policy_stack.configure([replace(statefulset(), protect=False)])
+    policy_stack.run("up")
+    policy_stack.configure([])
+    assert_reported(policy_stack.run("preview", "data-kept", expect=1), "data-kept")
 
 
 def assert_reported(refused: Result, rule: str) -> None:
@@ -199,32 +207,34 @@ def assert_reported(refused: Result, rule: str) -> None:
     assert "can't run policy" not in text
 
 
-def test_a_good_program_passes_every_rule(team: Team) -> None:
-    team.declare(everything())
-    passed = team.run("preview", *CASES)
+def test_compliant_program_passes_every_rule(policy_stack: PolicyStack) -> None:
+    policy_stack.configure(everything())
+    passed = policy_stack.run("preview", *CASES)
     assert "[mandatory]" not in passed.output
     assert "[advisory]" not in passed.output
     assert "can't run policy" not in passed.output
-    assert team.run("up", *CASES).code == 0
+    assert policy_stack.run("up", *CASES).code == 0
 
 
-def test_unknown_value_passes_the_preview_and_fails_the_update(team: Team) -> None:
-    team.declare([with_server(image="(late)")], **{"other:late": "valkey/valkey:latest"})
-    passed = team.run("preview", "image-pinned")
+def test_unknown_value_passes_preview_and_fails_update(policy_stack: PolicyStack) -> None:
+    policy_stack.configure([with_server(image="(late)")], **{"other:late": "valkey/valkey:latest"})
+    passed = policy_stack.run("preview", "image-pinned")
     assert "image-pinned" not in passed.output
     assert "can't run policy" not in passed.output
-    refused = team.run("up", "image-pinned", expect=1)
+    refused = policy_stack.run("up", "image-pinned", expect=1)
     assert "[mandatory] image-pinned" in flattened(refused)
     assert "image valkey/valkey:latest" in flattened(refused)
     # The StatefulSet was not created.
-    assert team.rendered("statefulset") == []
+    assert policy_stack.rendered("statefulset") == []
 
 
-def test_objects_related_to_an_unlabeled_workload_are_reported(team: Team) -> None:
+def test_objects_of_unlabeled_workload_are_reported(policy_stack: PolicyStack) -> None:
     bus = network_policy({"ports": [{"port": 16379.0}]})
     password = config_map("requirepass hunter2\nport 6379\ncluster-enabled yes\n")
-    team.declare([with_custom_labels(resource) for resource in (statefulset(), password, bus, service("NodePort"))])
-    refused = team.run("preview", "no-plain-password", "network-policy", "exposed-service", expect=1)
+    policy_stack.configure(
+        [with_custom_labels(resource) for resource in (statefulset(), password, bus, service("NodePort"))]
+    )
+    refused = policy_stack.run("preview", "no-plain-password", "network-policy", "exposed-service", expect=1)
     for expected in (
         "ConfigMap data/cache-config: valkey.conf contains a password in plain text (requirepass)",
         "NetworkPolicy data/cache: opens the cluster bus (port 16379)",
@@ -234,16 +244,16 @@ def test_objects_related_to_an_unlabeled_workload_are_reported(team: Team) -> No
     assert "hunter2" not in refused.output
 
 
-def test_profile_with_unknown_names_is_rejected(team: Team) -> None:
-    team.declare(everything())
+def test_profile_with_unknown_names_is_rejected(policy_stack: PolicyStack) -> None:
+    policy_stack.configure(everything())
     misspelled = {name: {"requires": "digest"} for name in ("image-pinned", "image-pined")}
-    refused = team.run("preview", *misspelled, expect=1, params=misspelled)
+    refused = policy_stack.run("preview", *misspelled, expect=1, params=misspelled)
     text = flattened(refused)
     assert "unknown rule image-pined; did you mean image-pinned?" in text
     assert "image-pinned has no parameter requires; did you mean require?" in text
 
 
-def test_advisory_violation_is_shown_and_does_not_fail(team: Team) -> None:
-    team.declare([with_server(image="valkey/valkey:latest")])
-    shown = team.preview_with_defaults()
+def test_advisory_violation_is_shown_and_does_not_fail(policy_stack: PolicyStack) -> None:
+    policy_stack.configure([with_server(image="valkey/valkey:latest")])
+    shown = policy_stack.preview_with_defaults()
     assert "[advisory] image-pinned" in flattened(shown)

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from policies.rules import BY_NAME
-from tests.e2e.harness.certified import Certified
+from tests.e2e.harness.certificates import TlsSecret
 from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import CONTEXT, Stack
@@ -21,11 +21,11 @@ from tests.unit.ci.test_examples import github_commands, gitlab_commands
 from tests.unit.policies.test_stacks import ENVIRONMENTS, MISTAKES, Config, config_of
 
 #: The StorageClass of the local cluster.
-CLASS = "local-path"
+STORAGE_CLASS = "local-path"
 
 
 @dataclass(frozen=True)
-class Ran:
+class StepResult:
     code: int
     output: str
 
@@ -57,11 +57,11 @@ class Environment:
         """Make `storage_class` the approved StorageClass in the profile."""
         self._change("approved-storage-classes", classes=[storage_class])
 
-    def bound(self, slots: int) -> None:
+    def limit_slots(self, slots: int) -> None:
         """Set the profile's limit on slots migrated per update."""
         self._change("slots-moved", maxSlots=slots)
 
-    def ci(self, step: str) -> Ran:
+    def ci(self, step: str) -> StepResult:
         """Run a step of the CI examples, after checking that both examples use the same command."""
         command = github_commands()[step]
         assert gitlab_commands()[step] == command
@@ -74,7 +74,7 @@ class Environment:
             check=False,
             timeout=240,
         )
-        return Ran(done.returncode, done.stdout + done.stderr)
+        return StepResult(done.returncode, done.stdout + done.stderr)
 
     def _change(self, rule: str, **params: Any) -> None:
         profile = self.stack.project / "policies" / "profiles" / f"{self.name}.json"
@@ -83,7 +83,7 @@ class Environment:
         profile.write_text(json.dumps(rules))
 
 
-def light(config: Config) -> Config:
+def scaled_down(config: Config) -> Config:
     """Shrink the config for a small machine: one instance, little memory, and the default images."""
     result = copy.deepcopy(config)
     resources = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "64Mi"}}
@@ -93,7 +93,7 @@ def light(config: Config) -> Config:
         section.pop("image", None)
         section.pop("agent", None)
         if "persistence" in section:
-            section["persistence"] = {**section["persistence"], "size": "64Mi", "storageClassName": CLASS}
+            section["persistence"] = {**section["persistence"], "size": "64Mi", "storageClassName": STORAGE_CLASS}
     result["valkey:instances"] = {"sessions": {**instance, "resources": resources, "replicas": 1}}
     return result
 
@@ -108,13 +108,13 @@ def changed(config: Config, original: Config) -> Config:
 
 
 @pytest.mark.parametrize("name", ENVIRONMENTS)
-def test_change_to_a_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kube, tmp_path: Path, name: str) -> None:
+def test_change_to_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kube, tmp_path: Path, name: str) -> None:
     environment = Environment(sandbox, name)
-    environment.approve(CLASS)
-    deployed = light(environment.config)
+    environment.approve(STORAGE_CLASS)
+    deployed = scaled_down(environment.config)
     environment.declare(deployed)
     if tls := deployed.get("valkey:defaults", {}).get("tls"):
-        Certified(sandbox, kube, tmp_path, secret=tls["secretName"])
+        TlsSecret(sandbox, kube, tmp_path, secret=tls["secretName"])
     environment.stack.up(timeout_s=240)
 
     no_drift = environment.ci("drift")
@@ -143,7 +143,7 @@ def test_change_to_a_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: K
         assert "[advisory] data-kept" in lossy.flattened, lossy.output
         assert f"StatefulSet {sandbox.namespace}/sessions-s0: would be deleted" in lossy.flattened, lossy.output
 
-        environment.bound(4000)
+        environment.limit_slots(4000)
         larger = copy.deepcopy(deployed)
         larger["valkey:instances"]["sessions"]["shards"] += 1
         environment.declare(larger)
@@ -162,7 +162,7 @@ def production(module_sandbox: Sandbox) -> Environment:
 
 
 #: Groups of mistakes that change different parts of the config, and so can share one preview.
-ROWS = [
+BATCHES = [
     [
         "a floating tag",
         "no memory limit",
@@ -177,29 +177,31 @@ ROWS = [
 ]
 
 
-def test_every_mistake_is_in_one_of_the_rows() -> None:
-    assert sorted(mistake for row in ROWS for mistake in row) == sorted(MISTAKES)
+def test_batches_cover_every_mistake() -> None:
+    assert sorted(mistake for batch in BATCHES for mistake in batch) == sorted(MISTAKES)
 
 
 @pytest.mark.xdist_group("production")
-def test_drift_check_fails_for_a_stack_that_was_never_deployed(production: Environment) -> None:
+def test_drift_check_fails_for_undeployed_stack(production: Environment) -> None:
     production.declare(production.config)
     never = production.ci("drift")
     assert never.code != 0, never.output
 
 
 @pytest.mark.xdist_group("production")
-@pytest.mark.parametrize("row", ROWS, ids=[row[0] for row in ROWS])
-def test_typical_mistakes_fail_the_preview_of_production(production: Environment, row: list[str]) -> None:
+@pytest.mark.parametrize("batch", BATCHES, ids=[batch[0] for batch in BATCHES])
+def test_typical_mistakes_fail_production_preview(production: Environment, batch: list[str]) -> None:
     config = copy.deepcopy(production.config)
-    for mistake in row:
+    for mistake in batch:
         change, *_ = MISTAKES[mistake]
         change(config)
     production.declare(config)
     refused = production.ci("preview")
     assert refused.code == 1, refused.output
-    assert set(re.findall(r"\[mandatory\] ([a-z-]+) ", refused.flattened)) == {MISTAKES[mistake][1] for mistake in row}
-    for mistake in row:
+    assert set(re.findall(r"\[mandatory\] ([a-z-]+) ", refused.flattened)) == {
+        MISTAKES[mistake][1] for mistake in batch
+    }
+    for mistake in batch:
         _, rule, kind, expected = MISTAKES[mistake]
         for part in (kind, expected, BY_NAME[rule].reason, BY_NAME[rule].remedy):
             assert part in refused.flattened

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.conftest import Formed
+from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.xdist_group("preview")
 LAYOUT = {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
 
 
-def test_preview_of_an_empty_stack_names_the_layout_and_writes_nothing(sandbox: Sandbox, kube: Kube) -> None:
+def test_first_preview_shows_layout_and_creates_nothing(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack()
     preview = stack.run("preview", "--diff")
     for shard, slots in LAYOUT.items():
@@ -23,7 +23,7 @@ def test_preview_of_an_empty_stack_names_the_layout_and_writes_nothing(sandbox: 
     assert stack.resources() == []
 
 
-def test_the_largest_cluster_is_planned(sandbox: Sandbox) -> None:
+def test_preview_plans_128_shards(sandbox: Sandbox) -> None:
     stack = sandbox.stack(config=small(shards=128, replicas=0))
     preview = stack.run("preview", "--diff", timeout_s=300)
     assert sum(name.startswith("StatefulSet ") for name in preview.log.operations()) == 128
@@ -41,14 +41,14 @@ CHANGES: dict[str, dict[str, Any]] = {
         "slots": {0: "0-5460", 1: "5461-10921", 2: "10922-16383"},
         "timeoutSeconds": 900,
     },
-    "a password of one's own": {"auth": {"passwordSecret": {"name": "mine", "key": "password"}}},
+    "user-provided password": {"auth": {"passwordSecret": {"name": "mine", "key": "password"}}},
 }
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_changing_settings_replaces_nothing(formed: Formed, kube: Kube, change: str) -> None:
+def test_changing_settings_replaces_nothing(formed: FormedCluster, kube: Kube, change: str) -> None:
     namespace = formed.sandbox.namespace
-    if change == "a password of one's own" and kube.get("secrets", namespace, "mine") is None:
+    if change == "user-provided password" and kube.get("secrets", namespace, "mine") is None:
         generated = kube.get("secrets", namespace, f"{INSTANCE}-auth")
         assert generated is not None
         kube.create("secrets", namespace, {"metadata": {"name": "mine"}, "data": generated["data"]})
@@ -61,7 +61,7 @@ def test_changing_settings_replaces_nothing(formed: Formed, kube: Kube, change: 
     assert f"SlotAssignment {INSTANCE}" in operations, preview.output
     assert preview.code == 0, preview.output
     forbidden = {name: op for name, op in operations.items() if "replace" in op or "delete" in op}
-    if change == "a password of one's own":
+    if change == "user-provided password":
         # The generated password is no longer needed. Pulumi deletes it after all other updates.
         forbidden = {name: op for name, op in forbidden.items() if not name.startswith("Password ")}
     assert forbidden == {}

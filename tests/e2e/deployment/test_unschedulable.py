@@ -4,13 +4,13 @@ import json
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.quota import allow_pods, lift
+from tests.e2e.harness.quota import allow_pods, remove_quota
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 
 DEADLINE_S = 15
 
 
-def test_up_ends_at_its_deadline_and_names_pod_and_reason(sandbox: Sandbox, kube: Kube) -> None:
+def test_timeout_error_names_pod_and_reason(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=tiny(resources={"requests": {"cpu": "64"}}, timeoutSeconds=DEADLINE_S))
     failed = stack.up(expect=-1)
     took = failed.log.at(f"failed create SlotAssignment {INSTANCE}") - failed.log.at(
@@ -44,7 +44,7 @@ def test_up_ends_at_its_deadline_and_names_pod_and_reason(sandbox: Sandbox, kube
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
 
 
-def test_one_pod_too_many_leaves_the_rest_formed(sandbox: Sandbox, kube: Kube) -> None:
+def test_cluster_forms_without_pod_that_exceeds_quota(sandbox: Sandbox, kube: Kube) -> None:
     # The quota allows three of four Pods. They must form a cluster, and the error must name the missing Pod.
     kube.create_namespace(sandbox.namespace)
     allow_pods(kube, sandbox.namespace, 3)
@@ -58,20 +58,20 @@ def test_one_pod_too_many_leaves_the_rest_formed(sandbox: Sandbox, kube: Kube) -
 
     def serves() -> bool:
         try:
-            nodes = probe.ask(kube, sandbox.namespace, INSTANCE)
-        except probe.SilentError:
+            nodes = probe.observe(kube, sandbox.namespace, INSTANCE)
+        except probe.NoResponseError:
             return False
         formed = all(node.cluster["cluster_state"] == "ok" for node in nodes.values())
         return formed and probe.spread(nodes) == [8192, 8192]
 
     # On a slow machine the update times out first, and the agents finish forming the cluster.
-    eventually("the three that exist serve", serves, timeout_s=90)
-    lift(kube, sandbox.namespace)
+    eventually("the three existing Pods cover all slots", serves, timeout_s=90)
+    remove_quota(kube, sandbox.namespace)
     stack.up()
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
 
 
-def test_shards_that_have_left_make_room_for_more_replicas(sandbox: Sandbox, kube: Kube) -> None:
+def test_drained_shard_frees_quota_for_new_replicas(sandbox: Sandbox, kube: Kube) -> None:
     """Check that removed shards free their quota early. Pulumi deletes them last, which would deadlock the update."""
     stack = sandbox.stack(config=tiny(shards=2))
     stack.up()

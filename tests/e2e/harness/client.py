@@ -1,6 +1,7 @@
 """A Valkey client Pod that runs `client_script` with valkey-py inside the Kubernetes cluster.
 
-A `host` argument is the Service name of a Valkey cluster, or a result of `service`, `kept` or `sentinels`.
+A `host` argument is the Service name of a Valkey cluster, or a result of `service`, `persistent_connection` or
+`sentinels`.
 """
 
 import base64
@@ -16,7 +17,7 @@ from typing import Any
 import valkey
 
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.writer import Record, Rivals, rivalling, writing
+from tests.e2e.harness.writer import DirectWrites, Record, writing, writing_directly
 
 # The local platform's Python image, which includes precompiled bytecode.
 PYTHON = "localhost/python:3.13"
@@ -48,7 +49,7 @@ def service(name: str) -> str:
     return f"one:{name}"
 
 
-def kept(name: str) -> str:
+def persistent_connection(name: str) -> str:
     """Return a `host` value like `service`, for a writer that keeps its connection after an error reply."""
     return f"kept:{name}"
 
@@ -61,8 +62,8 @@ def sentinels(name: str, monitored: str) -> str:
 class Client:
     """A client Pod in `namespace` that authenticates with the password under `key` in Secret `secret`.
 
-    `watchers` names the Secret with the Sentinel password, `node` pins the Pod to a Kubernetes node, and `tls` names
-    the Secret with the CA certificate. The constructor creates the Pod and waits until it runs.
+    `sentinel_secret` names the Secret with the Sentinel password, `node` pins the Pod to a Kubernetes node, and `tls`
+    names the Secret with the CA certificate. The constructor creates the Pod and waits until it runs.
     """
 
     def __init__(
@@ -73,14 +74,14 @@ class Client:
         key: str = "password",
         *,
         name: str = NAME,
-        watchers: str | None = None,
+        sentinel_secret: str | None = None,
         node: str | None = None,
         tls: str | None = None,
     ) -> None:
         self._kube, self._namespace, self._name = kube, namespace, name
         self._manifest = _pod(name, secret, key)
-        if watchers:
-            _mount(self._manifest, "sentinel", watchers)
+        if sentinel_secret:
+            _mount(self._manifest, "sentinel", sentinel_secret)
         if tls:
             _mount(self._manifest, "tls", tls)
         if node:
@@ -125,9 +126,9 @@ class Client:
         """Run a background writer during the block. `more` goes to `writer.writing`."""
         return writing(self._namespace, self._name, host, **more)
 
-    def rivalling(self, hosts: Sequence[str], *, every_ms: float = 20) -> AbstractContextManager[Rivals]:
-        """Write to each of these servers directly during the block, to detect split brain. See `writer.rivalling`."""
-        return rivalling(self._namespace, self._name, hosts, every_ms=every_ms)
+    def writing_directly(self, hosts: Sequence[str], *, every_ms: float = 20) -> AbstractContextManager[DirectWrites]:
+        """Write to each of these servers directly during the block, to detect split brain."""
+        return writing_directly(self._namespace, self._name, hosts, every_ms=every_ms)
 
     def lost(self, host: str, numbers: Sequence[int]) -> list[int]:
         """Return the `numbers` whose key is missing or has the wrong value."""
@@ -141,7 +142,7 @@ class Client:
         return self._run("connect", host, str(port))
 
     def _run(self, *arguments: str, stdin: str | None = None, timeout_s: float = 60) -> Any:
-        result = self._kube.execute_again(
+        result = self._kube.execute_with_retry(
             self._namespace,
             self._name,
             ["python", "/client/client.py", *arguments],

@@ -17,7 +17,7 @@ Commands (`python client.py COMMAND ...`):
       "unconfirmed". Unless RECOVERY_S is 0, keep trying for that many seconds after STOP, until one more write
       succeeds ("recovered"). Print "started" on stderr after the first write, and the statistics at the end (see
       `writer.Record`).
-  rivals HOST,HOST,... FIRST EVERY_MS STOP: Write to all these servers directly and concurrently until the file STOP
+  direct HOST,HOST,... FIRST EVERY_MS STOP: Write to all these servers directly and concurrently until the file STOP
       exists. Print "started" on stderr at once, and [[number, sent, acknowledged], ...] for each HOST at the end.
       Times are seconds on the monotonic clock, which all Pods of the local cluster share.
 """
@@ -37,23 +37,23 @@ from pathlib import Path
 from typing import Any
 
 FILL_BATCH = 500
-LIBRARY_S = 60
+LIBRARY_TIMEOUT_S = 60
 PASSWORD = Path("/password") / os.environ.get("PASSWORD_KEY", "password")
 SENTINELS_PASSWORD = Path("/sentinel/password")
-AUTHORITY = Path("/tls/ca.crt")
-PATIENCE_S = 5
+CA_CERTIFICATE = Path("/tls/ca.crt")
+SOCKET_TIMEOUT_S = 5
 # Seconds that a write may still take after the stop file appears.
 LAST_WRITE_S = 2
 VERIFY_BATCH = 1000
 # Sleep interval of the thread that detects scheduling pauses.
-NAP_S = 0.005
+TICK_S = 0.005
 
 
 def client_of(host: str) -> Any:
     kind, colon, rest = host.partition(":")
     if not colon:
         return cluster(host)
-    return watched(*rest.split("/")) if kind == "sentinel" else single(rest)
+    return via_sentinels(*rest.split("/")) if kind == "sentinel" else single(rest)
 
 
 def single(host: str) -> Any:
@@ -62,27 +62,31 @@ def single(host: str) -> Any:
     return Valkey(host=host, port=6379, **_options())
 
 
-def watched(host: str, name: str) -> Any:
+def via_sentinels(host: str, name: str) -> Any:
     from valkey.sentinel import Sentinel  # noqa: PLC0415 - only needed by some commands
 
-    sentinel_options = {"password": SENTINELS_PASSWORD.read_bytes().decode(), "socket_timeout": PATIENCE_S, **_tls()}
+    sentinel_options = {
+        "password": SENTINELS_PASSWORD.read_bytes().decode(),
+        "socket_timeout": SOCKET_TIMEOUT_S,
+        **_tls(),
+    }
     return Sentinel([(host, 26379)], sentinel_kwargs=sentinel_options, **_options()).master_for(name)
 
 
 def _options() -> dict[str, Any]:
     return {
         "password": PASSWORD.read_bytes().decode(),
-        "socket_timeout": PATIENCE_S,
-        "socket_connect_timeout": PATIENCE_S,
+        "socket_timeout": SOCKET_TIMEOUT_S,
+        "socket_connect_timeout": SOCKET_TIMEOUT_S,
         "decode_responses": True,
         **_tls(),
     }
 
 
 def _tls() -> dict[str, Any]:
-    if not AUTHORITY.exists():
+    if not CA_CERTIFICATE.exists():
         return {}
-    return {"ssl": True, "ssl_ca_certs": str(AUTHORITY), "ssl_check_hostname": True}
+    return {"ssl": True, "ssl_ca_certs": str(CA_CERTIFICATE), "ssl_check_hostname": True}
 
 
 def cluster(host: str) -> Any:
@@ -156,10 +160,10 @@ class Pauses:
     def _watch(self) -> None:
         last = time.monotonic()
         while True:
-            time.sleep(NAP_S)
+            time.sleep(TICK_S)
             now = time.monotonic()
-            if now - last > 2 * NAP_S:
-                self._found.append((last + NAP_S, now))
+            if now - last > 2 * TICK_S:
+                self._found.append((last + TICK_S, now))
             last = now
 
 
@@ -219,7 +223,7 @@ def record(host: str, first: int, every_ms: float, stop: str, wait: int, *, reco
                 sys.stderr.flush()
             elif (now - last) * 1000 > gap_ms:
                 gap_ms, gap_at_s = (now - last) * 1000, last - started
-            if number != first and now - last > 4 * NAP_S:
+            if number != first and now - last > 4 * TICK_S:
                 gaps.append((last, now))
             last, recovered = now, stopping
             number += 1
@@ -240,17 +244,19 @@ def record(host: str, first: int, every_ms: float, stop: str, wait: int, *, reco
     }
 
 
-def library_is_there() -> None:
-    """Wait up to `LIBRARY_S` seconds for the Pod's start command to unpack valkey-py."""
+def wait_for_library() -> None:
+    """Wait up to `LIBRARY_TIMEOUT_S` seconds for the Pod's start command to unpack valkey-py."""
     library = Path(os.environ["PYTHONPATH"])
-    deadline = time.monotonic() + LIBRARY_S
+    deadline = time.monotonic() + LIBRARY_TIMEOUT_S
     while not library.exists() and time.monotonic() < deadline:
         time.sleep(0.1)
     # Python caches the absence of a path that did not exist at startup.
     importlib.invalidate_caches()
 
 
-def rivals(hosts: list[str], first: int, every_ms: float, stop: str) -> dict[str, list[tuple[int, float, float]]]:
+def write_directly(
+    hosts: list[str], first: int, every_ms: float, stop: str
+) -> dict[str, list[tuple[int, float, float]]]:
     sys.stderr.write("started\n")
     sys.stderr.flush()
     with ThreadPoolExecutor(len(hosts)) as pool:
@@ -295,9 +301,9 @@ COMMANDS: dict[str, Callable[..., object]] = {
     "record": lambda host, first, every_ms, stop, wait, recovery_s: record(
         host, int(first), float(every_ms), stop, int(wait), recovery_s=float(recovery_s)
     ),
-    "rivals": lambda hosts, first, every_ms, stop: rivals(hosts.split(","), int(first), float(every_ms), stop),
+    "direct": lambda hosts, first, every_ms, stop: write_directly(hosts.split(","), int(first), float(every_ms), stop),
 }
 
 if __name__ == "__main__":
-    library_is_there()
+    wait_for_library()
     sys.stdout.write(json.dumps(COMMANDS[sys.argv[1]](*sys.argv[2:])))

@@ -53,12 +53,12 @@ class Deployment(Generic[InstanceT]):
     """The instances of a stack. All writes go through this class, so that `assert_nothing_lost` can check them."""
 
     stack: Stack
-    each: tuple[InstanceT, ...]
+    instances: tuple[InstanceT, ...]
     _acknowledged: dict[str, list[int]] = field(default_factory=dict[str, list[int]])
 
     def change(self, **changes: Any) -> None:
         """Set top-level keys in the spec of every instance, without deploying. None removes a key."""
-        for instance in self.each:
+        for instance in self.instances:
             self.stack.merge(instance.name, **changes)
 
     def apply(self, **changes: Any) -> Result:
@@ -68,11 +68,11 @@ class Deployment(Generic[InstanceT]):
 
     def pod_uids(self) -> dict[str, str]:
         """Return the UID of every server Pod, by Pod name."""
-        return {name: pod["metadata"]["uid"] for instance in self.each for name, pod in instance.pods().items()}
+        return {name: pod["metadata"]["uid"] for instance in self.instances for name, pod in instance.pods().items()}
 
     def write(self, count: int, *, first: int = 0) -> None:
         """Write `count` keys to each instance, numbered from `first`."""
-        for instance in self.each:
+        for instance in self.instances:
             self._record(instance, instance.client.write(instance.endpoints[0], count, first=first))
 
     @contextmanager
@@ -83,9 +83,9 @@ class Deployment(Generic[InstanceT]):
         and a primary is killed during the block. Those writes are exempt from `assert_nothing_lost`.
         """
         with ExitStack() as writers:
-            by_instance = [writers.enter_context(instance.writing(**options)) for instance in self.each]
+            by_instance = [writers.enter_context(instance.writing(**options)) for instance in self.instances]
             yield [record for records in by_instance for record in records]
-        for instance, records in zip(self.each, by_instance, strict=True):
+        for instance, records in zip(self.instances, by_instance, strict=True):
             for record in records:
                 lost = frozenset(instance.missing([record]) if in_flight else [])
                 assert len(lost) <= in_flight, f"{instance.name} lost {len(lost)} acknowledged writes: {sorted(lost)}"
@@ -93,7 +93,7 @@ class Deployment(Generic[InstanceT]):
 
     def assert_nothing_lost(self) -> None:
         """Read back every write that has been acknowledged since the deployment was created."""
-        for instance in self.each:
+        for instance in self.instances:
             lost = instance.client.lost(instance.endpoints[0], self._acknowledged[instance.name])
             assert not lost, f"{instance.name} lost {len(lost)} acknowledged writes, starting with {lost[:10]}"
 

@@ -32,12 +32,12 @@ class UnreachableError(Exception):
     """The server process does not exist or does not respond."""
 
 
-class RefusedError(AssertionError):
+class CommandRejectedError(AssertionError):
     """An error reply from the server."""
 
 
 @dataclass(frozen=True)
-class Door:
+class ProcessType:
     """The settings for finding one type of server process and authenticating to it.
 
     Attributes:
@@ -47,32 +47,32 @@ class Door:
         user: The ACL user, or "" for the default user.
     """
 
-    word: str
+    pattern: str
     port: int
     secret: str
     user: str = ""
 
 
-SERVER = Door("valkey-server", 6379, "/run/valkey/password")
-SENTINEL = Door("[sentinel]", 26379, "/etc/valkey-sentinel/operator", "_operator")
+SERVER = ProcessType("valkey-server", 6379, "/run/valkey/password")
+SENTINEL = ProcessType("[sentinel]", 26379, "/etc/valkey-sentinel/operator", "_operator")
 
 
-def processes(door: Door) -> Mapping[str, int]:
+def processes(process_type: ProcessType) -> Mapping[str, int]:
     """Return the PIDs of all processes of this type on the machine, by Pod UID."""
     found = {}
     for pid in all_processes():
-        if door.word in command_line(pid) and (pod := _pod_of(pid)):
+        if process_type.pattern in command_line(pid) and (pod := _pod_of(pid)):
             found[pod] = pid
     return found
 
 
-class Talk:
+class Session:
     """An authenticated connection."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def ask(self, *words: str) -> str:
+    def execute(self, *words: str) -> str:
         """Send a command and return the reply as `valkey-cli` prints it: flattened, one element per line.
 
         Raises RefusedError on an error reply, and UnreachableError if there is no reply.
@@ -81,63 +81,67 @@ class Talk:
             self._connection.send_command(*words)
             reply = self._connection.read_response()
         except valkey.ResponseError as error:
-            raise RefusedError(f"{' '.join(words)}: {error}") from None
+            raise CommandRejectedError(f"{' '.join(words)}: {error}") from None
         except (valkey.ConnectionError, valkey.TimeoutError, OSError) as error:
             raise UnreachableError(str(error)) from None
         return "\n".join(_lines(reply)) + "\n"
 
 
 @contextmanager
-def talk(
-    pod: Object, door: Door = SERVER, *, at: Mapping[str, int] | None = None, password: str | None = None
-) -> Iterator[Talk]:
+def connect(
+    pod: Object,
+    process_type: ProcessType = SERVER,
+    *,
+    pids: Mapping[str, int] | None = None,
+    password: str | None = None,
+) -> Iterator[Session]:
     """Open an authenticated connection to the server or Sentinel in a Pod.
 
-    `at` is a result of `processes`, which saves a scan of /proc per Pod. `password` overrides the mounted password.
+    `pids` is a result of `processes`, which saves a scan of /proc per Pod. `password` overrides the mounted password.
     Raises UnreachableError if the process is gone, or if connecting or authenticating fails.
     """
     name, uid = pod["metadata"]["name"], pod["metadata"]["uid"]
-    pid = (processes(door) if at is None else at).get(uid)
+    pid = (processes(process_type) if pids is None else pids).get(uid)
     if pid is None:
-        raise UnreachableError(f"{name} runs no {door.word}")
+        raise UnreachableError(f"{name} runs no {process_type.pattern}")
     if password is None:
         try:
-            password = Path(f"/proc/{pid}/root{door.secret}").read_bytes().decode()
+            password = Path(f"/proc/{pid}/root{process_type.secret}").read_bytes().decode()
         except OSError as error:
             raise UnreachableError(f"{name}: {error}") from None
-    connection = _Within(pid, door, password)
+    connection = _PodConnection(pid, process_type, password)
     try:
         try:
             connection.connect()
         except (valkey.ValkeyError, OSError) as error:
             raise UnreachableError(f"{name}: {error}") from None
-        yield Talk(connection)
+        yield Session(connection)
     finally:
         connection.disconnect()
 
 
-def certificate(pod: Object, door: Door = SERVER) -> str:
+def certificate(pod: Object, process_type: ProcessType = SERVER) -> str:
     """Return the SHA-256 fingerprint of the certificate that the server presents. Raises UnreachableError."""
-    pid = processes(door).get(pod["metadata"]["uid"])
+    pid = processes(process_type).get(pod["metadata"]["uid"])
     try:
         if pid is not None:
-            with _Within(pid, door, "").open() as sock:
-                assert isinstance(sock, ssl.SSLSocket), "it speaks in plaintext"
+            with _PodConnection(pid, process_type, "").open() as sock:
+                assert isinstance(sock, ssl.SSLSocket), "the server does not use TLS"
                 return sha256(sock.getpeercert(binary_form=True) or b"").hexdigest()
     except OSError as error:
         raise UnreachableError(str(error)) from None
-    raise UnreachableError(f"{pod['metadata']['name']} runs no {door.word}")
+    raise UnreachableError(f"{pod['metadata']['name']} runs no {process_type.pattern}")
 
 
-class _Within(Connection):
+class _PodConnection(Connection):
     """A connection whose socket is created in the network namespace of another process."""
 
-    def __init__(self, pid: int, door: Door, password: str) -> None:
+    def __init__(self, pid: int, process_type: ProcessType, password: str) -> None:
         self._network = pid
         super().__init__(
             host="127.0.0.1",
-            port=door.port,
-            username=door.user or None,
+            port=process_type.port,
+            username=process_type.user or None,
             password=password,
             decode_responses=True,
             encoding_errors="replace",
@@ -200,9 +204,9 @@ def _pod_of(pid: int) -> str:
     return found[1] if found else ""
 
 
-def _lines(answer: object) -> Iterator[str]:
-    if isinstance(answer, list):
-        for part in answer:  # pyright: ignore[reportUnknownVariableType]
+def _lines(reply: object) -> Iterator[str]:
+    if isinstance(reply, list):
+        for part in reply:  # pyright: ignore[reportUnknownVariableType]
             yield from _lines(part)  # pyright: ignore[reportUnknownArgumentType]
     else:
-        yield "" if answer is None else str(answer)
+        yield "" if reply is None else str(reply)

@@ -48,7 +48,7 @@ class KubeError(Exception):
 
 
 @dataclass(frozen=True)
-class Executed:
+class CommandResult:
     """The exit code, stdout and stderr of a kubectl command."""
 
     code: int
@@ -76,16 +76,16 @@ class Kube:
         self, method: str, path: str, body: object = None, content_type: str = "application/json", **query: object
     ) -> Object:
         """Send a request and return the decoded body. Raises KubeError on a status of 300 or above."""
-        response = self._ask(method, path, body, content_type, query)
+        response = self._send(method, path, body, content_type, query)
         if response.status >= 300:
             raise KubeError(response.status, response.data.decode(errors="replace")[:2000])
         return json.loads(response.data)
 
     def text(self, path: str, **query: object) -> str:
         """Return the body of a non-JSON path such as a log, or the API server's error message."""
-        return self._ask("GET", path, None, "application/json", query).data.decode(errors="replace")
+        return self._send("GET", path, None, "application/json", query).data.decode(errors="replace")
 
-    def _ask(
+    def _send(
         self, method: str, path: str, body: object, content_type: str, query: Mapping[str, object]
     ) -> urllib3.BaseHTTPResponse:
         url = f"{self._host}{path}" + (f"?{urlencode(query)}" if query else "")
@@ -163,13 +163,13 @@ class Kube:
         container: str = "server",
         stdin: str | None = None,
         timeout_s: float = 30,
-    ) -> Executed:
+    ) -> CommandResult:
         """Run a command in a container with `kubectl exec`. A nonzero exit code is returned, not raised."""
         interactive = ["-i"] if stdin is not None else []
         arguments = ["exec", *interactive, "-n", namespace, pod, "-c", container, "--", *command]
         return _kubectl(arguments, stdin=stdin, timeout_s=timeout_s)
 
-    def execute_again(self, namespace: str, pod: str, command: Sequence[str], **more: Any) -> Executed:
+    def execute_with_retry(self, namespace: str, pod: str, command: Sequence[str], **more: Any) -> CommandResult:
         """Run a command as `execute` does, and retry once if it succeeds without output.
 
         Under load, kubectl sometimes exits with 0 and loses the output. The command must be idempotent and always
@@ -178,7 +178,7 @@ class Kube:
         result = self.execute(namespace, pod, command, **more)
         return result if result.out or result.code else self.execute(namespace, pod, command, **more)
 
-    def by_hand(self, namespace: str, *arguments: str) -> None:
+    def kubectl(self, namespace: str, *arguments: str) -> None:
         """Run kubectl, so that the changed fields belong to kubectl's field manager, as after a manual edit.
 
         Raises AssertionError if kubectl fails.
@@ -217,7 +217,7 @@ def _without_status(item: Object) -> Object:
     return {**{key: value for key, value in item.items() if key != "status"}, "metadata": metadata}
 
 
-def _kubectl(arguments: Sequence[str], *, stdin: str | None = None, timeout_s: float = 30) -> Executed:
+def _kubectl(arguments: Sequence[str], *, stdin: str | None = None, timeout_s: float = 30) -> CommandResult:
     result = subprocess.run(
         ["kubectl", *arguments],
         env=environment(),
@@ -227,14 +227,14 @@ def _kubectl(arguments: Sequence[str], *, stdin: str | None = None, timeout_s: f
         check=False,
         timeout=timeout_s,
     )
-    return Executed(result.returncode, result.stdout, result.stderr)
+    return CommandResult(result.returncode, result.stdout, result.stderr)
 
 
-def eventually(what: str, ask: Callable[[], T | None], *, timeout_s: float, pause_s: float = 0.3) -> T:
-    """Poll `ask` until it returns neither None nor False, and return that value. Raises AssertionError on timeout."""
+def eventually(what: str, check: Callable[[], T | None], *, timeout_s: float, pause_s: float = 0.3) -> T:
+    """Poll `check` until it returns neither None nor False, and return that value. Raises AssertionError on timeout."""
     deadline = time.monotonic() + timeout_s
     while True:
-        response = ask()
+        response = check()
         if response is not None and response is not False:
             return response
         assert time.monotonic() < deadline, f"not within {timeout_s:.0f} s: {what}"

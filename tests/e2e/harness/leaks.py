@@ -18,7 +18,7 @@ def secret_of(kube: Kube, namespace: str, name: str, key: str) -> str:
     return base64.b64decode(secret["data"][key]).decode()
 
 
-def spellings(secret: str) -> list[str]:
+def encodings(secret: str) -> list[str]:
     """Return the forms in which a secret could appear: plain, base64, URL-quoted, and escaped for Python or JSON."""
     return [
         secret,
@@ -32,9 +32,9 @@ def spellings(secret: str) -> list[str]:
 
 def leaks(kube: Kube, stack: Stack, namespace: str, secrets: Iterable[str]) -> list[str]:
     """Return the locations, other than Secret data, in which any of `secrets` is readable."""
-    wanted = [text for secret in secrets for text in spellings(secret)]
+    wanted = [text for secret in secrets for text in encodings(secret)]
     locations = list(_locations(kube, stack, namespace))
-    assert len(locations) > 10, "hardly any place was looked at"
+    assert len(locations) > 10, "too few locations were searched"
     return [where for where, text in locations if any(secret in text for secret in wanted)]
 
 
@@ -63,7 +63,7 @@ def _locations(kube: Kube, stack: Stack, namespace: str) -> Iterator[tuple[str, 
                 ]
                 for container in [*sidecars, *item["spec"]["containers"]]:
                     where = container["name"]
-                    done = kube.execute_again(namespace, name, ["sh", "-c", _PROCESSES], container=where)
+                    done = kube.execute_with_retry(namespace, name, ["sh", "-c", _PROCESSES], container=where)
                     assert "PATH=" in done.out, f"{name}/{where}: its processes were not readable: {done.err}"
                     yield f"processes of {name}/{where}", done.out
                     log = kube.text(f"{kube.path('pods', namespace, name)}/log", container=where)

@@ -62,32 +62,32 @@ class Node:
         return self.view[self.node_id].slots
 
 
-class SilentError(Exception):
+class NoResponseError(Exception):
     """A server or Sentinel that could not be queried."""
 
 
-def ask(kube: Kube, namespace: str, instance: str) -> dict[str, Node]:
+def observe(kube: Kube, namespace: str, instance: str) -> dict[str, Node]:
     """Query every node of the instance, and return them by Pod name. Raises SilentError if one does not respond."""
     found: dict[str, Node] = {}
-    for node in _ask(kube, namespace, instance):
-        if isinstance(node, SilentError):
+    for node in _query_nodes(kube, namespace, instance):
+        if isinstance(node, NoResponseError):
             raise node
         found[node.pod] = node
     return found
 
 
-def ask_those_that_answer(kube: Kube, namespace: str, instance: str) -> dict[str, Node]:
-    """Query the nodes as `ask` does, but omit those that do not respond."""
-    return {node.pod: node for node in _ask(kube, namespace, instance) if isinstance(node, Node)}
+def observe_reachable(kube: Kube, namespace: str, instance: str) -> dict[str, Node]:
+    """Query the nodes as `observe` does, but omit those that do not respond."""
+    return {node.pod: node for node in _query_nodes(kube, namespace, instance) if isinstance(node, Node)}
 
 
-def command(kube: Kube, namespace: str, pod: str, text: str, door: direct.Door = direct.SERVER) -> str:
+def command(kube: Kube, namespace: str, pod: str, text: str, process_type: direct.ProcessType = direct.SERVER) -> str:
     """Send a command to a server and return the reply. Raises AssertionError on an error reply or no reply."""
     found = kube.get("pods", namespace, pod)
     assert found is not None, f"there is no Pod {pod}"
     try:
-        with direct.talk(found, door) as server:
-            return server.ask(*shlex.split(text))
+        with direct.connect(found, process_type) as server:
+            return server.execute(*shlex.split(text))
     except direct.UnreachableError as error:
         raise AssertionError(f"{pod}: {text}: {error}") from None
 
@@ -100,23 +100,23 @@ def cli(kube: Kube, namespace: str, pod: str, arguments: str, *, timeout_s: int)
     return result.out
 
 
-def _ask(kube: Kube, namespace: str, instance: str) -> list[Node | SilentError]:
+def _query_nodes(kube: Kube, namespace: str, instance: str) -> list[Node | NoResponseError]:
     pods = [
         pod
         for pod in kube.items("pods", namespace, f"app.kubernetes.io/instance={instance}")
         if "deletionTimestamp" not in pod["metadata"]
     ]
-    at = direct.processes(direct.SERVER)
+    pids = direct.processes(direct.SERVER)
 
-    def one(pod: Object) -> Node | SilentError:
+    def one(pod: Object) -> Node | NoResponseError:
         name, ip = pod["metadata"]["name"], pod["status"].get("podIP")
         try:
-            with direct.talk(pod, at=at) as server:
-                my_id, cluster, view, *infos = [server.ask(*query.split()) for query in _QUERIES]
-        except (direct.UnreachableError, direct.RefusedError) as error:
-            return SilentError(f"{name}: {error}")
+            with direct.connect(pod, pids=pids) as server:
+                my_id, cluster, view, *infos = [server.execute(*query.split()) for query in _QUERIES]
+        except (direct.UnreachableError, direct.CommandRejectedError) as error:
+            return NoResponseError(f"{name}: {error}")
         if not ip:
-            return SilentError(f"{name} had no address yet")
+            return NoResponseError(f"{name} had no address yet")
         replication, server_info, memory = map(parse_info, infos)
         return Node(
             pod=name,
@@ -144,7 +144,7 @@ def faults(
     """
     desired = {f"{instance}-s{shard}-{ordinal}" for shard in range(shards) for ordinal in range(replicas + 1)}
     problems = [f"no Pod {name}" for name in sorted(desired - set(nodes))]
-    problems += [f"{name} is not declared" for name in sorted(set(nodes) - desired)]
+    problems += [f"{name} is not in the spec" for name in sorted(set(nodes) - desired)]
     ids = {node.node_id: node for node in nodes.values()}
     for node in nodes.values():
         problems += [f"{node.pod}: {text}" for text in _faults_of_view(node, ids)]
@@ -155,7 +155,7 @@ def faults(
 
 def assert_ready(kube: Kube, namespace: str, instance: str, shards: int = 3, replicas: int = 1) -> dict[str, Node]:
     """Assert that the cluster is Ready without waiting, as it must be after `pulumi up`. Return its nodes."""
-    nodes = ask(kube, namespace, instance)
+    nodes = observe(kube, namespace, instance)
     problems = faults(nodes, instance, shards, replicas)
     assert not problems, "\n".join([f"{instance} is not Ready:", *problems])
     return nodes
@@ -168,12 +168,12 @@ def eventually_ready(
 
     def ready() -> dict[str, Node] | None:
         try:
-            nodes = ask(kube, namespace, instance)
-        except (SilentError, KeyError):
+            nodes = observe(kube, namespace, instance)
+        except (NoResponseError, KeyError):
             return None
         return None if faults(nodes, instance, shards, replicas) else nodes
 
-    return eventually("it is Ready by itself", ready, timeout_s=timeout_s)
+    return eventually("the cluster is Ready", ready, timeout_s=timeout_s)
 
 
 def layout(nodes: Mapping[str, Node]) -> dict[int, frozenset[int]]:
@@ -199,7 +199,7 @@ def _faults_of_view(node: Node, ids: Mapping[str, Node]) -> list[str]:
     }
     problems += [f"{key}:{node.cluster.get(key)}" for key, value in expected.items() if node.cluster.get(key) != value]
     problems += [f"does not know {ids[missing].pod}" for missing in set(ids) - set(node.view)]
-    problems += [f"knows a stranger {other}" for other in set(node.view) - set(ids)]
+    problems += [f"knows the unexpected node {other}" for other in set(node.view) - set(ids)]
     for line in node.view.values():
         other = ids.get(line.node_id)
         bad = line.flags & {"fail", "fail?", "handshake", "noaddr", "nofailover"}
@@ -210,7 +210,7 @@ def _faults_of_view(node: Node, ids: Mapping[str, Node]) -> list[str]:
         if other and line.ip != other.ip:
             problems.append(f"knows {other.pod} at {line.ip}, which is at {other.ip}")
         if other and line.slots != ids[line.node_id].slots:
-            problems.append(f"sees other slots of {other.pod} than that itself")
+            problems.append(f"disagrees with {other.pod} about its slots")
         problems += [f"open slot {slot}" for slot in line.open_slots]
     return problems
 
@@ -244,7 +244,7 @@ def _faults_of_slots(nodes: Mapping[str, Node], shards: int, replicas: int, *, a
             problems.append(f"{node.pod}: connected_slaves:{attached}")
     owners = Counter(slot for node in primaries for slot in node.slots)
     if len(owners) != SLOTS or max(owners.values(), default=0) > 1:
-        problems.append(f"{len(owners)} slots are owned, the most owned one by {max(owners.values(), default=0)}")
+        problems.append(f"{len(owners)} slots are owned; maximum owners per slot: {max(owners.values(), default=0)}")
     return problems
 
 

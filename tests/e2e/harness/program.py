@@ -47,7 +47,7 @@ def sources() -> Path:
     return folder
 
 
-def lay_out(folder: Path, main: str | None = None) -> Path:
+def create_project(folder: Path, main: str | None = None) -> Path:
     """Create a Pulumi project in `folder`, with the checkout's program or with `main` as its `__main__.py`.
 
     The checkout's packages are symlinked. Files that Pulumi may modify are copied.
@@ -120,7 +120,7 @@ class Running:
             time.sleep(0.01)
         marks = [mark.text for mark in self.log.marks]
         raise PulumiError(
-            f"`pulumi {' '.join(self.arguments)}` never came to the mark; it came to {marks}\n{self.output()}"
+            f"`pulumi {' '.join(self.arguments)}` did not reach the expected mark; it reached {marks}\n{self.output()}"
         )
 
     def output(self) -> str:
@@ -247,7 +247,7 @@ class Stack:
         unexpected = result.code == 0 if expect == -1 else expect is not None and result.code != expect
         if unexpected:
             command = f"`pulumi {' '.join(result.arguments)}`"
-            raise PulumiError(f"{command} ended with {result.code} after {result.seconds:.1f} s\n{result.output}")
+            raise PulumiError(f"{command} exited with {result.code} after {result.seconds:.1f} s\n{result.output}")
         return result
 
     def up(self, *options: str, expect: int | None = 0, timeout_s: float = UP_TIMEOUT_S) -> Result:
@@ -272,7 +272,7 @@ class Stack:
             timeout=60,
         )
         if result.returncode:
-            raise PulumiError(f"valkeyctl {' '.join(arguments)} ended with {result.returncode}: {result.stderr}")
+            raise PulumiError(f"valkeyctl {' '.join(arguments)} exited with {result.returncode}: {result.stderr}")
         return result.stdout
 
     def outputs(self) -> dict[str, Any]:

@@ -18,15 +18,15 @@ def allow_no_jobs(kube: Kube, namespace: str) -> None:
 def _allow(kube: Kube, namespace: str, hard: dict[str, str]) -> None:
     kube.create("resourcequotas", namespace, {"metadata": {"name": NAME}, "spec": {"hard": hard}})
 
-    def in_force() -> bool:
+    def is_enforced() -> bool:
         """Return whether the quota controller has populated the status, which enforcement depends on."""
         quota = kube.get("resourcequotas", namespace, NAME) or {}
         return bool(quota.get("status", {}).get("hard"))
 
-    eventually("the quota is in force", in_force, timeout_s=60)
+    eventually("the quota is enforced", is_enforced, timeout_s=60)
 
 
-def lift(kube: Kube, namespace: str) -> None:
+def remove_quota(kube: Kube, namespace: str) -> None:
     """Delete the quota and make the StatefulSet controller retry immediately.
 
     The controller backs off for up to several minutes and does not watch quotas. Annotating a StatefulSet requeues

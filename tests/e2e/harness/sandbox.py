@@ -8,11 +8,11 @@ from typing import Any
 from tests.e2e.harness.client import PYTHON, Client
 from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import GROUPS, Kube
-from tests.e2e.harness.program import Stack, lay_out
+from tests.e2e.harness.program import Stack, create_project
 
 INSTANCE = "sessions"
 PREFIX = "e2e-"
-KEPT = CHECKOUT / "tests" / ".results" / "e2e"
+ARTIFACTS = CHECKOUT / "tests" / ".results" / "e2e"
 
 
 def small(**changes: Any) -> dict[str, Any]:
@@ -32,7 +32,7 @@ def small(**changes: Any) -> dict[str, Any]:
     }
 
 
-def unattended(**changes: Any) -> dict[str, Any]:
+def without_healing(**changes: Any) -> dict[str, Any]:
     """Return a `small` spec with self-healing disabled, so that a fault persists until `pulumi up` repairs it."""
     return small(**{"agent": {"heal": False, "image": PYTHON}, **changes})
 
@@ -68,7 +68,7 @@ class Sandbox:
         Reusing a `name` simulates another checkout of the same program on another machine.
         """
         number = len(self.stacks)
-        project = lay_out(self.folder / f"project{number}", main)
+        project = create_project(self.folder / f"project{number}", main)
         stack = Stack(project, name, backend=self.folder / f"backend{number}", namespace=namespace or self.namespace)
         self._namespaces.add(stack.namespace)
         self.stacks.append(stack)
@@ -88,7 +88,7 @@ class Sandbox:
 
         Return the directory.
         """
-        folder = KEPT / self.namespace
+        folder = ARTIFACTS / self.namespace
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "why.txt").write_text(f"{self.label}\n{reason}")
         for stack in self.stacks:

@@ -41,7 +41,7 @@ class Record:
 
 
 @dataclass(frozen=True)
-class Taken:
+class AcceptedWrite:
     """An accepted write: its number, and when it was sent and acknowledged, in seconds on a shared monotonic clock."""
 
     number: int
@@ -50,29 +50,31 @@ class Taken:
 
 
 @dataclass
-class Rivals:
+class DirectWrites:
     """The writes that each server accepted, by address and in time order. Filled in when the writers have stopped."""
 
-    taken: dict[str, list[Taken]] = field(default_factory=dict[str, list[Taken]])
+    by_host: dict[str, list[AcceptedWrite]] = field(default_factory=dict[str, list[AcceptedWrite]])
 
 
-def side_by_side(found: Iterable[Rivals]) -> list[str]:
+def find_split_brain(found: Iterable[DirectWrites]) -> list[str]:
     """Describe each server that accepted a write sent after its successor's first acknowledgment (split brain).
 
     Raises AssertionError if fewer than two servers accepted writes, which means that no failover happened.
     """
-    accepted: dict[str, list[Taken]] = {}
-    for rivals in found:
-        for host, writes in rivals.taken.items():
+    accepted: dict[str, list[AcceptedWrite]] = {}
+    for direct_writes in found:
+        for host, writes in direct_writes.by_host.items():
             accepted.setdefault(host, []).extend(writes)
     first_ack_s = {host: min(write.acknowledged_s for write in writes) for host, writes in accepted.items() if writes}
-    assert len(first_ack_s) > 1, f"nobody took over: {first_ack_s}"
+    assert len(first_ack_s) > 1, f"no failover happened: {first_ack_s}"
     problems: list[str] = []
     for former, successor in pairwise(sorted(first_ack_s, key=first_ack_s.__getitem__)):
         late = [write for write in accepted[former] if write.sent_s > first_ack_s[successor]]
         if late:
-            spent = max(write.sent_s for write in late) - first_ack_s[successor]
-            problems.append(f"{former} took {len(late)} writes in the {spent:.2f} s after {successor} had taken over")
+            overlap_s = max(write.sent_s for write in late) - first_ack_s[successor]
+            problems.append(
+                f"{former} accepted {len(late)} writes up to {overlap_s:.2f} s after {successor} became primary"
+            )
     return problems
 
 
@@ -84,20 +86,20 @@ def writing(
     *,
     every_ms: float = 20,
     wait: int = 0,
-    alone: bool = False,
+    detached: bool = False,
     must_recover: bool = False,
-    most_gap_ms: float | None = STALL_TIMEOUT_MS,
+    max_gap_ms: float | None = STALL_TIMEOUT_MS,
 ) -> Generator[Record]:
     """Write one key every `every_ms` during the block. The record is complete when the block has ended.
 
-    `wait` is the number of replicas that must confirm a write (WAIT) before it counts as acknowledged. With `alone`,
+    `wait` is the number of replicas that must confirm a write (WAIT) before it counts as acknowledged. With `detached`,
     the writer survives an outage of the API server. With `must_recover`, the writer ends only after one more
     acknowledged write, which proves that a long-lived client recovers from whatever happened in the block.
 
-    Raises AssertionError if no write was acknowledged at all, or none for longer than `most_gap_ms` (None: no limit).
+    Raises AssertionError if no write was acknowledged at all, or none for longer than `max_gap_ms` (None: no limit).
     """
     record, first = Record(), next(_FIRST)
-    run = _run_detached if alone else _run_attached
+    run = _run_detached if detached else _run_attached
     recovery_s = END_S if must_recover else 0
     command, options = ["record", host, str(first), str(every_ms)], [str(wait), str(recovery_s)]
     with run(namespace, pod, command, options, END_S + recovery_s) as result:
@@ -109,19 +111,19 @@ def writing(
     record.gap_at_s, record.errors = result["gap_at_s"], result["errors"]
     assert record.acknowledged, f"no write was acknowledged: {record}"
     assert result["recovered"] or not must_recover, f"the writer did not recover within {END_S} s: {record.errors}"
-    hung = most_gap_ms is not None and record.gap_ms > most_gap_ms
+    hung = max_gap_ms is not None and record.gap_ms > max_gap_ms
     assert not hung, f"nothing was written for {record.gap_ms / 1000:.1f} s: {record.errors}"
 
 
 @contextmanager
-def rivalling(
+def writing_directly(
     namespace: str, pod: str, hosts: Iterable[str], *, every_ms: float = 20, end_s: float = END_S
-) -> Generator[Rivals]:
+) -> Generator[DirectWrites]:
     """Write to each of these servers directly during the block. The result is complete when the block has ended."""
-    found, first = Rivals(), next(_FIRST)
-    with _run_detached(namespace, pod, ["rivals", ",".join(hosts), str(first), str(every_ms)], [], end_s) as result:
+    found, first = DirectWrites(), next(_FIRST)
+    with _run_detached(namespace, pod, ["direct", ",".join(hosts), str(first), str(every_ms)], [], end_s) as result:
         yield found
-    found.taken = {host: [Taken(*write) for write in writes] for host, writes in result.items()}
+    found.by_host = {host: [AcceptedWrite(*write) for write in writes] for host, writes in result.items()}
 
 
 def _shell(namespace: str, pod: str, script: str) -> str:
@@ -138,7 +140,7 @@ def _shell(namespace: str, pod: str, script: str) -> str:
 
 
 def _read_json(namespace: str, pod: str, script: str) -> Any:
-    """Run a script and parse its JSON output. Runs it again if kubectl loses the output (see `Kube.execute_again`)."""
+    """Run a script and parse its JSON output. Retries if kubectl loses the output (see `Kube.execute_with_retry`)."""
     return json.loads(_shell(namespace, pod, script) or _shell(namespace, pod, script))
 
 
@@ -149,8 +151,10 @@ def _run_detached(
     """Run a command as `_run_attached` does, but detached, so that it survives a node partition or API outage."""
     stop = _STOP.format(writer=uuid.uuid4().hex)
     writer = shlex.join(["python", "/client/client.py", *command, stop, *more])
-    begun = f"n=0; until grep -qs started {stop}.err; do n=$((n+1)); [ $n -le {END_S} ] || exit 1; sleep 0.5; done"
-    _shell(namespace, pod, f"{writer} >{stop}.out 2>{stop}.err </dev/null & {begun}")
+    await_start = (
+        f"n=0; until grep -qs started {stop}.err; do n=$((n+1)); [ $n -le {END_S} ] || exit 1; sleep 0.5; done"
+    )
+    _shell(namespace, pod, f"{writer} >{stop}.out 2>{stop}.err </dev/null & {await_start}")
     result: dict[str, Any] = {}
     yield result
     # The writer prints its result all at once when it exits.
@@ -165,9 +169,9 @@ def _run_attached(
     """Run a `client_script` command during the block. The yielded dict holds its result when the block has ended."""
     stop = _STOP.format(writer=uuid.uuid4().hex)
     # Write the result to a file, which can be read again if kubectl loses the output.
-    inside = ["sh", "-c", f'exec "$@" >{stop}.out', "sh", "python", "/client/client.py", *command, stop, *more]
+    in_pod = ["sh", "-c", f'exec "$@" >{stop}.out', "sh", "python", "/client/client.py", *command, stop, *more]
     process = subprocess.Popen(
-        ["kubectl", "exec", "-n", namespace, pod, "-c", "client", "--", *inside],
+        ["kubectl", "exec", "-n", namespace, pod, "-c", "client", "--", *in_pod],
         env=environment(),
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,

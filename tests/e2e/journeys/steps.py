@@ -22,7 +22,7 @@ NEW_PASSWORD = "another-Pässwört $(id) \\x"  # noqa: S105 - test data
 def on_every_server(deployment: Deployment[Any], command: str) -> dict[str, str]:
     """Send a command to every Valkey server, and return the replies by Pod name."""
     namespace = deployment.stack.namespace
-    return {pod: probe.command(one.kube, namespace, pod, command) for one in deployment.each for pod in one.pods()}
+    return {pod: probe.command(one.kube, namespace, pod, command) for one in deployment.instances for pod in one.pods()}
 
 
 def config_values(deployment: Deployment[Any], directive: str) -> set[str]:
@@ -65,8 +65,8 @@ def accepts_password(instance: Instance, password: str) -> bool:
     """Return whether every server of the instance lets a new connection authenticate with `password`."""
     try:
         for pod in instance.pods().values():
-            with direct.talk(pod, password=password) as server:
-                server.ask("PING")
+            with direct.connect(pod, password=password) as server:
+                server.execute("PING")
     except direct.UnreachableError:
         return False
     return True
@@ -127,7 +127,7 @@ def change_password(deployment: Deployment[Any]) -> None:
     stack, before = deployment.stack, process_ids(deployment)
     outputs, old_primaryauth = stack.outputs(), config_values(deployment, "primaryauth")
     with deployment.writing(wait=1, must_recover=True) as records:
-        for instance in deployment.each:
+        for instance in deployment.instances:
             secret, key = outputs[instance.name]["secretName"], outputs[instance.name]["secretKey"]
             old_password = secret_of(instance.kube, stack.namespace, secret, key)
             instance.kube.patch("secrets", stack.namespace, secret, {"stringData": {key: NEW_PASSWORD}})
@@ -141,7 +141,7 @@ def change_password(deployment: Deployment[Any]) -> None:
         stack.up()
     assert not any(record.errors for record in records), records
     assert process_ids(deployment) == before
-    for instance in deployment.each:
+    for instance in deployment.instances:
         instance.client.remove()
         instance.client.start()  # A new Pod reads the new password; a mounted Secret would lag behind.
     eventually(
@@ -162,7 +162,7 @@ def deploy_missing_image(deployment: Deployment[Any], kube: Kube) -> None:
         # Without the option, Pulumi would not start on an instance once another one has failed.
         assert_refused(deployment.stack.up("--continue-on-error", expect=None, timeout_s=3 * TIMEOUT_S), MISSING_IMAGE)
         after = object_uids(kube, namespace, "pods")
-        for instance in deployment.each:
+        for instance in deployment.instances:
             replaced = [pod for pod in before if pod.startswith(f"pods/{instance.name}-") and after[pod] != before[pod]]
             assert len(replaced) == 1, f"the rollout of {instance.name} must stop at its first Pod: {replaced}"
         deployment.apply(version="8.1", image=None)
@@ -185,7 +185,7 @@ def upgrade(deployment: Deployment[Any]) -> Result:
 def attempt_downgrade(deployment: Deployment[Any]) -> None:
     """Preview a return to 8.1, which cannot read the RDB format of 9.1. Each instance must fail the preview."""
     stack = deployment.stack
-    for instance in deployment.each:
+    for instance in deployment.instances:
         stack.merge(instance.name, version="8.1")
         assert_refused(stack.run("preview", expect=None), "8.1.8", "9.1")
         stack.merge(instance.name, version="9.1")
@@ -195,7 +195,7 @@ def pause_and_resume(deployment: Deployment[Any], kube: Kube) -> None:
     """Pause under a writer and resume. No Pod may be left in between, and no other object may be replaced."""
     stack, kinds = deployment.stack, ("persistentvolumeclaims", "statefulsets", "services", "secrets")
     before = object_uids(kube, stack.namespace, *kinds)
-    with deployment.writing(most_gap_ms=None):
+    with deployment.writing(max_gap_ms=None):
         deployment.apply(paused=True)
     assert object_uids(kube, stack.namespace, "pods") == {}
     assert {output["phase"] for output in stack.outputs().values()} == {"Paused"}

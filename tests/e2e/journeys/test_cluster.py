@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from tests.e2e.harness import inside, probe
+from tests.e2e.harness import pod_processes, probe
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube, eventually
@@ -30,7 +30,7 @@ def deployment(module_sandbox: Sandbox, kube: Kube) -> Deployment[Cluster]:
 
 @pytest.fixture
 def cluster(deployment: Deployment[Cluster]) -> Cluster:
-    return deployment.each[0]
+    return deployment.instances[0]
 
 
 def node_ids(nodes: Nodes) -> dict[str, str]:
@@ -101,7 +101,7 @@ def test_agents_revert_valkey_drift(deployment: Deployment[Cluster], cluster: Cl
 
 def test_up_reverts_kubernetes_drift(deployment: Deployment[Cluster], kube: Kube) -> None:
     stack, expected = deployment.stack, {f"PodDisruptionBudget {INSTANCE}": "update"}
-    kube.by_hand(stack.namespace, "patch", "pdb", INSTANCE, "--type", "merge", "-p", '{"spec":{"maxUnavailable":3}}')
+    kube.kubectl(stack.namespace, "patch", "pdb", INSTANCE, "--type", "merge", "-p", '{"spec":{"maxUnavailable":3}}')
     assert stack.run("preview").changes() == expected
     assert stack.up().changes() == expected
     (budget,) = kube.items("poddisruptionbudgets", stack.namespace)
@@ -113,7 +113,7 @@ def test_primary_is_killed(deployment: Deployment[Cluster], cluster: Cluster) ->
     victim = probe.primary_of(before, 0)
     # Replication is asynchronous: only writes that a replica has confirmed are certain to survive SIGKILL.
     with deployment.writing(wait=1, must_recover=True):
-        inside.one(deployment.stack.namespace, victim.pod, inside.SERVER).kill()
+        pod_processes.one(deployment.stack.namespace, victim.pod, pod_processes.SERVER).kill()
         after = cluster.healed()
     assert after[victim.pod].server["run_id"] != victim.server["run_id"]
     assert probe.layout(after) == probe.layout(before)
@@ -127,7 +127,7 @@ def test_scale_out_is_killed_and_resumed(deployment: Deployment[Cluster], cluste
     with deployment.writing(must_recover=True):
         # Valkey 8.1 migrates key by key, so the migration stops with the process that drives it.
         steps.kill_update(stack, lambda mark: re.search(r"^say .* \d+ of 4096 slots migrated", mark) is not None)
-        nodes = probe.ask(cluster.kube, stack.namespace, INSTANCE).values()
+        nodes = probe.observe(cluster.kube, stack.namespace, INSTANCE).values()
         assert sum(len(node.slots) for node in nodes if node.shard == 3) < 4096, "the migration must be incomplete"
         deployment.apply()
         after = cluster.ready()
@@ -183,7 +183,7 @@ def test_switchover(deployment: Deployment[Cluster], cluster: Cluster) -> None:
 def test_all_pods_are_deleted(deployment: Deployment[Cluster], cluster: Cluster, kube: Kube) -> None:
     before = cluster.ready()
     # Every Pod IP changes, and valkey-py does not resolve the Service again, so the writer may never resume.
-    with deployment.writing(most_gap_ms=None):
+    with deployment.writing(max_gap_ms=None):
         steps.delete_pods(kube, deployment.stack.namespace, before)
         after = cluster.healed()
     assert node_ids(after) == node_ids(before)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.harness import dataset, probe
+from tests.e2e.harness import probe, replication
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment, Instance
 from tests.e2e.harness.kube import Kube, Object, eventually
@@ -22,24 +22,28 @@ CLIENT_NODE, LOST_NODE = 1, 2
 SPECS = {
     # With one primary per node, a majority of the primaries survives and can elect a replica.
     "sessions": small(spreadPrimaries=True),
-    "cache": dataset.small(dataset.REPLICA),
-    "orders": dataset.small(dataset.FAILOVER),
+    "cache": replication.small(replication.REPLICA),
+    "orders": replication.small(replication.FAILOVER),
 }
 
 
 @pytest.fixture(scope="module")
-def deployment(module_sandbox: Sandbox, kube: Kube) -> Iterator[Deployment[Cluster | dataset.Dataset]]:
+def deployment(module_sandbox: Sandbox, kube: Kube) -> Iterator[Deployment[Cluster | replication.ReplicationGroup]]:
     stack = module_sandbox.stack()
     stack.configure(SPECS)
     stack.up()
     clients = {
-        name: dataset.client_of(module_sandbox, stack, instance=name, name=f"{name}-client", node=f"node{CLIENT_NODE}")
+        name: replication.client_of(
+            module_sandbox, stack, instance=name, name=f"{name}-client", node=f"node{CLIENT_NODE}"
+        )
         for name in SPECS
     }
     instances = (
         Cluster(kube, stack, clients["sessions"]),
-        dataset.Dataset(module_sandbox, stack, clients["cache"], dataset.REPLICA, name="cache"),
-        dataset.Dataset(module_sandbox, stack, clients["orders"], dataset.FAILOVER, sentinels=3, name="orders"),
+        replication.ReplicationGroup(module_sandbox, stack, clients["cache"], replication.REPLICA, name="cache"),
+        replication.ReplicationGroup(
+            module_sandbox, stack, clients["orders"], replication.FAILOVER, sentinels=3, name="orders"
+        ),
     )
     yield Deployment(stack, instances)
     restored = local("up")  # The node is still down if a step failed.
@@ -61,33 +65,33 @@ def is_ready(pod: Object) -> bool:
 
 
 def test_every_instance_has_a_primary_on_the_node(deployment: Deployment[Any]) -> None:
-    cluster, *groups = deployment.each
+    cluster, *groups = deployment.instances
     for instance in groups:
         pods = list(on_lost_node(instance))
         assert len(pods) == 1, f"the default anti-affinity should put one Pod of {instance.name} on each node: {pods}"
         deployment.stack.merge(instance.name, primary=int(pods[0][-1]))
     deployment.apply()
-    for instance in deployment.each:
+    for instance in deployment.instances:
         instance.ready()
-    assert [surviving_primaries(instance) for instance in deployment.each] == [2, 0, 0]
+    assert [surviving_primaries(instance) for instance in deployment.instances] == [2, 0, 0]
     assert len({pod.split("-")[1] for pod in on_lost_node(cluster)}) == len(on_lost_node(cluster)), "one copy per shard"
     deployment.write(1000)
 
 
 def test_node_loses_power(deployment: Deployment[Any]) -> None:
-    with deployment.writing(in_flight=dataset.IN_FLIGHT, most_gap_ms=None, must_recover=True):
+    with deployment.writing(in_flight=replication.IN_FLIGHT, max_gap_ms=None, must_recover=True):
         killed = local("node", "kill", str(LOST_NODE))
         assert killed.code == 0, killed.err
         eventually(
             "every lost primary has a successor",
-            lambda: [surviving_primaries(instance) for instance in deployment.each] == [3, 1, 1],
+            lambda: [surviving_primaries(instance) for instance in deployment.instances] == [3, 1, 1],
             timeout_s=steps.TIMEOUT_S,
             pause_s=1,
         )
         # Until then the Services may still route new connections to the lost Pods.
         eventually(
             "Kubernetes marks the lost Pods as not ready",
-            lambda: not any(is_ready(pod) for one in deployment.each for pod in on_lost_node(one).values()),
+            lambda: not any(is_ready(pod) for one in deployment.instances for pod in on_lost_node(one).values()),
             timeout_s=steps.TIMEOUT_S,
             pause_s=1,
         )
@@ -99,7 +103,7 @@ def test_node_comes_back_and_its_members_rejoin_as_replicas(deployment: Deployme
     with deployment.writing(must_recover=True):
         started = local("node", "start", str(LOST_NODE))
         assert started.code == 0, started.err
-        for instance in deployment.each:
+        for instance in deployment.instances:
             instance.healed()
-    assert [surviving_primaries(instance) for instance in deployment.each] == [3, 1, 1]
+    assert [surviving_primaries(instance) for instance in deployment.instances] == [3, 1, 1]
     deployment.assert_nothing_lost()

@@ -101,7 +101,7 @@ def test_existing_object_with_the_same_name(stack: Stack, kube: Kube) -> None:
 
 
 def test_first_up(deployment: Deployment[Cluster]) -> None:
-    deployment.each[0].ready()
+    deployment.instances[0].ready()
     deployment.assert_nothing_lost()
 
 
@@ -141,7 +141,7 @@ def test_replacing_the_dynamic_resources_deletes_nothing(deployment: Deployment[
 
 
 def test_data_loss_is_accepted_with_consent_and_reported(deployment: Deployment[Cluster]) -> None:
-    (cluster,), before = deployment.each, deployment.pod_uids()
+    (cluster,), before = deployment.instances, deployment.pod_uids()
     deployment.change(restart="now", allowDataLoss=True)
     # With these flags the engine passes extra arguments to the provider process, which must still report progress.
     result = deployment.stack.up("--logflow", "-v=9", "--logtostderr")

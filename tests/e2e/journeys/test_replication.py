@@ -7,9 +7,9 @@ import json
 
 import pytest
 
-from tests.e2e.harness import dataset_probe, inside, probe
-from tests.e2e.harness.both import Both, make_both
+from tests.e2e.harness import pod_processes, probe, replication_probe
 from tests.e2e.harness.client import service
+from tests.e2e.harness.group_pair import GroupPair, deploy_group_pair
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks
 from tests.e2e.harness.sandbox import Sandbox
@@ -17,17 +17,19 @@ from tests.e2e.journeys import steps
 
 
 @pytest.fixture(scope="module")
-def deployment(module_sandbox: Sandbox) -> Both:
+def deployment(module_sandbox: Sandbox) -> GroupPair:
     """Both instances with one replica each. They have two from the scale-out until the scale-in."""
-    return make_both(module_sandbox, replicas=1, version="8.1", persistence=steps.RETAINED_VOLUMES, config={"hz": 20})
+    return deploy_group_pair(
+        module_sandbox, replicas=1, version="8.1", persistence=steps.RETAINED_VOLUMES, config={"hz": 20}
+    )
 
 
-def primaries(deployment: Both) -> dict[str, str]:
+def primaries(deployment: GroupPair) -> dict[str, str]:
     """Assert that both instances are Ready now, and return the Pod of each primary by instance name."""
     return {name: state.primary.pod for name, state in deployment.ready().items()}
 
 
-def test_first_up(deployment: Both) -> None:
+def test_first_up(deployment: GroupPair) -> None:
     stack, outputs = deployment.stack, deployment.stack.outputs()
     assert {name: output["primary"] for name, output in outputs.items()} == primaries(deployment)
     statuses = json.loads(stack.valkeyctl("status", "--namespace", stack.namespace, "--exit-code", "--json"))
@@ -35,7 +37,7 @@ def test_first_up(deployment: Both) -> None:
 
     deployment.write(1000)
     deployment.assert_nothing_lost()
-    for instance in deployment.each:
+    for instance in deployment.instances:
         client, read_only = instance.client, service(instance.ro)
         assert client.lost(service(instance.rw), [999, 1000]) == [1000], "the check must notice a missing key"
         eventually(
@@ -47,16 +49,16 @@ def test_first_up(deployment: Both) -> None:
             client.write(read_only, 1, first=1000)
 
 
-def test_second_up_changes_nothing(deployment: Both) -> None:
+def test_second_up_changes_nothing(deployment: GroupPair) -> None:
     assert deployment.stack.up("--expect-no-changes").changes() == {}
 
 
-def test_settings_change_without_a_restart(deployment: Both) -> None:
+def test_settings_change_without_a_restart(deployment: GroupPair) -> None:
     steps.change_settings(deployment)
     deployment.assert_nothing_lost()
 
 
-def test_password_changes_without_a_restart(deployment: Both, kube: Kube) -> None:
+def test_password_changes_without_a_restart(deployment: GroupPair, kube: Kube) -> None:
     stack = deployment.stack
     old_passwords = steps.passwords(kube, stack)
     steps.change_password(deployment)
@@ -65,32 +67,32 @@ def test_password_changes_without_a_restart(deployment: Both, kube: Kube) -> Non
     assert leaks(kube, stack, stack.namespace, [*old_passwords, steps.NEW_PASSWORD]) == []
 
 
-def test_agents_revert_drift(deployment: Both, kube: Kube) -> None:
+def test_agents_revert_drift(deployment: GroupPair, kube: Kube) -> None:
     namespace, before = deployment.stack.namespace, deployment.ready()
     with deployment.writing(must_recover=True):
         for name, state in before.items():
             probe.command(kube, namespace, state.replicas[0].pod, "REPLICAOF NO ONE")
-            kube.by_hand(namespace, "label", "pod", state.primary.pod, f"{dataset_probe.ROLE}-")
+            kube.kubectl(namespace, "label", "pod", state.primary.pod, f"{replication_probe.ROLE}-")
             for sentinel in list(state.sentinels)[:1]:
-                dataset_probe.command_to_sentinel(kube, namespace, sentinel, f"SENTINEL REMOVE {namespace}.{name}")
+                replication_probe.command_to_sentinel(kube, namespace, sentinel, f"SENTINEL REMOVE {namespace}.{name}")
         deployment.healed()
     assert primaries(deployment) == {name: state.primary.pod for name, state in before.items()}
     deployment.assert_nothing_lost()
 
 
-def test_primary_is_killed(deployment: Both) -> None:
+def test_primary_is_killed(deployment: GroupPair) -> None:
     before = deployment.ready()
     # Replication is asynchronous: only writes that a replica has confirmed are certain to survive SIGKILL.
     with deployment.writing(wait=1, must_recover=True):
         for state in before.values():
-            inside.one(deployment.stack.namespace, state.primary.pod, inside.SERVER).kill()
+            pod_processes.one(deployment.stack.namespace, state.primary.pod, pod_processes.SERVER).kill()
         after = deployment.healed()
     for name, state in before.items():
         assert after[name].servers[state.primary.pod].server["run_id"] != state.primary.server["run_id"]
     deployment.assert_nothing_lost()
 
 
-def test_scale_out_is_killed_and_resumed(deployment: Both) -> None:
+def test_scale_out_is_killed_and_resumed(deployment: GroupPair) -> None:
     before = deployment.pod_uids()
     deployment.change(replicas=2)
     with deployment.writing(must_recover=True):
@@ -101,29 +103,29 @@ def test_scale_out_is_killed_and_resumed(deployment: Both) -> None:
     deployment.assert_nothing_lost()
 
 
-def test_bad_image_stops_the_rollout_and_is_reverted(deployment: Both, kube: Kube) -> None:
+def test_bad_image_stops_the_rollout_and_is_reverted(deployment: GroupPair, kube: Kube) -> None:
     steps.deploy_missing_image(deployment, kube)
     deployment.with_replicas(2).ready()
     deployment.assert_nothing_lost()
 
 
-def test_upgrade_from_8_1_to_9_1(deployment: Both) -> None:
+def test_upgrade_from_8_1_to_9_1(deployment: GroupPair) -> None:
     scaled = deployment.with_replicas(2)
     before = primaries(scaled)
     steps.upgrade(deployment)
     after = primaries(scaled)
-    for instance in deployment.each:
+    for instance in deployment.instances:
         assert after[instance.name] != before[instance.name], "the primary switches over before its Pod is replaced"
         created = {name: pod["metadata"]["creationTimestamp"] for name, pod in instance.pods().items()}
         assert max(created, key=created.__getitem__) == before[instance.name], "the old primary is replaced last"
     deployment.assert_nothing_lost()
 
 
-def test_downgrade_is_refused(deployment: Both) -> None:
+def test_downgrade_is_refused(deployment: GroupPair) -> None:
     steps.attempt_downgrade(deployment)
 
 
-def test_switchover(deployment: Both) -> None:
+def test_switchover(deployment: GroupPair) -> None:
     scaled, processes = deployment.with_replicas(2), steps.process_ids(deployment)
     before = primaries(scaled)
     with deployment.writing(must_recover=True):
@@ -131,33 +133,33 @@ def test_switchover(deployment: Both) -> None:
         assert all(pod != before[name] for name, pod in primaries(scaled).items())
         # Put both primaries on the Pod that the scale-in removes.
         deployment.apply(handover=None, primary=2)
-        assert primaries(scaled) == {instance.name: instance.pod(2) for instance in deployment.each}
+        assert primaries(scaled) == {instance.name: instance.pod(2) for instance in deployment.instances}
     assert steps.process_ids(deployment) == processes
     deployment.assert_nothing_lost()
 
 
-def test_scale_in_removes_the_pod_of_the_primary(deployment: Both) -> None:
+def test_scale_in_removes_the_pod_of_the_primary(deployment: GroupPair) -> None:
     with deployment.writing(must_recover=True):
         deployment.apply(replicas=1, primary=None)
         deployment.ready()
     deployment.assert_nothing_lost()
 
 
-def test_all_pods_are_deleted(deployment: Both, kube: Kube) -> None:
+def test_all_pods_are_deleted(deployment: GroupPair, kube: Kube) -> None:
     pods = [pod for state in deployment.ready().values() for pod in (*state.servers, *state.sentinels)]
-    with deployment.writing(most_gap_ms=None, must_recover=True):
+    with deployment.writing(max_gap_ms=None, must_recover=True):
         steps.delete_pods(kube, deployment.stack.namespace, pods)
         deployment.healed()
     deployment.assert_nothing_lost()
 
 
-def test_pause_and_resume(deployment: Both, kube: Kube) -> None:
+def test_pause_and_resume(deployment: GroupPair, kube: Kube) -> None:
     steps.pause_and_resume(deployment, kube)
     deployment.ready()
     deployment.assert_nothing_lost()
 
 
-def test_destroy_retains_the_data(deployment: Both, kube: Kube) -> None:
+def test_destroy_retains_the_data(deployment: GroupPair, kube: Kube) -> None:
     steps.destroy_and_recreate(deployment, kube)
     deployment.ready()
     deployment.assert_nothing_lost()

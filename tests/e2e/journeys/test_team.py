@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.harness import dataset
-from tests.e2e.harness.certified import SECRET, Certified, await_renewed, served_certificates
+from tests.e2e.harness import replication
+from tests.e2e.harness.certificates import SECRET, TlsSecret, await_renewed, served_certificates
 from tests.e2e.harness.client import Client, service
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
@@ -57,18 +57,18 @@ COMMON: dict[str, Any] = {
 }
 SPECS = {
     "sessions": tiny(**COMMON),
-    "cache": dataset.small(dataset.REPLICA, **COMMON),
-    "orders": dataset.small(dataset.FAILOVER, **COMMON),
+    "cache": replication.small(replication.REPLICA, **COMMON),
+    "orders": replication.small(replication.FAILOVER, **COMMON),
 }
 
 
 @pytest.fixture(scope="module")
-def certificates(module_sandbox: Sandbox, kube: Kube) -> Certified:
-    return Certified(module_sandbox, kube, module_sandbox.folder, instances=list(SPECS))
+def certificates(module_sandbox: Sandbox, kube: Kube) -> TlsSecret:
+    return TlsSecret(module_sandbox, kube, module_sandbox.folder, instances=list(SPECS))
 
 
 @pytest.fixture(scope="module")
-def stack(module_sandbox: Sandbox, kube: Kube, installed: Path, certificates: Certified) -> Stack:
+def stack(module_sandbox: Sandbox, kube: Kube, installed: Path, certificates: TlsSecret) -> Stack:
     """The team's stack before its first update, with a copy of the policy pack in the project."""
     stack = module_sandbox.stack(main=PROGRAM, site=installed)
     stack.configure(SPECS)
@@ -85,18 +85,22 @@ def stack(module_sandbox: Sandbox, kube: Kube, installed: Path, certificates: Ce
 
 
 @pytest.fixture(scope="module")
-def deployment(module_sandbox: Sandbox, kube: Kube, stack: Stack) -> Deployment[Cluster | dataset.Dataset]:
+def deployment(module_sandbox: Sandbox, kube: Kube, stack: Stack) -> Deployment[Cluster | replication.ReplicationGroup]:
     """The deployed instances, each with a client that verifies the server's certificate and host name."""
     result = stack.up(*POLICY_PACK, timeout_s=ROLLOUT_TIMEOUT_S)
     assert "[mandatory]" not in result.output
     clients = {
-        name: dataset.client_of(module_sandbox, stack, instance=name, name=f"{name}-client", tls=SECRET)
+        name: replication.client_of(module_sandbox, stack, instance=name, name=f"{name}-client", tls=SECRET)
         for name in SPECS
     }
     instances = (
         Cluster(kube, stack, clients["sessions"]),
-        dataset.Dataset(module_sandbox, stack, clients["cache"], dataset.REPLICA, replicas=1, name="cache"),
-        dataset.Dataset(module_sandbox, stack, clients["orders"], dataset.FAILOVER, 1, sentinels=3, name="orders"),
+        replication.ReplicationGroup(
+            module_sandbox, stack, clients["cache"], replication.REPLICA, replicas=1, name="cache"
+        ),
+        replication.ReplicationGroup(
+            module_sandbox, stack, clients["orders"], replication.FAILOVER, 1, sentinels=3, name="orders"
+        ),
     )
     return Deployment(stack, instances)
 
@@ -109,7 +113,7 @@ def test_policy_pack_rejects_an_instance_without_tls(stack: Stack, kube: Kube) -
 
 
 def test_first_up_with_the_documented_role(deployment: Deployment[Any]) -> None:
-    for instance in deployment.each:
+    for instance in deployment.instances:
         instance.ready()
     deployment.write(500)
     deployment.assert_nothing_lost()
@@ -132,7 +136,7 @@ def test_plaintext_connections_are_rejected(deployment: Deployment[Any], kube: K
 
 
 def test_renewed_certificate_is_loaded_without_restarting_servers(
-    deployment: Deployment[Any], certificates: Certified, kube: Kube
+    deployment: Deployment[Any], certificates: TlsSecret, kube: Kube
 ) -> None:
     namespace, processes = deployment.stack.namespace, steps.process_ids(deployment)
     before = served_certificates(kube, namespace)
@@ -140,7 +144,7 @@ def test_renewed_certificate_is_loaded_without_restarting_servers(
     with deployment.writing(must_recover=True):
         certificates.renew()
         await_renewed(kube, namespace, before)
-        for instance in deployment.each:
+        for instance in deployment.instances:
             instance.healed()
     assert steps.process_ids(deployment) == processes
     deployment.assert_nothing_lost()
@@ -151,7 +155,7 @@ def test_rolling_restart_with_a_new_setting(deployment: Deployment[Any]) -> None
     deployment.change(restart="first", config={"hz": 20})
     with deployment.writing(must_recover=True):
         deployment.stack.up(*POLICY_PACK, timeout_s=ROLLOUT_TIMEOUT_S)
-        for instance in deployment.each:
+        for instance in deployment.instances:
             instance.ready()
     assert set(deployment.pod_uids().values()).isdisjoint(before.values())
     assert steps.config_values(deployment, "hz") == {"20"}

@@ -9,61 +9,61 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.e2e.conftest import Formed
-from tests.e2e.harness import inside
-from tests.e2e.harness.breakable import Breakable
+from tests.e2e.conftest import FormedCluster
+from tests.e2e.harness import pod_processes
 from tests.e2e.harness.client import Client
-from tests.e2e.harness.inside import AGENT
+from tests.e2e.harness.fault_injector import FaultInjector
 from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.pod_processes import AGENT
 from tests.e2e.harness.sandbox import INSTANCE
 
 # Acknowledged writes that may be lost when a primary is killed, because replication is asynchronous.
 IN_FLIGHT = 5
 RECOVERY_TIMEOUT_S = 120
 NODE_TIMEOUT_MS = 2000
-SNAPSHOTS = {"config": {"appendonly": "no", "save": "1 1"}, "persistence": {"size": "64Mi"}}
+RDB_ONLY = {"config": {"appendonly": "no", "save": "1 1"}, "persistence": {"size": "64Mi"}}
 
 
 @dataclass(frozen=True)
-class Watched(Breakable):
-    """A `Breakable` cluster with a client Pod."""
+class ClusterWithClient(FaultInjector):
+    """A `FaultInjector` with a client Pod."""
 
     client: Client
 
     def healed(self) -> None:
         """Wait until every node is healthy and every Pod is Ready."""
-        eventually("the instance is Ready by itself", self.whole, timeout_s=RECOVERY_TIMEOUT_S)
+        eventually("the agents restore the cluster to Ready", self.is_healthy, timeout_s=RECOVERY_TIMEOUT_S)
 
 
 @pytest.fixture
-def watched(shared: Callable[..., Formed], kube: Kube) -> Callable[..., Watched]:
-    def get(**config: object) -> Watched:
+def get_cluster(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> Callable[..., ClusterWithClient]:
+    def get(**config: object) -> ClusterWithClient:
         settings = {"cluster-node-timeout": NODE_TIMEOUT_MS, **dict(config.pop("config", {}))}  # type: ignore[call-overload]
-        formed = shared(config=settings, **config)
-        return Watched(kube, formed.namespace, formed.client)
+        formed = shared_cluster(config=settings, **config)
+        return ClusterWithClient(kube, formed.namespace, formed.client)
 
     return get
 
 
 # These tests share one cluster, and each leaves it healthy.
-PLAIN = pytest.mark.xdist_group("agent_failover")
+SHARED = pytest.mark.xdist_group("agent_failover")
 
 
 @pytest.mark.parametrize(
     ("config", "wait"),
     [
-        pytest.param({}, 0, marks=PLAIN, id="without a disk"),
+        pytest.param({}, 0, marks=SHARED, id="no persistence"),
         pytest.param(
-            SNAPSHOTS,
+            RDB_ONLY,
             1,
-            id="with snapshots older than the last writes, which a replica has confirmed",
+            id="stale RDB, writes confirmed by WAIT",
         ),
     ],
 )
-def test_a_killed_primary_is_not_believed_when_it_comes_back(
-    watched: Callable[..., Watched], config: dict[str, object], wait: int
+def test_killed_primary_restarts_without_overwriting_replica(
+    get_cluster: Callable[..., ClusterWithClient], config: dict[str, object], wait: int
 ) -> None:
-    cluster = watched(**config)
+    cluster = get_cluster(**config)
     before = cluster.client.write(INSTANCE, 1000)
     with cluster.client.writing(INSTANCE, wait=wait) as record:
         time.sleep(3)
@@ -76,10 +76,10 @@ def test_a_killed_primary_is_not_believed_when_it_comes_back(
     assert cluster.client.lost(INSTANCE, before) == []
 
 
-@PLAIN
-def test_most_primaries_killed_at_once(watched: Callable[..., Watched]) -> None:
+@SHARED
+def test_cluster_recovers_when_most_primaries_are_killed(get_cluster: Callable[..., ClusterWithClient]) -> None:
     # Without a majority of primaries Valkey cannot hold an election, so recovery depends on the agents.
-    cluster = watched()
+    cluster = get_cluster()
     before = cluster.client.write(INSTANCE, 1000)
     with cluster.client.writing(INSTANCE) as record:
         time.sleep(2)
@@ -91,17 +91,17 @@ def test_most_primaries_killed_at_once(watched: Callable[..., Watched]) -> None:
     assert cluster.client.lost(INSTANCE, before) == []
 
 
-@PLAIN
-def test_all_servers_killed_at_once_serve_again(watched: Callable[..., Watched]) -> None:
-    cluster = watched()
+@SHARED
+def test_cluster_recovers_when_all_servers_are_killed(get_cluster: Callable[..., ClusterWithClient]) -> None:
+    cluster = get_cluster()
     cluster.kill(cluster.nodes())
     cluster.healed()
     written = cluster.client.write(INSTANCE, 300)
     assert cluster.client.lost(INSTANCE, written) == []
 
 
-def test_all_servers_killed_at_once_keep_what_their_disks_hold(watched: Callable[..., Watched]) -> None:
-    cluster = watched(persistence={"size": "64Mi"})
+def test_killed_servers_keep_ids_and_data_with_volumes(get_cluster: Callable[..., ClusterWithClient]) -> None:
+    cluster = get_cluster(persistence={"size": "64Mi"})
     before = {pod: node.node_id for pod, node in cluster.nodes().items()}
     written = cluster.client.write(INSTANCE, 1000)
     cluster.kill(cluster.nodes())
@@ -112,10 +112,12 @@ def test_all_servers_killed_at_once_keep_what_their_disks_hold(watched: Callable
 
 @pytest.mark.parametrize(
     "config",
-    [pytest.param({}, marks=PLAIN, id="9.1"), pytest.param({"version": "8.1"}, id="8.1")],
+    [pytest.param({}, marks=SHARED, id="9.1"), pytest.param({"version": "8.1"}, id="8.1")],
 )
-def test_deleted_pods_take_no_data_with_them(watched: Callable[..., Watched], config: dict[str, object]) -> None:
-    cluster = watched(**config)
+def test_graceful_pod_deletion_loses_no_data(
+    get_cluster: Callable[..., ClusterWithClient], config: dict[str, object]
+) -> None:
+    cluster = get_cluster(**config)
     with cluster.client.writing(INSTANCE) as record:
         time.sleep(2)
         cluster.delete(cluster.primaries()[1:2])
@@ -132,13 +134,15 @@ def test_deleted_pods_take_no_data_with_them(watched: Callable[..., Watched], co
     assert cluster.client.lost(INSTANCE, [*record.acknowledged, *during.acknowledged]) == []
 
 
-@PLAIN
-def test_a_frozen_agent_keeps_nobody_from_serving(watched: Callable[..., Watched], thaw: list[inside.Process]) -> None:
-    cluster = watched()
-    agents = inside.find(cluster.namespace, AGENT)
+@SHARED
+def test_frozen_agent_does_not_block_failover(
+    get_cluster: Callable[..., ClusterWithClient], frozen_processes: list[pod_processes.Process]
+) -> None:
+    cluster = get_cluster()
+    agents = pod_processes.find(cluster.namespace, AGENT)
     assert len(agents) == 6
     first = cluster.primaries()[0]
-    thaw.append(agents[first])
+    frozen_processes.append(agents[first])
     agents[first].freeze()
     with cluster.client.writing(INSTANCE) as record:
         time.sleep(5)

@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.e2e.conftest import Formed
+from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, Object, eventually
-from tests.e2e.harness.sandbox import INSTANCE, unattended
+from tests.e2e.harness.sandbox import INSTANCE, without_healing
 
 pytestmark = pytest.mark.xdist_group("drift")
-FORMED = unattended()
+FORMED = without_healing()
 
 Nodes = dict[str, probe.Node]
 
@@ -33,13 +33,13 @@ def _slot_left_open(kube: Kube, namespace: str, nodes: Nodes) -> None:
     probe.command(kube, namespace, source.pod, f"CLUSTER SETSLOT 7 MIGRATING {target.node_id}")
 
 
-def test_changes_by_hand_are_shown_and_healed(formed: Formed, kube: Kube) -> None:
-    nodes = formed.emptied()
+def test_refresh_detects_and_up_repairs_cluster_drift(formed: FormedCluster, kube: Kube) -> None:
+    nodes = formed.reset()
     written = formed.client.write(INSTANCE, 1500)
     ids, layout = {pod: node.node_id for pod, node in nodes.items()}, probe.layout(nodes)
     for change in (_slot_left_open, _slots_deleted, _replica_elsewhere, _replica_reset):
         change(kube, formed.namespace, nodes)
-        assert probe.faults(probe.ask(kube, formed.namespace, INSTANCE), INSTANCE, 3, 1), "the change had no effect"
+        assert probe.faults(probe.observe(kube, formed.namespace, INSTANCE), INSTANCE, 3, 1), "the change had no effect"
 
     shown = formed.stack.run("refresh", "--yes", "--skip-preview")
     assert shown.log.refreshed() == {f"SlotAssignment {INSTANCE}"}, shown.output
@@ -58,29 +58,29 @@ def test_changes_by_hand_are_shown_and_healed(formed: Formed, kube: Kube) -> Non
     assert formed.stack.outputs()[INSTANCE]["phase"] == "Ready"
 
 
-def test_a_change_by_hand_is_healed_by_up_alone(formed: Formed, kube: Kube) -> None:
+def test_up_repairs_drift_without_explicit_refresh(formed: FormedCluster, kube: Kube) -> None:
     # With `options.refresh: always`, every update refreshes first.
-    nodes = formed.sound()
+    nodes = formed.ensure_ready()
     _replica_elsewhere(kube, formed.namespace, nodes)
     assert formed.stack.up().changes() == {f"SlotAssignment {INSTANCE}": "update"}
     probe.assert_ready(kube, formed.namespace, INSTANCE)
 
 
-def test_up_without_refresh_heals_too(formed: Formed, kube: Kube) -> None:
+def test_up_repairs_drift_with_refresh_disabled(formed: FormedCluster, kube: Kube) -> None:
     # The SlotAssignment's diff queries Valkey, so it detects drift even when the inputs are unchanged.
-    nodes = formed.sound()
+    nodes = formed.ensure_ready()
     _slots_deleted(kube, formed.namespace, nodes)
     assert formed.stack.up("--refresh=false").changes() == {f"SlotAssignment {INSTANCE}": "update"}
     probe.assert_ready(kube, formed.namespace, INSTANCE)
 
 
-def test_a_budget_patched_with_kubectl_is_put_back(formed: Formed, kube: Kube) -> None:
+def test_patched_pdb_is_reverted(formed: FormedCluster, kube: Kube) -> None:
     # kubectl's field manager now owns the patched fields, so reverting them is a server-side apply conflict.
-    formed.sound()
+    formed.ensure_ready()
     desired = _spec(kube, "poddisruptionbudgets", formed.namespace, INSTANCE)
     assert desired["maxUnavailable"] == 1
     patch = '{"spec":{"maxUnavailable":3,"unhealthyPodEvictionPolicy":"IfHealthyBudget"}}'
-    kube.by_hand(formed.namespace, "patch", "pdb", INSTANCE, "--type", "merge", "-p", patch)
+    kube.kubectl(formed.namespace, "patch", "pdb", INSTANCE, "--type", "merge", "-p", patch)
 
     shown = formed.stack.run("preview")
     assert shown.changes() == {f"PodDisruptionBudget {INSTANCE}": "update"}, shown.output
@@ -90,11 +90,11 @@ def test_a_budget_patched_with_kubectl_is_put_back(formed: Formed, kube: Kube) -
     formed.stack.up("--expect-no-changes")
 
 
-def test_a_field_that_kubectl_removed_is_put_back(formed: Formed, kube: Kube) -> None:
-    formed.sound()
+def test_removed_service_field_is_restored(formed: FormedCluster, kube: Kube) -> None:
+    formed.ensure_ready()
     desired = _spec(kube, "services", formed.namespace, f"{INSTANCE}-headless")
     patch = '{"spec":{"publishNotReadyAddresses":null}}'
-    kube.by_hand(formed.namespace, "patch", "service", f"{INSTANCE}-headless", "--type", "merge", "-p", patch)
+    kube.kubectl(formed.namespace, "patch", "service", f"{INSTANCE}-headless", "--type", "merge", "-p", patch)
     assert _spec(kube, "services", formed.namespace, f"{INSTANCE}-headless") != desired
 
     healed = formed.stack.up()
@@ -102,11 +102,11 @@ def test_a_field_that_kubectl_removed_is_put_back(formed: Formed, kube: Kube) ->
     assert _spec(kube, "services", formed.namespace, f"{INSTANCE}-headless") == desired
 
 
-def test_a_shard_scaled_down_by_hand_is_put_back(formed: Formed, kube: Kube) -> None:
-    nodes = formed.sound()
+def test_manually_scaled_statefulset_is_restored(formed: FormedCluster, kube: Kube) -> None:
+    nodes = formed.ensure_ready()
     written = formed.client.write(INSTANCE, 1500)
     others = {pod: kube.get("pods", formed.namespace, pod) for pod in nodes if pod != f"{INSTANCE}-s0-1"}
-    kube.by_hand(formed.namespace, "scale", "statefulset", f"{INSTANCE}-s0", "--replicas=1")
+    kube.kubectl(formed.namespace, "scale", "statefulset", f"{INSTANCE}-s0", "--replicas=1")
     eventually(
         "the Pod is gone",
         lambda: kube.get("pods", formed.namespace, f"{INSTANCE}-s0-1") is None,
@@ -133,11 +133,11 @@ def test_a_shard_scaled_down_by_hand_is_put_back(formed: Formed, kube: Kube) -> 
         assert after["metadata"]["uid"] == before["metadata"]["uid"], pod
 
 
-def test_what_was_scaled_to_nothing_comes_back_without_a_refresh(formed: Formed, kube: Kube) -> None:
+def test_statefulsets_scaled_to_zero_are_restored_without_refresh(formed: FormedCluster, kube: Kube) -> None:
     """Check recovery from the state that a killed pause leaves: zero replicas, unknown to Pulumi's state."""
-    formed.sound()
+    formed.ensure_ready()
     for shard in range(3):
-        kube.by_hand(formed.namespace, "scale", "statefulset", f"{INSTANCE}-s{shard}", "--replicas=0")
+        kube.kubectl(formed.namespace, "scale", "statefulset", f"{INSTANCE}-s{shard}", "--replicas=0")
     eventually(
         "the Pods are gone",
         lambda: not kube.items("pods", formed.namespace, f"app.kubernetes.io/instance={INSTANCE}"),
@@ -150,17 +150,17 @@ def test_what_was_scaled_to_nothing_comes_back_without_a_refresh(formed: Formed,
     formed.stack.up("--expect-no-changes")
 
 
-def test_a_label_taken_from_a_pod_is_put_back(formed: Formed, kube: Kube) -> None:
-    nodes = formed.sound()
+def test_removed_pod_label_is_restored(formed: FormedCluster, kube: Kube) -> None:
+    nodes = formed.ensure_ready()
     written = formed.client.write(INSTANCE, 300)
     pod = probe.primary_of(nodes, 1).pod
-    kube.by_hand(formed.namespace, "label", "pod", pod, "app.kubernetes.io/instance-")
+    kube.kubectl(formed.namespace, "label", "pod", pod, "app.kubernetes.io/instance-")
 
-    def let_go() -> bool:
+    def is_orphaned() -> bool:
         found = kube.get("pods", formed.namespace, pod) or {}
         return not found["metadata"].get("ownerReferences")
 
-    eventually("its StatefulSet has let go of it", let_go, timeout_s=60)
+    eventually("the StatefulSet has released the Pod", is_orphaned, timeout_s=60)
     status = " ".join(formed.stack.valkeyctl("status", "-n", formed.namespace).split())
     command = f"kubectl -n {formed.namespace} label --overwrite pod {pod} app.kubernetes.io/instance={INSTANCE}"
     assert command in status, status

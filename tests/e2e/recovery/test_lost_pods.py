@@ -3,17 +3,17 @@
 import pytest
 from valkey.crc import key_slot as slot_of
 
-from tests.e2e.conftest import Formed
+from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.sandbox import INSTANCE, unattended
+from tests.e2e.harness.sandbox import INSTANCE, without_healing
 
 pytestmark = pytest.mark.xdist_group("lost_pods")
-FORMED = unattended()
+FORMED = without_healing()
 
 
-def test_deleted_replica_is_healed(formed: Formed, kube: Kube) -> None:
-    nodes = formed.emptied()
+def test_deleted_replica_is_healed(formed: FormedCluster, kube: Kube) -> None:
+    nodes = formed.reset()
     written = formed.client.write(INSTANCE, 1500)
     gone = probe.replica_of(nodes, 1)
     with formed.client.writing(INSTANCE) as record:
@@ -27,9 +27,9 @@ def test_deleted_replica_is_healed(formed: Formed, kube: Kube) -> None:
     assert record.errors == {}
 
 
-@pytest.mark.parametrize("grace_s", [None, 0], ids=["in peace", "by force"])
-def test_deleted_primary_is_healed(formed: Formed, kube: Kube, grace_s: int | None) -> None:
-    nodes = formed.emptied()
+@pytest.mark.parametrize("grace_s", [None, 0], ids=["graceful", "forced"])
+def test_deleted_primary_is_healed(formed: FormedCluster, kube: Kube, grace_s: int | None) -> None:
+    nodes = formed.reset()
     written = formed.client.write(INSTANCE, 1500)
     gone = probe.primary_of(nodes, 0)
     # A forced deletion skips the switchover, so only writes that the replica has confirmed are safe.
@@ -42,8 +42,8 @@ def test_deleted_primary_is_healed(formed: Formed, kube: Kube, grace_s: int | No
     assert formed.stack.outputs()[INSTANCE]["primaries"]["s0"] == probe.primary_of(after, 0).pod
 
 
-def test_all_pods_lost_without_persistence_come_back_as_declared(formed: Formed, kube: Kube) -> None:
-    nodes = formed.sound()
+def test_cluster_without_volumes_reforms_after_losing_all_pods(formed: FormedCluster, kube: Kube) -> None:
+    nodes = formed.ensure_ready()
     for pod in nodes:
         kube.delete("pods", formed.namespace, pod, grace_s=0)
     formed.stack.up()
@@ -53,11 +53,15 @@ def test_all_pods_lost_without_persistence_come_back_as_declared(formed: Formed,
     assert formed.client.lost(INSTANCE, written) == []
 
 
-def test_deleted_statefulset_is_made_again_around_its_pods(formed: Formed, kube: Kube) -> None:
-    nodes = formed.emptied()
+def test_recreated_statefulset_adopts_orphaned_pods(formed: FormedCluster, kube: Kube) -> None:
+    nodes = formed.reset()
     with formed.client.writing(INSTANCE) as record:
         kube.delete("statefulsets", formed.namespace, f"{INSTANCE}-s2", orphan=True)
-        eventually("it goes", lambda: not kube.get("statefulsets", formed.namespace, f"{INSTANCE}-s2"), timeout_s=30)
+        eventually(
+            "the StatefulSet is deleted",
+            lambda: not kube.get("statefulsets", formed.namespace, f"{INSTANCE}-s2"),
+            timeout_s=30,
+        )
         status = formed.stack.valkeyctl("status", "--namespace", formed.namespace)
         assert "do not delete the orphaned Pods" in status
         formed.stack.configure({INSTANCE: {**formed.config, "shards": 2, "allowFewShards": True}})
@@ -70,19 +74,21 @@ def test_deleted_statefulset_is_made_again_around_its_pods(formed: Formed, kube:
     assert record.errors == {}
 
 
-def test_a_shard_that_lost_every_copy_is_told_and_not_hidden(formed: Formed, kube: Kube) -> None:
+def test_shard_without_any_copy_requires_allow_data_loss(formed: FormedCluster, kube: Kube) -> None:
     # Assigning the slots to empty nodes would hide the loss of a third of the data, so it requires consent.
-    nodes = formed.sound()
+    nodes = formed.ensure_ready()
     written = formed.client.write(INSTANCE, 300)
     kept = [number for number in written if slot_of(f"k{number}".encode()) <= 10921]
     kube.delete("statefulsets", formed.namespace, f"{INSTANCE}-s2")
-    eventually("its Pods go", lambda: not kube.get("pods", formed.namespace, f"{INSTANCE}-s2-0"), timeout_s=60)
+    eventually(
+        "the shard's Pod is deleted", lambda: not kube.get("pods", formed.namespace, f"{INSTANCE}-s2-0"), timeout_s=60
+    )
     failed = formed.stack.up(expect=-1)
     assert "10922-16383" in failed.output
     assert "allowDataLoss" in failed.output
     assert "Traceback" not in failed.output
     assert "stop to prevent data loss: shard 2" in formed.stack.run("preview").output
-    after = probe.ask(kube, formed.namespace, INSTANCE)
+    after = probe.observe(kube, formed.namespace, INSTANCE)
     for shard in (0, 1):
         assert probe.primary_of(after, shard).node_id == probe.primary_of(nodes, shard).node_id
         assert probe.primary_of(after, shard).slots == probe.primary_of(nodes, shard).slots
@@ -90,11 +96,11 @@ def test_a_shard_that_lost_every_copy_is_told_and_not_hidden(formed: Formed, kub
     assert held >= len(kept)
 
     # With consent, the slots go to the shard's empty Pods, and the other shards keep their data.
-    formed.stack.configure({INSTANCE: unattended(allowDataLoss=True)})
+    formed.stack.configure({INSTANCE: without_healing(allowDataLoss=True)})
     assert "accept DATA LOSS because `allowDataLoss` is set: shard 2" in formed.stack.run("preview").output
     formed.stack.up()
     healed = probe.assert_ready(kube, formed.namespace, INSTANCE)
     assert probe.layout(healed) == probe.layout(nodes)
     assert formed.client.lost(INSTANCE, kept) == []
-    formed.stack.configure({INSTANCE: unattended()})
+    formed.stack.configure({INSTANCE: without_healing()})
     formed.stack.up()

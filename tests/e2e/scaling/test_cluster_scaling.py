@@ -4,23 +4,23 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.e2e.conftest import Formed
+from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
-from tests.e2e.harness.dataset import IN_FLIGHT
 from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.replication import IN_FLIGHT
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
-from tests.e2e.kills.test_killed import killed
-from tests.e2e.scaling.test_scale import gone, scale_out_and_in, stop_a_scale_in
+from tests.e2e.kills.test_first_up import kill_update
+from tests.e2e.scaling.test_scale import interrupt_scale_in, is_deleted, scale_out_and_in
 
 pytestmark = pytest.mark.timeout(900)
-SCALED_S = 300
+SCALE_TIMEOUT_S = 300
 
 
-def test_scales_out_and_in_by_keys(sandbox: Sandbox, kube: Kube) -> None:
+def test_scale_out_and_in_with_key_migration(sandbox: Sandbox, kube: Kube) -> None:
     scale_out_and_in(sandbox, kube, version="8.1")
 
 
-def test_four_times_as_many_shards_and_back(sandbox: Sandbox, kube: Kube) -> None:
+def test_scale_from_3_to_12_shards_and_back(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=small(replicas=0))
     stack.up()
     client = sandbox.client(stack)
@@ -28,7 +28,7 @@ def test_four_times_as_many_shards_and_back(sandbox: Sandbox, kube: Kube) -> Non
     for shards, spread in ((12, [1365] * 8 + [1366] * 4), (3, [5461, 5461, 5462])):
         stack.configure({INSTANCE: small(shards=shards, replicas=0)})
         with client.writing(INSTANCE) as record:
-            stack.up(timeout_s=SCALED_S)
+            stack.up(timeout_s=SCALE_TIMEOUT_S)
         assert probe.spread(probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=shards, replicas=0)) == spread
         written = [*written, *record.acknowledged]
         assert record.errors == {}
@@ -36,11 +36,11 @@ def test_four_times_as_many_shards_and_back(sandbox: Sandbox, kube: Kube) -> Non
     stack.run("preview", "--expect-no-changes")
 
 
-def test_a_scale_in_that_was_killed_is_finished(sandbox: Sandbox, kube: Kube) -> None:
-    stop_a_scale_in(sandbox, kube, word=1, back_to=3)
+def test_killed_scale_in_is_resumed(sandbox: Sandbox, kube: Kube) -> None:
+    interrupt_scale_in(sandbox, kube, message_number=1, back_to=3)
 
 
-def test_a_scale_in_outlives_a_primary_that_is_lost_as_it_gives_its_slots_away(sandbox: Sandbox, kube: Kube) -> None:
+def test_scale_in_survives_loss_of_source_primary(sandbox: Sandbox, kube: Kube) -> None:
     """Use Valkey 8.1, whose key-by-key migration leaves several seconds in which to delete the source primary."""
     older = {"version": "8.1"}
     stack = sandbox.stack(config=small(shards=4, **older))
@@ -48,48 +48,48 @@ def test_a_scale_in_outlives_a_primary_that_is_lost_as_it_gives_its_slots_away(s
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 3000)
     client.fill(INSTANCE, 60_000, 300)
-    victim = probe.primary_of(probe.ask(kube, sandbox.namespace, INSTANCE), 3).pod
+    victim = probe.primary_of(probe.observe(kube, sandbox.namespace, INSTANCE), 3).pod
     stack.configure({INSTANCE: small(**older)})
     with client.writing(INSTANCE) as record:
         scaling = stack.start("up", "--yes", "--skip-preview")
         scaling.until(lambda mark: mark.startswith("say SlotAssignment") and "slots migrated" in mark)
         kube.delete("pods", sandbox.namespace, victim, grace_s=0)
-        stack.finish(scaling, expect=None, timeout_s=SCALED_S)
-        stack.up(timeout_s=SCALED_S)
+        stack.finish(scaling, expect=None, timeout_s=SCALE_TIMEOUT_S)
+        stack.up(timeout_s=SCALE_TIMEOUT_S)
     assert probe.spread(probe.assert_ready(kube, sandbox.namespace, INSTANCE)) == [5461, 5461, 5462]
-    assert gone(kube, sandbox.namespace, 3)
+    assert is_deleted(kube, sandbox.namespace, 3)
     assert client.lost(INSTANCE, written) == []
     # Writes that the primary had acknowledged but not yet replicated are lost.
     assert len(client.lost(INSTANCE, record.acknowledged)) <= IN_FLIGHT
     stack.run("preview", "--expect-no-changes")
 
 
-def test_a_scale_in_that_is_killed_while_it_deletes_is_finished(sandbox: Sandbox, kube: Kube) -> None:
+def test_scale_in_killed_during_deletion_is_resumed(sandbox: Sandbox, kube: Kube) -> None:
     """Kill first the provider and then pulumi while they delete the resources of the drained shards."""
     stack = sandbox.stack(config=small(shards=5, replicas=0))
     stack.up()
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 1500)
     stack.configure({INSTANCE: small(replicas=0)})
-    assert killed(stack, "provider", r"start delete ShardGuard", 1)
-    assert killed(stack, "pulumi", r"end delete StatefulSet", 1)
+    assert kill_update(stack, "provider", r"start delete ShardGuard", 1)
+    assert kill_update(stack, "pulumi", r"end delete StatefulSet", 1)
     stack.up()
     assert probe.spread(probe.assert_ready(kube, sandbox.namespace, INSTANCE, replicas=0)) == [5461, 5461, 5462]
-    assert gone(kube, sandbox.namespace, 3)
-    assert gone(kube, sandbox.namespace, 4)
+    assert is_deleted(kube, sandbox.namespace, 3)
+    assert is_deleted(kube, sandbox.namespace, 4)
     assert client.lost(INSTANCE, written) == []
     stack.run("preview", "--expect-no-changes")
 
 
-def test_meets_another_declared_layout(shared: Callable[..., Formed], kube: Kube) -> None:
-    formed = shared()
+def test_changed_slot_layout_is_applied(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> None:
+    formed = shared_cluster()
     stack, client = formed.stack, formed.client
     written = client.write(INSTANCE, 1500)
     slots = {0: "0-99", 1: "100-10921", 2: "10922-16383"}
     by_keys = {"maxParallel": 1, "method": "keys", "pipeline": 100}
     stack.configure({INSTANCE: small(slots=slots, migration=by_keys)})
     assert "migrate 5,361 slots" in stack.run("preview", "--diff").output
-    assert "key by key" in stack.up(timeout_s=SCALED_S).output
+    assert "key by key" in stack.up(timeout_s=SCALE_TIMEOUT_S).output
     found = probe.layout(probe.assert_ready(kube, formed.namespace, INSTANCE))
     assert {shard: (min(owned), max(owned)) for shard, owned in found.items()} == {
         0: (0, 99),

@@ -7,7 +7,7 @@ import pytest
 from valkey.crc import key_slot
 
 from tests.dataplane.background import Background
-from tests.e2e.conftest import Formed
+from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Stack
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.timeout(900)
 # A loose bound for the write gap during slot migration. `bench/` measures about 0.1 s on an idle machine.
 WRITE_GAP_TIMEOUT_MS = 10_000
 # The scale-out tests share one cluster.
-OUT = pytest.mark.xdist_group("scale_out")
+SCALE_OUT = pytest.mark.xdist_group("scale_out")
 
 
 def shards(stack: Stack, number: int, **more: object) -> None:
@@ -29,13 +29,13 @@ def moved(before: dict[int, frozenset[int]], after: dict[int, frozenset[int]]) -
     return sum(len(slots - after.get(shard, frozenset())) for shard, slots in before.items())
 
 
-def gone(kube: Kube, namespace: str, shard: int) -> bool:
+def is_deleted(kube: Kube, namespace: str, shard: int) -> bool:
     """Return whether the shard's StatefulSet is deleted or terminating. Its Pods may outlast `pulumi up`."""
     workload = kube.get("statefulsets", namespace, f"{INSTANCE}-s{shard}")
     return workload is None or bool(workload["metadata"].get("deletionTimestamp"))
 
 
-def test_scales_out_and_in_under_a_writer(sandbox: Sandbox, kube: Kube) -> None:
+def test_scale_out_and_in_under_write_load(sandbox: Sandbox, kube: Kube) -> None:
     scale_out_and_in(sandbox, kube, version="9.1")
 
 
@@ -59,7 +59,7 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
         assert any(re.match(r"say SlotAssignment .* 4096 of 4096 slots migrated", mark.text) for mark in marks), marks
         assert any("migrated 4,096 slots to shard 3" in mark.text for mark in marks), marks
         more = probe.layout(probe.assert_ready(kube, namespace, INSTANCE, shards=4))
-        assert moved(before, more) == 4096, "the fewest"
+        assert moved(before, more) == 4096, "only the minimum number of slots migrates"
         stack.run("preview", "--expect-no-changes")
 
         shards(stack, 3, version=version)
@@ -71,7 +71,7 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
     after = probe.layout(probe.assert_ready(kube, namespace, INSTANCE))
     assert moved(more, after) == 4096
     assert sorted(map(len, after.values())) == [5461, 5461, 5462]
-    assert gone(kube, namespace, 3)
+    assert is_deleted(kube, namespace, 3)
     # valkey-py raises AttributeError on an ASK to an unknown node. Atomic migration (9.0 and later) sends no ASK.
     assert set(record.errors or {}) <= ({"AttributeError"} if version == "8.1" else set())
     assert client.lost(INSTANCE, written) == []
@@ -80,25 +80,25 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
     stack.run("preview", "--expect-no-changes")
 
 
-@OUT
-# `word` is the number of the SlotAssignment message at which to kill. The later ones occur during migration.
-@pytest.mark.parametrize(("word", "refresh", "busy_ms"), [(2, "true", 0), (6, "false", 6000)])
-def test_a_scale_out_that_was_killed_and_reverted_loses_nothing(
-    shared: Callable[..., Formed], kube: Kube, word: int, refresh: str, busy_ms: int
+@SCALE_OUT
+# `message_number` is the number of the SlotAssignment message at which to kill. The later ones occur during migration.
+@pytest.mark.parametrize(("message_number", "refresh", "busy_ms"), [(2, "true", 0), (6, "false", 6000)])
+def test_killed_scale_out_is_reverted_without_data_loss(
+    shared_cluster: Callable[..., FormedCluster], kube: Kube, message_number: int, refresh: str, busy_ms: int
 ) -> None:
     """Check a revert that restores the old inputs while the new shards already exist and may own slots.
 
     The diff must query Valkey, and the ShardGuards must block deletion until the shards are drained. Once their Pods
     have stopped, only the remaining nodes can confirm that. One of those is paused for `busy_ms` at that moment.
     """
-    formed = shared()
+    formed = shared_cluster()
     stack, client = formed.stack, formed.client
     written = client.write(INSTANCE, 1500)
     nodes = probe.assert_ready(kube, formed.namespace, INSTANCE)
     before, busy = probe.layout(nodes), probe.primary_of(nodes, 1).pod
     shards(stack, 5)
     with client.writing(INSTANCE) as record:
-        _killed_at(stack, word)
+        _kill_at(stack, message_number)
         shards(stack, 3)
         running = stack.start("up", "--yes", "--skip-preview", f"--refresh={refresh}")
         if busy_ms:
@@ -106,42 +106,40 @@ def test_a_scale_out_that_was_killed_and_reverted_loses_nothing(
             probe.command(kube, formed.namespace, busy, f"CLIENT PAUSE {busy_ms} ALL")
         stack.finish(running)
     if busy_ms:  # the update may have finished before the pause ended
-        eventually(f"{busy} answers", lambda: _responds(kube, formed.namespace, busy) or None, timeout_s=30)
+        eventually(f"{busy} responds", lambda: _responds(kube, formed.namespace, busy) or None, timeout_s=30)
     assert probe.layout(probe.assert_ready(kube, formed.namespace, INSTANCE)) == before
-    assert gone(kube, formed.namespace, 3)
-    assert gone(kube, formed.namespace, 4)
+    assert is_deleted(kube, formed.namespace, 3)
+    assert is_deleted(kube, formed.namespace, 4)
     assert client.lost(INSTANCE, written) == []
     assert client.lost(INSTANCE, record.acknowledged) == []
 
 
-def test_a_scale_in_that_was_killed_and_reverted_fills_its_shards_again(sandbox: Sandbox, kube: Kube) -> None:
-    stop_a_scale_in(sandbox, kube, word=4, back_to=4)
+def test_killed_scale_in_is_reverted_and_rebalanced(sandbox: Sandbox, kube: Kube) -> None:
+    interrupt_scale_in(sandbox, kube, message_number=4, back_to=4)
 
 
-def stop_a_scale_in(sandbox: Sandbox, kube: Kube, word: int, back_to: int) -> None:
-    """Kill a scale-in from four shards to three at SlotAssignment message number `word`, then scale to `back_to`."""
+def interrupt_scale_in(sandbox: Sandbox, kube: Kube, message_number: int, back_to: int) -> None:
+    """Kill a scale-in from four shards to three at the given SlotAssignment message, then scale to `back_to`."""
     stack = sandbox.stack(config=small(shards=4))
     stack.up()
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 1500)
     shards(stack, 3)
-    _killed_at(stack, word)
+    _kill_at(stack, message_number)
     shards(stack, back_to)
     stack.up()
     nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=back_to)
     assert max(map(len, probe.layout(nodes).values())) - min(map(len, probe.layout(nodes).values())) <= 1
-    assert gone(kube, sandbox.namespace, 3) is (back_to == 3)
+    assert is_deleted(kube, sandbox.namespace, 3) is (back_to == 3)
     assert client.lost(INSTANCE, written) == []
 
 
-@OUT
-def test_a_primary_that_is_killed_while_it_gives_slots_away_delays_and_loses_nothing(
-    shared: Callable[..., Formed], kube: Kube
-) -> None:
-    formed = shared()
+@SCALE_OUT
+def test_scale_out_survives_loss_of_source_primary(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> None:
+    formed = shared_cluster()
     stack, client = formed.stack, formed.client
     written = client.write(INSTANCE, 3000)
-    victim = probe.primary_of(probe.ask(kube, formed.namespace, INSTANCE), 1).pod
+    victim = probe.primary_of(probe.observe(kube, formed.namespace, INSTANCE), 1).pod
     shards(stack, 4)
     running = stack.start("up", "--yes", "--skip-preview")
     running.until(_nth_message(4))
@@ -155,28 +153,28 @@ def test_a_primary_that_is_killed_while_it_gives_slots_away_delays_and_loses_not
     assert client.lost(INSTANCE, written) == []
 
 
-@OUT
-def test_a_shard_whose_slots_could_not_be_taken_back_is_kept(shared: Callable[..., Formed], kube: Kube) -> None:
+@SCALE_OUT
+def test_shard_guard_keeps_shard_that_was_not_drained(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> None:
     """Check the ShardGuard with `--continue-on-error`, where Pulumi deletes shards even after a failed drain."""
-    formed = shared()
+    formed = shared_cluster()
     stack, client = formed.stack, formed.client
     written = client.write(INSTANCE, 1500)
     shards(stack, 4)
     # Once started, an atomic slot migration continues on the servers even if pulumi is killed.
-    _killed_when(stack, lambda mark: re.search(r"^say SlotAssignment.* migrate .*slots?.* to s3-", mark) is not None)
+    _kill_when(stack, lambda mark: re.search(r"^say SlotAssignment.* migrate .*slots?.* to s3-", mark) is not None)
     shards(stack, 3)
-    with Holding(kube, formed.namespace):
+    with LockHolder(kube, formed.namespace):
         refused = stack.up("--continue-on-error", expect=-1).output
-    assert f"is locked by {Holding.NAME}" in refused
+    assert f"is locked by {LockHolder.NAME}" in refused
     assert "shard s3 still holds data: " in refused
-    assert not gone(kube, formed.namespace, 3)
+    assert not is_deleted(kube, formed.namespace, 3)
     stack.up()
     probe.assert_ready(kube, formed.namespace, INSTANCE)
-    assert gone(kube, formed.namespace, 3)
+    assert is_deleted(kube, formed.namespace, 3)
     assert client.lost(INSTANCE, written) == []
 
 
-class Holding(Background):
+class LockHolder(Background):
     """A competing lock holder that keeps renewing the instance's Lease."""
 
     NAME = "somebody@elsewhere"
@@ -198,26 +196,26 @@ class Holding(Background):
 
 
 def _responds(kube: Kube, namespace: str, pod: str) -> bool:
-    return any(node.pod == pod for node in probe.ask_those_that_answer(kube, namespace, INSTANCE).values())
+    return any(node.pod == pod for node in probe.observe_reachable(kube, namespace, INSTANCE).values())
 
 
-def _killed_at(stack: Stack, word: int) -> None:
-    _killed_when(stack, _nth_message(word))
+def _kill_at(stack: Stack, message_number: int) -> None:
+    _kill_when(stack, _nth_message(message_number))
 
 
-def _killed_when(stack: Stack, wanted: Callable[[str], bool]) -> None:
+def _kill_when(stack: Stack, wanted: Callable[[str], bool]) -> None:
     running = stack.start("up", "--yes", "--skip-preview")
     running.until(wanted)
     running.kill()
     stack.cancel()
 
 
-def _nth_message(word: int) -> Callable[[str], bool]:
+def _nth_message(message_number: int) -> Callable[[str], bool]:
     seen = 0
 
     def wanted(mark: str) -> bool:
         nonlocal seen
         seen += mark.startswith("say SlotAssignment")
-        return seen >= word
+        return seen >= message_number
 
     return wanted

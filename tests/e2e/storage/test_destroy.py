@@ -11,21 +11,21 @@ from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
 DESTROY_TIMEOUT_S = 60.0
 
 
-def _half_made(stack: Stack, kube: Kube) -> None:
+def _partly_created(stack: Stack, kube: Kube) -> None:
     running = stack.start("up", "--yes", "--skip-preview")
     running.until(lambda mark: mark.startswith("end create StatefulSet"))
     running.kill()
     stack.cancel()
 
 
-def _killed_in_topology(stack: Stack, kube: Kube) -> None:
+def _killed_during_formation(stack: Stack, kube: Kube) -> None:
     running = stack.start("up", "--yes", "--skip-preview")
     running.until(lambda mark: mark.startswith("say SlotAssignment"))
     running.kill()
     stack.cancel()
 
 
-def _taken_apart(stack: Stack, kube: Kube) -> None:
+def _objects_deleted(stack: Stack, kube: Kube) -> None:
     """Deploy, then manually delete the StatefulSet, the Secret and all Pods."""
     stack.up()
     kube.delete("statefulsets", stack.namespace, f"{INSTANCE}-s0", orphan=True)
@@ -38,7 +38,11 @@ def _orphaned(stack: Stack, kube: Kube) -> None:
     """Deploy, then delete the StatefulSet and leave its Pods running."""
     stack.up()
     kube.delete("statefulsets", stack.namespace, f"{INSTANCE}-s0", orphan=True)
-    eventually("it goes", lambda: not kube.get("statefulsets", stack.namespace, f"{INSTANCE}-s0"), timeout_s=30)
+    eventually(
+        "the StatefulSet is deleted",
+        lambda: not kube.get("statefulsets", stack.namespace, f"{INSTANCE}-s0"),
+        timeout_s=30,
+    )
 
 
 def _unschedulable(stack: Stack, kube: Kube) -> None:
@@ -49,13 +53,13 @@ def _unschedulable(stack: Stack, kube: Kube) -> None:
 def _namespace_gone(stack: Stack, kube: Kube) -> None:
     stack.up()
     kube.delete_namespace(stack.namespace)
-    eventually("the namespace goes", lambda: kube.namespace(stack.namespace) is None, timeout_s=60)
+    eventually("the namespace is deleted", lambda: kube.namespace(stack.namespace) is None, timeout_s=60)
 
 
 STATES: dict[str, Callable[[Stack, Kube], None]] = {
-    "half made": _half_made,
-    "killed in its topology": _killed_in_topology,
-    "taken apart": _taken_apart,
+    "partly created": _partly_created,
+    "killed during cluster formation": _killed_during_formation,
+    "objects deleted manually": _objects_deleted,
     "unschedulable": _unschedulable,
     "namespace deleted": _namespace_gone,
     "orphaned": _orphaned,
@@ -69,29 +73,33 @@ def test_destroy_leaves_nothing(sandbox: Sandbox, kube: Kube, state: str) -> Non
     gone = stack.destroy(timeout_s=DESTROY_TIMEOUT_S)
     assert "Traceback" not in gone.output
     assert stack.resources() == []
-    eventually("the namespace goes", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
+    eventually("the namespace is deleted", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
 
 
-def test_destroy_of_three_shards(sandbox: Sandbox, kube: Kube) -> None:
+def test_destroy_deletes_shards_that_own_slots(sandbox: Sandbox, kube: Kube) -> None:
     # The ShardGuards allow deleting shards that own slots when the whole instance is being deleted.
     stack = sandbox.stack(config=small())
     stack.up()
     stack.destroy(timeout_s=DESTROY_TIMEOUT_S)
     assert stack.resources() == []
-    eventually("the namespace goes", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
+    eventually("the namespace is deleted", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
 
 
-def test_a_namespace_of_others_stays(sandbox: Sandbox, kube: Kube) -> None:
+def test_preexisting_namespace_is_kept(sandbox: Sandbox, kube: Kube) -> None:
     kube.create_namespace(sandbox.namespace)
     kube.create("configmaps", sandbox.namespace, {"metadata": {"name": "theirs"}})
     stack = sandbox.stack(config=tiny())
     stack.up()
     stack.destroy()
     assert kube.namespace(sandbox.namespace) is not None
-    eventually("all but theirs goes", lambda: _left(kube, sandbox.namespace) == {"configmaps/theirs"}, timeout_s=60)
+    eventually(
+        "only the foreign ConfigMap remains",
+        lambda: _remaining_objects(kube, sandbox.namespace) == {"configmaps/theirs"},
+        timeout_s=60,
+    )
 
 
-def test_ours_with_something_of_others_in_it_stays(sandbox: Sandbox, kube: Kube) -> None:
+def test_namespace_with_foreign_object_is_kept(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=tiny())
     stack.up()
     kube.create("configmaps", sandbox.namespace, {"metadata": {"name": "theirs"}})
@@ -99,11 +107,15 @@ def test_ours_with_something_of_others_in_it_stays(sandbox: Sandbox, kube: Kube)
     namespace = kube.namespace(sandbox.namespace)
     assert namespace is not None
     assert namespace["status"]["phase"] == "Active"
-    eventually("all but theirs goes", lambda: _left(kube, sandbox.namespace) == {"configmaps/theirs"}, timeout_s=60)
+    eventually(
+        "only the foreign ConfigMap remains",
+        lambda: _remaining_objects(kube, sandbox.namespace) == {"configmaps/theirs"},
+        timeout_s=60,
+    )
 
 
 @pytest.mark.parametrize("policy", ["Retain", "Delete"])
-def test_retention(sandbox: Sandbox, kube: Kube, policy: str) -> None:
+def test_destroy_follows_reclaim_policy(sandbox: Sandbox, kube: Kube, policy: str) -> None:
     stack = sandbox.stack(config=tiny(persistence={"size": "64Mi", "reclaimPolicy": policy}))
     stack.up()
     claims = {claim["metadata"]["name"] for claim in kube.items("persistentvolumeclaims", sandbox.namespace)}
@@ -111,9 +123,9 @@ def test_retention(sandbox: Sandbox, kube: Kube, policy: str) -> None:
     stack.destroy()
     assert stack.resources() == []
     if policy == "Delete":
-        eventually("the namespace goes", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
+        eventually("the namespace is deleted", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
         return
-    eventually("the Pods go", lambda: not kube.items("pods", sandbox.namespace), timeout_s=60)
+    eventually("the Pods are deleted", lambda: not kube.items("pods", sandbox.namespace), timeout_s=60)
     namespace = kube.namespace(sandbox.namespace)
     assert namespace is not None
     assert namespace["status"]["phase"] == "Active"
@@ -122,26 +134,30 @@ def test_retention(sandbox: Sandbox, kube: Kube, policy: str) -> None:
     assert all("deletionTimestamp" not in claim["metadata"] for claim in kept)
     # The password Secret is retained together with the volumes.
     may_stay = {f"persistentvolumeclaims/{name}" for name in claims} | {f"secrets/{INSTANCE}-auth"}
-    eventually("all but these goes", lambda: _left(kube, sandbox.namespace) <= may_stay, timeout_s=60)
+    eventually(
+        "only the PVCs and the Secret remain",
+        lambda: _remaining_objects(kube, sandbox.namespace) <= may_stay,
+        timeout_s=60,
+    )
 
 
-def _left(kube: Kube, namespace: str) -> set[str]:
+def _remaining_objects(kube: Kube, namespace: str) -> set[str]:
     """Return the objects in a namespace, except Events and those that Kubernetes generates."""
     usual = {"configmaps/kube-root-ca.crt", "serviceaccounts/default"}
     kinds = [kind for kind in GROUPS if kind not in ("events", "endpoints", "endpointslices", "controllerrevisions")]
     return {f"{kind}/{item['metadata']['name']}" for kind in kinds for item in kube.items(kind, namespace)} - usual
 
 
-def test_what_is_replaced_by_itself_leaves_the_instance_as_it_is(sandbox: Sandbox, kube: Kube) -> None:
+def test_replacing_resources_keeps_the_instance(sandbox: Sandbox, kube: Kube) -> None:
     """Check that `pulumi up --replace` is harmless, and that `destroy --run-program` still deletes everything."""
     stack = sandbox.stack(config=tiny(replicas=0))
     stack.up()
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 100)
     objects = {kind: kube.items(kind, sandbox.namespace) for kind in ("statefulsets", "secrets", "pods")}
-    ours = [item["urn"] for item in stack.resources() if "dynamic/valkey:" in item["type"]]
-    replaced = stack.up(*(f"--replace={urn}" for urn in ours))
-    assert list(replaced.changes().values()) == ["delete-replaced"] * len(ours)
+    dynamic_urns = [item["urn"] for item in stack.resources() if "dynamic/valkey:" in item["type"]]
+    replaced = stack.up(*(f"--replace={urn}" for urn in dynamic_urns))
+    assert list(replaced.changes().values()) == ["delete-replaced"] * len(dynamic_urns)
     stack.up("--expect-no-changes")
     for kind, known in objects.items():
         now = {item["metadata"]["uid"] for item in kube.items(kind, sandbox.namespace)}
@@ -153,4 +169,4 @@ def test_what_is_replaced_by_itself_leaves_the_instance_as_it_is(sandbox: Sandbo
     assert client.lost(INSTANCE, written) == []
     client.remove()
     stack.destroy("--run-program")
-    eventually("the namespace goes", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
+    eventually("the namespace is deleted", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)

@@ -11,21 +11,21 @@ from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 
 # Allows for the 120 s termination grace period, although servers normally stop within seconds.
-PAUSE_S = 300
+PAUSE_TIMEOUT_S = 300
 VOLUMES = {"persistence": {"size": "64Mi"}}
 KEPT = ("persistentvolumeclaims", "services", "secrets", "poddisruptionbudgets", "statefulsets", "configmaps")
 
 pytestmark = pytest.mark.timeout(900)
 
 
-def ours(kube: Kube, kind: str, namespace: str) -> dict[str, str]:
+def uids_of(kube: Kube, kind: str, namespace: str) -> dict[str, str]:
     """Return the UIDs of the instance's objects of one kind, by name."""
     found = kube.items(kind, namespace, f"app.kubernetes.io/instance={INSTANCE}")
     return {item["metadata"]["name"]: item["metadata"]["uid"] for item in found}
 
 
-def everything(kube: Kube, namespace: str) -> dict[str, dict[str, str]]:
-    return {kind: ours(kube, kind, namespace) for kind in KEPT}
+def object_uids(kube: Kube, namespace: str) -> dict[str, dict[str, str]]:
+    return {kind: uids_of(kube, kind, namespace) for kind in KEPT}
 
 
 def roles(nodes: Mapping[str, probe.Node]) -> dict[str, bool]:
@@ -44,7 +44,7 @@ def phase(kube: Kube, namespace: str) -> str:
 def assert_paused(stack: Stack, kube: Kube) -> None:
     """Assert that no Pod exists, and that the outputs, the status ConfigMap and `valkeyctl status` report Paused."""
     namespace = stack.namespace
-    assert ours(kube, "pods", namespace) == {}
+    assert uids_of(kube, "pods", namespace) == {}
     outputs = stack.outputs()[INSTANCE]
     assert outputs["phase"] == "Paused"
     assert [(item["type"], item["status"]) for item in outputs["conditions"]] == [("Paused", "True")]
@@ -54,24 +54,24 @@ def assert_paused(stack: Stack, kube: Kube) -> None:
     assert (preview["phase"], preview["members"], preview["todo"], preview["problem"]) == ("Paused", [], [], "")
 
 
-def test_it_stops_keeps_and_comes_back(sandbox: Sandbox, kube: Kube) -> None:
+def test_pause_and_resume_keep_objects_roles_and_data(sandbox: Sandbox, kube: Kube) -> None:
     config = tiny(shards=2, **VOLUMES)
     stack = sandbox.stack(config=config)
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
     nodes = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
-    written, before, layout = client.write(INSTANCE, 1500), everything(kube, namespace), stack.outputs()[INSTANCE]
+    written, before, layout = client.write(INSTANCE, 1500), object_uids(kube, namespace), stack.outputs()[INSTANCE]
 
     stack.configure({INSTANCE: {**config, "paused": True}})
     preview = stack.run("preview")
     assert "stop all 4 Pods; the data stays on their 4 volumes" in preview.output
     assert set(preview.changes().values()) == {"update"}
-    with client.writing(INSTANCE, most_gap_ms=None) as record:
-        result = stack.up(timeout_s=PAUSE_S)
+    with client.writing(INSTANCE, max_gap_ms=None) as record:
+        result = stack.up(timeout_s=PAUSE_TIMEOUT_S)
     assert "caught up: all 4 Pods can stop" in result.output
-    assert record.acknowledged, "it was written to until the end"
+    assert record.acknowledged, "the writer ran until the pause"
     assert_paused(stack, kube)
-    assert everything(kube, namespace) == before, "nothing is replaced, and nothing gone"
+    assert object_uids(kube, namespace) == before, "no object is replaced or deleted"
     assert stack.outputs()[INSTANCE]["layout"] == layout["layout"]
     events = kube.items("events", namespace)
     assert any((item["reason"], item["involvedObject"]["kind"]) == ("Paused", "StatefulSet") for item in events)
@@ -86,13 +86,13 @@ def test_it_stops_keeps_and_comes_back(sandbox: Sandbox, kube: Kube) -> None:
 
     stack.configure({INSTANCE: {**config, "config": {"maxmemory-policy": "allkeys-lru"}}})
     assert "start all 4 Pods with the data on their 4 volumes" in stack.run("preview").output
-    stack.up(timeout_s=PAUSE_S)
+    stack.up(timeout_s=PAUSE_TIMEOUT_S)
     after = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
     assert ids(after) == ids(nodes)
-    assert roles(after) == roles(nodes), "nobody took over from anybody while all stopped"
+    assert roles(after) == roles(nodes), "the pause caused no failover"
     assert probe.layout(after) == probe.layout(nodes)
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
-    assert everything(kube, namespace) == before
+    assert object_uids(kube, namespace) == before
     reply = probe.command(kube, namespace, f"{INSTANCE}-s0-0", "CONFIG GET maxmemory-policy")
     assert "allkeys-lru" in reply
     assert "no" in probe.command(kube, namespace, f"{INSTANCE}-s0-0", "CONFIG GET cluster-replica-no-failover").split()

@@ -1,13 +1,13 @@
 """Persistent volumes: nodes keep their IDs and data across restarts, and empty or stale volumes are detected."""
 
 from tests.e2e.harness import probe
-from tests.e2e.harness.both import make_both
+from tests.e2e.harness.group_pair import deploy_group_pair
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny, unattended
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny, without_healing
 
 
 def test_all_pods_deleted_at_once_keep_ids_and_data(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=unattended(shards=2, allowFewShards=True, persistence={"size": "64Mi"}))
+    stack = sandbox.stack(config=without_healing(shards=2, allowFewShards=True, persistence={"size": "64Mi"}))
     stack.up()
     claims = kube.items("persistentvolumeclaims", sandbox.namespace)
     assert {claim["metadata"]["name"]: claim["status"]["phase"] for claim in claims} == {
@@ -25,63 +25,63 @@ def test_all_pods_deleted_at_once_keep_ids_and_data(sandbox: Sandbox, kube: Kube
     assert client.lost(INSTANCE, written) == []
 
 
-def test_datasets_are_destroyed_and_find_their_retained_data(sandbox: Sandbox, kube: Kube) -> None:
+def test_recreated_groups_restore_last_primary_and_data(sandbox: Sandbox, kube: Kube) -> None:
     """Check that the last primary is restored. The volumes alone do not show which has the newest data."""
-    both = make_both(sandbox, persistence={"size": "64Mi", "reclaimPolicy": "Retain"})
-    both.configured(persistence={"size": "64Mi", "reclaimPolicy": "Retain"}, primary=1)
-    both.write(1500)
-    for dataset in both.each:
-        dataset.client.remove()
-    both.stack.destroy()
-    both.stack.up()
-    assert {observed.primary.pod[-1] for observed in both.ready().values()} == {"1"}
-    both.with_new_clients().assert_nothing_lost()
+    groups = deploy_group_pair(sandbox, persistence={"size": "64Mi", "reclaimPolicy": "Retain"})
+    groups.deploy(persistence={"size": "64Mi", "reclaimPolicy": "Retain"}, primary=1)
+    groups.write(1500)
+    for group in groups.instances:
+        group.client.remove()
+    groups.stack.destroy()
+    groups.stack.up()
+    assert {observed.primary.pod[-1] for observed in groups.ready().values()} == {"1"}
+    groups.with_new_clients().assert_nothing_lost()
 
 
-def test_a_claim_deleted_by_hand_is_made_again_and_filled_by_the_copy(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=unattended(shards=1, allowFewShards=True, persistence={"size": "64Mi"}))
+def test_deleted_pvc_is_recreated_and_resynced(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=without_healing(shards=1, allowFewShards=True, persistence={"size": "64Mi"}))
     stack.up()
     nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 1500)
     lost = probe.primary_of(nodes, 0)
     claim = f"data-{lost.pod}"
-    disk = _uid(kube, sandbox.namespace, claim)
+    claim_uid = _uid(kube, sandbox.namespace, claim)
     with client.writing(INSTANCE, wait=1) as record:
         kube.delete("persistentvolumeclaims", sandbox.namespace, claim)  # deletion completes once no Pod uses the PVC
         kube.delete("pods", sandbox.namespace, lost.pod)
-        eventually("its disk is gone", lambda: _uid(kube, sandbox.namespace, claim) != disk, timeout_s=60)
+        eventually("the PVC is deleted", lambda: _uid(kube, sandbox.namespace, claim) != claim_uid, timeout_s=60)
         stack.up()
     after = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
-    assert after[lost.pod].node_id != lost.node_id, "an empty disk has no id"
+    assert after[lost.pod].node_id != lost.node_id, "an empty volume yields a new node ID"
     assert probe.primary_of(after, 0).node_id in {node.node_id for node in nodes.values()}
-    assert _uid(kube, sandbox.namespace, claim) not in (disk, None)
+    assert _uid(kube, sandbox.namespace, claim) not in (claim_uid, None)
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
     stack.up("--expect-no-changes")
 
 
-def test_disks_kept_by_a_scale_in_are_not_believed_when_they_come_back(sandbox: Sandbox, kube: Kube) -> None:
+def test_scale_out_discards_stale_data_on_retained_volumes(sandbox: Sandbox, kube: Kube) -> None:
     kept = {"persistence": {"size": "64Mi", "reclaimPolicy": "Retain"}}
     stack = sandbox.stack(config=tiny(shards=2, **kept))
     stack.up()
     client = sandbox.client(stack)
     client.write(INSTANCE, 1500)
     before = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
-    disks = {pod: _uid(kube, sandbox.namespace, f"data-{pod}") for pod in before if "-s1-" in pod}
+    claim_uids = {pod: _uid(kube, sandbox.namespace, f"data-{pod}") for pod in before if "-s1-" in pod}
 
     stack.configure({INSTANCE: tiny(**kept)})
     stack.up()
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
-    assert {pod: _uid(kube, sandbox.namespace, f"data-{pod}") for pod in disks} == disks
+    assert {pod: _uid(kube, sandbox.namespace, f"data-{pod}") for pod in claim_uids} == claim_uids
     # Delete all keys, so that the retained volumes hold stale data.
-    only = probe.primary_of(probe.ask(kube, sandbox.namespace, INSTANCE), 0)
+    only = probe.primary_of(probe.observe(kube, sandbox.namespace, INSTANCE), 0)
     probe.command(kube, sandbox.namespace, only.pod, "FLUSHALL")
     written = client.write(INSTANCE, 500)
 
     stack.configure({INSTANCE: tiny(shards=2, **kept)})
     stack.up()
     after = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
-    assert {pod: _uid(kube, sandbox.namespace, f"data-{pod}") for pod in disks} == disks
+    assert {pod: _uid(kube, sandbox.namespace, f"data-{pod}") for pod in claim_uids} == claim_uids
     assert not {node.node_id for node in before.values() if node.shard == 1} & {node.node_id for node in after.values()}
     assert client.lost(INSTANCE, written) == []
     assert client.count(INSTANCE) == len(written)
@@ -92,8 +92,8 @@ def test_disks_kept_by_a_scale_in_are_not_believed_when_they_come_back(sandbox: 
     stack.configure({INSTANCE: tiny(**deleted)})
     stack.up()
     eventually(
-        "the disks of the shard that left are gone",
-        lambda: not any(_uid(kube, sandbox.namespace, f"data-{pod}") for pod in disks),
+        "the removed shard's PVCs are deleted",
+        lambda: not any(_uid(kube, sandbox.namespace, f"data-{pod}") for pod in claim_uids),
         timeout_s=30,
     )
     assert client.lost(INSTANCE, written) == []

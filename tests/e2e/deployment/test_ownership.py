@@ -6,8 +6,8 @@ import pytest
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.rest import at_rest
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny, unattended
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny, without_healing
+from tests.e2e.harness.steady_state import wait_for_steady_state
 from valkeyctl.kube.labels import bus_port
 
 _TEMPLATE = {
@@ -34,12 +34,12 @@ OBJECTS: dict[str, tuple[str, dict[str, Any]]] = {
 
 
 @pytest.mark.parametrize("kind", OBJECTS)
-def test_object_made_by_hand_is_refused(sandbox: Sandbox, kube: Kube, kind: str) -> None:
+def test_unowned_object_with_same_name_is_refused(sandbox: Sandbox, kube: Kube, kind: str) -> None:
     kube.create_namespace(sandbox.namespace)
     plural, body = OBJECTS[kind]
     kube.create(plural, sandbox.namespace, body)
     # Wait for the StatefulSet controller to create its ControllerRevision.
-    before = at_rest(kube, sandbox.namespace)
+    before = wait_for_steady_state(kube, sandbox.namespace)
     stack = sandbox.stack()
     for refused in (stack.run("preview", expect=-1), stack.up(expect=-1)):
         assert body["metadata"]["name"] in refused.output
@@ -51,9 +51,9 @@ def test_object_made_by_hand_is_refused(sandbox: Sandbox, kube: Kube, kind: str)
 
 def test_instance_of_another_stack_is_refused(sandbox: Sandbox, kube: Kube) -> None:
     # Disable healing, because the agents would write status whenever a server stalls briefly.
-    owner = sandbox.stack("owner", config=unattended(shards=1, allowFewShards=True))
+    owner = sandbox.stack("owner", config=without_healing(shards=1, allowFewShards=True))
     owner.up()
-    before = at_rest(kube, sandbox.namespace)
+    before = wait_for_steady_state(kube, sandbox.namespace)
     other = sandbox.stack("other", config=tiny())
     for refused in (other.run("preview", expect=-1), other.up(expect=-1)):
         assert f"organization/valkey/owner/{INSTANCE}" in refused.output
@@ -65,12 +65,12 @@ def test_instance_of_another_stack_is_refused(sandbox: Sandbox, kube: Kube) -> N
     owner.up("--expect-no-changes")
 
 
-def test_two_instances_of_one_namespace_cannot_merge(sandbox: Sandbox, kube: Kube) -> None:
+def test_instances_in_one_namespace_cannot_merge(sandbox: Sandbox, kube: Kube) -> None:
     # A manual command or a reused IP address can send `CLUSTER MEET` to a node of another instance.
     stack = sandbox.stack()
     stack.configure({"one": tiny(), "two": tiny()})
     stack.up()
-    foreign = probe.ask(kube, sandbox.namespace, "two")["two-s0-0"]
+    foreign = probe.observe(kube, sandbox.namespace, "two")["two-s0-0"]
     # Each instance has its own bus port, so `CLUSTER MEET` must name it.
     meet = f"CLUSTER MEET {foreign.ip} 6379 {bus_port('two', sandbox.namespace)}"
     probe.command(kube, sandbox.namespace, "one-s0-0", meet)
@@ -85,11 +85,11 @@ def test_two_instances_of_one_namespace_cannot_merge(sandbox: Sandbox, kube: Kub
 
     def met() -> bool:
         probe.command(kube, sandbox.namespace, "one-s0-0", meet)
-        return foreign.node_id in probe.ask(kube, sandbox.namespace, "one")["one-s0-0"].view
+        return foreign.node_id in probe.observe(kube, sandbox.namespace, "one")["one-s0-0"].view
 
-    eventually("the two instances meet", met, timeout_s=30, pause_s=1)
+    eventually("CLUSTER MEET joins the two instances", met, timeout_s=30, pause_s=1)
     refused = stack.up(expect=-1)
     assert "does not belong to this instance" in refused.output
     assert "two-s0-0" in refused.output
     assert "Traceback" not in refused.output
-    assert probe.ask(kube, sandbox.namespace, "two")["two-s0-0"].node_id == foreign.node_id
+    assert probe.observe(kube, sandbox.namespace, "two")["two-s0-0"].node_id == foreign.node_id

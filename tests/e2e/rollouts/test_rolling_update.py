@@ -15,12 +15,12 @@ from tests.e2e.harness.program import Result, Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
 
 # The timeout for a rollout of six Pods while other tests share the CPUs.
-ROLL_S = 400
+ROLLOUT_TIMEOUT_S = 400
 # About the duration of a failover. A switchover takes about a hundredth of that.
 WRITE_GAP_TIMEOUT_MS = 5000
 #: For the `up` that repairs a stuck rollout while other tests share the CPUs. `bench/` measures the promised 60 s.
 REPAIR_TIMEOUT_S = 120
-NO_IMAGE = "valkey/valkey:9.1.987"
+MISSING_IMAGE = "valkey/valkey:9.1.987"
 MORE_MEMORY = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "72Mi"}}
 
 pytestmark = pytest.mark.timeout(1200)
@@ -37,7 +37,7 @@ def steps(done: Result) -> list[str]:
     return list(dict.fromkeys(re.findall(pattern, done.output)))
 
 
-def in_order(lines: list[str]) -> Iterator[str]:
+def order_violations(lines: list[str]) -> Iterator[str]:
     """Yield each violation of the rollout order: replica, switchover, old primary, one shard at a time."""
     for shard in range(3):
         shard_lines = [line for line in lines if line.startswith(f"s{shard}-")]
@@ -45,17 +45,17 @@ def in_order(lines: list[str]) -> Iterator[str]:
         if kinds != ["replace", "role", "replace"]:
             yield f"shard {shard}: {shard_lines}"
         elif not shard_lines[0].split(":")[0] == shard_lines[1].split(":")[0] != shard_lines[2].split(":")[0]:
-            yield f"shard {shard}: the replica that is new takes over, and then its former primary goes: {shard_lines}"
+            yield f"shard {shard}: expected a switchover to the new replica, then the old primary: {shard_lines}"
     if [line.partition("-")[0] for line in lines] != sorted(line.partition("-")[0] for line in lines):
-        yield f"one shard after the other: {lines}"
+        yield f"shards are not updated one at a time: {lines}"
 
 
-def roll(stack: Stack, config: dict[str, Any]) -> Result:
+def roll_out(stack: Stack, config: dict[str, Any]) -> Result:
     stack.configure({INSTANCE: config})
-    return stack.up(timeout_s=ROLL_S)
+    return stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
 
 
-def test_changed_resources_replace_every_pod_in_order_and_lose_nothing(sandbox: Sandbox, kube: Kube) -> None:
+def test_resource_change_replaces_pods_in_order_without_data_loss(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack()
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
@@ -67,18 +67,18 @@ def test_changed_resources_replace_every_pod_in_order_and_lose_nothing(sandbox: 
             rf"replace Pods of shard {shard}: s{shard}-\d, then switch over from s{shard}-\d", preview.output
         )
     with client.writing(INSTANCE) as record:
-        result = stack.up(timeout_s=ROLL_S)
+        result = stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
         probe.assert_ready(kube, namespace, INSTANCE)
     assert record.gap_ms < WRITE_GAP_TIMEOUT_MS, record
-    assert list(in_order(steps(result))) == []
+    assert list(order_violations(steps(result))) == []
     after = uids(kube, namespace)
     assert set(after) == set(before)
-    assert not set(after.values()) & set(before.values()), "every Pod is a new one"
+    assert not set(after.values()) & set(before.values()), "every Pod is replaced"
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
     stack.run("preview", "--expect-no-changes")
 
 
-def test_an_upgrade_keeps_the_data_and_a_downgrade_is_refused(sandbox: Sandbox, kube: Kube) -> None:
+def test_upgrade_keeps_data_and_downgrade_is_refused(sandbox: Sandbox, kube: Kube) -> None:
     config = tiny(persistence={"size": "64Mi"})
     older = {**config, "version": "8.1"}
     stack = sandbox.stack(config=older)
@@ -88,7 +88,7 @@ def test_an_upgrade_keeps_the_data_and_a_downgrade_is_refused(sandbox: Sandbox, 
     assert stack.outputs()[INSTANCE]["serverVersion"].startswith("8.1.")
     written = client.write(INSTANCE, 2000)
     with client.writing(INSTANCE) as record:
-        roll(stack, {**config, "version": "9.1"})
+        roll_out(stack, {**config, "version": "9.1"})
     assert _minor_versions(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
     assert stack.outputs()[INSTANCE]["serverVersion"].startswith("9.1.")
@@ -102,7 +102,7 @@ def test_an_upgrade_keeps_the_data_and_a_downgrade_is_refused(sandbox: Sandbox, 
     assert uids(kube, namespace) == before
     sets = kube.items("statefulsets", namespace, f"app.kubernetes.io/instance={INSTANCE}")
     images = {item["spec"]["template"]["spec"]["containers"][0]["image"] for item in sets}
-    assert all("9.1" in image for image in images), "nothing was written"
+    assert all("9.1" in image for image in images), "the StatefulSets keep their image"
 
 
 def _minor_versions(nodes: dict[str, probe.Node]) -> set[str]:
@@ -110,27 +110,29 @@ def _minor_versions(nodes: dict[str, probe.Node]) -> set[str]:
     return {node.server["valkey_version"][:4] for node in nodes.values()}
 
 
-def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_config_mends_it(sandbox: Sandbox, kube: Kube) -> None:
+def test_stuck_rollout_stops_at_first_pod_and_is_fixed(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=tiny(shards=2))
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
     before, written = uids(kube, namespace), client.write(INSTANCE, 500)
-    stack.configure({INSTANCE: tiny(shards=2, image=NO_IMAGE)})
+    stack.configure({INSTANCE: tiny(shards=2, image=MISSING_IMAGE)})
     with client.writing(INSTANCE) as record:
-        failed = stack.up(expect=-1, timeout_s=ROLL_S)
+        failed = stack.up(expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
     assert "image" in failed.output
     assert "will fail to start if they restart before this is fixed" in failed.output
     after = uids(kube, namespace)
     replaced = [pod for pod, uid in after.items() if uid != before[pod]]
-    assert len(replaced) == 1, "it stopped at the first"
+    assert len(replaced) == 1, "the rollout stops at its first Pod"
     assert record.errors == {}
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
 
     # Delete a replica of another shard too. It is recreated with the same broken image.
-    nodes = probe.ask_those_that_answer(kube, namespace, INSTANCE)
+    nodes = probe.observe_reachable(kube, namespace, INSTANCE)
     other = next(node.pod for node in nodes.values() if not node.is_primary and node.pod not in replaced)
     kube.delete("pods", namespace, other, grace_s=0)
-    eventually("it comes back", lambda: uids(kube, namespace).get(other) not in (None, after[other]), timeout_s=60)
+    eventually(
+        "the Pod is recreated", lambda: uids(kube, namespace).get(other) not in (None, after[other]), timeout_s=60
+    )
     stack.configure({INSTANCE: tiny(shards=2, resources=MORE_MEMORY)})
     repaired = stack.up(timeout_s=REPAIR_TIMEOUT_S)
     first = [line for line in repaired.output.splitlines() if "replaced Pod" in line][:2]
@@ -139,7 +141,7 @@ def test_a_stuck_roll_stops_at_the_first_pod_and_a_corrected_config_mends_it(san
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
 
 
-def test_the_only_copies_are_replaced_with_consent_alone(sandbox: Sandbox, kube: Kube) -> None:
+def test_replacing_only_copy_requires_allow_data_loss(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=tiny(replicas=0))
     stack.up()
     before = uids(kube, sandbox.namespace)
@@ -148,13 +150,13 @@ def test_the_only_copies_are_replaced_with_consent_alone(sandbox: Sandbox, kube:
     assert "holds the only copy of its data" in refused.output
     assert "allowDataLoss: true" in refused.output
     assert uids(kube, sandbox.namespace) == before
-    result = roll(stack, tiny(replicas=0, restart="now", allowDataLoss=True))
+    result = roll_out(stack, tiny(replicas=0, restart="now", allowDataLoss=True))
     assert "had the only copy of its data" in result.output
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1, replicas=0)
     assert not set(uids(kube, sandbox.namespace).values()) & set(before.values())
 
 
-def test_fewer_replicas_never_cut_off_a_primary(sandbox: Sandbox, kube: Kube) -> None:
+def test_replica_scale_in_switches_over_first(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=tiny(shards=2, replicas=2, primaries={0: 2, 1: 1}))
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
@@ -165,9 +167,9 @@ def test_fewer_replicas_never_cut_off_a_primary(sandbox: Sandbox, kube: Kube) ->
     preview = stack.run("preview")
     assert "switch over from s0-2 to a replica" in preview.output
     with client.writing(INSTANCE) as record:
-        stack.up(timeout_s=ROLL_S)
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     nodes = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
-    assert probe.primary_of(nodes, 1).pod == f"{INSTANCE}-s1-1", "a role that may stay isn't moved"
+    assert probe.primary_of(nodes, 1).pod == f"{INSTANCE}-s1-1", "a primary on a remaining member stays there"
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
     stack.run("preview", "--expect-no-changes")
 
@@ -177,7 +179,7 @@ def test_fewer_replicas_never_cut_off_a_primary(sandbox: Sandbox, kube: Kube) ->
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
 
 
-def test_an_upgrade_that_was_killed_is_finished_by_the_next_up(sandbox: Sandbox, kube: Kube) -> None:
+def test_killed_upgrade_is_resumed(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=tiny(version="8.1"))
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
@@ -185,16 +187,16 @@ def test_an_upgrade_that_was_killed_is_finished_by_the_next_up(sandbox: Sandbox,
     stack.configure({INSTANCE: tiny(version="9.1")})
     with client.writing(INSTANCE) as record:
         running = stack.start("up", "--yes", "--skip-preview")
-        running.until(lambda mark: "(CLUSTER FAILOVER)" in mark, timeout_s=ROLL_S)
+        running.until(lambda mark: "(CLUSTER FAILOVER)" in mark, timeout_s=ROLLOUT_TIMEOUT_S)
         running.kill()
         stack.cancel()
-        stack.up(timeout_s=ROLL_S)
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     assert _minor_versions(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
     assert not set(uids(kube, namespace).values()) & set(before.values())
     assert client.lost(INSTANCE, record.acknowledged) == []
 
 
-def test_an_upgrade_with_one_more_shard_that_was_killed_can_do_without_the_shard(sandbox: Sandbox, kube: Kube) -> None:
+def test_killed_upgrade_with_new_shard_can_drop_the_shard(sandbox: Sandbox, kube: Kube) -> None:
     """Check that a new shard gets no slots until the upgrade ends, since slots cannot move back to an older version."""
     stack = sandbox.stack(config=tiny(version="8.1"))
     stack.up()
@@ -202,10 +204,10 @@ def test_an_upgrade_with_one_more_shard_that_was_killed_can_do_without_the_shard
     stack.configure({INSTANCE: tiny(version="9.1", shards=2)})
     with client.writing(INSTANCE) as record:
         running = stack.start("up", "--yes", "--skip-preview")
-        running.until(lambda mark: "replaced Pod" in mark, timeout_s=ROLL_S)
+        running.until(lambda mark: "replaced Pod" in mark, timeout_s=ROLLOUT_TIMEOUT_S)
         running.kill()
         stack.cancel()
         stack.configure({INSTANCE: tiny(version="9.1")})
-        stack.up(timeout_s=ROLL_S)
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     assert _minor_versions(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
     assert client.lost(INSTANCE, record.acknowledged) == []

@@ -4,12 +4,12 @@ import re
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny, unattended
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny, without_healing
 
 
-def test_a_stack_whose_state_is_lost_takes_its_instance_back(sandbox: Sandbox, kube: Kube) -> None:
+def test_stack_with_lost_state_adopts_its_instance(sandbox: Sandbox, kube: Kube) -> None:
     """Check that the instance is adopted without replacing a Pod or changing the password."""
-    config = unattended(shards=2, allowFewShards=True, persistence={"size": "64Mi"})
+    config = without_healing(shards=2, allowFewShards=True, persistence={"size": "64Mi"})
     # The second stack has its own backend, with no state for the instance.
     first, second = (sandbox.stack("same", config=config) for _ in range(2))
     first.up()
@@ -23,7 +23,7 @@ def test_a_stack_whose_state_is_lost_takes_its_instance_back(sandbox: Sandbox, k
     assert client.lost(INSTANCE, written) == []
 
 
-def test_what_a_destroyed_cluster_lost_meanwhile_takes_consent(sandbox: Sandbox, kube: Kube) -> None:
+def test_recreation_with_lost_volumes_requires_allow_data_loss(sandbox: Sandbox, kube: Kube) -> None:
     kept = {"persistence": {"size": "64Mi", "reclaimPolicy": "Retain"}}
     stack = sandbox.stack(config=tiny(shards=2, **kept))
     stack.up()
@@ -39,7 +39,7 @@ def test_what_a_destroyed_cluster_lost_meanwhile_takes_consent(sandbox: Sandbox,
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
 
 
-def test_storage_that_a_first_up_could_not_get_is_corrected(sandbox: Sandbox, kube: Kube) -> None:
+def test_mistyped_storage_class_is_fixed_by_suggested_command(sandbox: Sandbox, kube: Kube) -> None:
     """Run the command that the error suggests, because Pulumi cannot delete or replace protected resources."""
     kept = {"size": "64Mi", "reclaimPolicy": "Retain"}
     mistyped = {**kept, "storageClassName": "mistyped"}
@@ -50,7 +50,7 @@ def test_storage_that_a_first_up_could_not_get_is_corrected(sandbox: Sandbox, ku
     refused = stack.run("preview", expect=-1).output
     command = re.search(rf"`kubectl -n {sandbox.namespace} (delete [^`]+)`", refused)
     assert command, refused
-    kube.by_hand(sandbox.namespace, *command[1].split())
+    kube.kubectl(sandbox.namespace, *command[1].split())
     stack.up("--refresh")
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
     stack.configure({INSTANCE: tiny(persistence=kept)})

@@ -5,23 +5,23 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Any
 
-from tests.e2e.harness import dataset_probe, inside
+from tests.e2e.harness import pod_processes, replication_probe
 from tests.e2e.harness.client import PYTHON, Client, sentinels, service
-from tests.e2e.harness.dataset_probe import Seen
 from tests.e2e.harness.deployment import Instance
-from tests.e2e.harness.inside import SERVER
 from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.pod_processes import SERVER
 from tests.e2e.harness.program import UP_TIMEOUT_S, Result, Stack
+from tests.e2e.harness.replication_probe import GroupState
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 
 REPLICA, FAILOVER = "replica", "failover"
-BOTH = (REPLICA, FAILOVER)
+ARCHITECTURES = (REPLICA, FAILOVER)
 # Acknowledged writes that a writer may lose when its primary is killed, because replication is asynchronous.
 IN_FLIGHT = 5
 #: How long a failover or a repair may take while other tests share the CPUs. `bench/` measures the real times.
 RECOVERY_TIMEOUT_S = 90
 # The longest acceptable write gap when the primary does not change. It allows for CPU contention.
-STEADY_MS = 2000
+STEADY_GAP_MS = 2000
 
 
 def small(architecture: str, **changes: Any) -> dict[str, Any]:
@@ -30,7 +30,7 @@ def small(architecture: str, **changes: Any) -> dict[str, Any]:
     In the `failover` topology, the Sentinels consider a server down after 2 s.
     """
     requests = {"cpu": "10m", "memory": "32Mi"}
-    sentinel_spec: dict[str, Any] = {"sentinel": watching()} if architecture == FAILOVER else {}
+    sentinel_spec: dict[str, Any] = {"sentinel": sentinel_section()} if architecture == FAILOVER else {}
     return {
         "architecture": architecture,
         "agent": {"image": PYTHON},
@@ -41,7 +41,7 @@ def small(architecture: str, **changes: Any) -> dict[str, Any]:
     }
 
 
-def watching(**changes: Any) -> dict[str, Any]:
+def sentinel_section(**changes: Any) -> dict[str, Any]:
     """Return the `sentinel` section of a `small` spec. `changes` override its keys."""
     requests = {"cpu": "10m", "memory": "16Mi"}
     return {
@@ -52,27 +52,27 @@ def watching(**changes: Any) -> dict[str, Any]:
     }
 
 
-def uids(seen: Seen) -> set[str]:
+def uids(state: GroupState) -> set[str]:
     """Return the UIDs of the server Pods."""
-    return {server.uid for server in seen.servers.values()}
+    return {server.uid for server in state.servers.values()}
 
 
 def client_of(sandbox: Sandbox, stack: Stack, *, instance: str = INSTANCE, **more: Any) -> Client:
     """Create a client Pod that uses the Secrets named in the stack outputs. `more` goes to `Client`."""
     output = stack.outputs()[instance]
-    watchers = output.get("sentinelSecretName")
+    sentinel_secret = output.get("sentinelSecretName")
     return Client(
         sandbox.kube,
         stack.namespace,
         output["secretName"],
         output["secretKey"],
-        watchers=watchers,
+        sentinel_secret=sentinel_secret,
         **more,
     )
 
 
 @dataclass(frozen=True)
-class Dataset(Instance):
+class ReplicationGroup(Instance):
     """A deployed replication group. `replicas` and `sentinels` are the counts that the health checks expect."""
 
     sandbox: Sandbox
@@ -111,40 +111,40 @@ class Dataset(Instance):
         """Return the name of the server Pod with this ordinal."""
         return f"{self.name}-s0-{ordinal}"
 
-    def with_replicas(self, replicas: int) -> "Dataset":
+    def with_replicas(self, replicas: int) -> "ReplicationGroup":
         """Return a copy that expects `replicas` replicas."""
         return replace(self, replicas=replicas)
 
-    def with_sentinels(self, sentinels: int) -> "Dataset":
+    def with_sentinels(self, sentinels: int) -> "ReplicationGroup":
         """Return a copy that expects `sentinels` Sentinels."""
         return replace(self, sentinels=sentinels)
 
-    def ready(self) -> Seen:
+    def ready(self) -> GroupState:
         """Assert that the instance is Ready now, and return its observed state."""
-        return dataset_probe.assert_ready(self.kube, self.namespace, self.name, self.replicas, self.sentinels)
+        return replication_probe.assert_ready(self.kube, self.namespace, self.name, self.replicas, self.sentinels)
 
-    def healed(self) -> Seen:
+    def healed(self) -> GroupState:
         """Wait until the instance is Ready without a `pulumi up`, and return its observed state."""
-        return dataset_probe.eventually_ready(
+        return replication_probe.eventually_ready(
             self.kube, self.namespace, self.name, self.replicas, self.sentinels, timeout_s=RECOVERY_TIMEOUT_S
         )
 
     def primary(self) -> str:
         """Return the name of the Pod whose server reports the primary role."""
-        return dataset_probe.ask(self.kube, self.namespace, self.name).primary.pod
+        return replication_probe.observe(self.kube, self.namespace, self.name).primary.pod
 
     def configure(self, **changes: Any) -> None:
         """Reset the spec to the `small` defaults plus `changes`, without deploying."""
         self.stack.change(self.name, small(self.architecture, **changes))
 
-    def configured(self, *, timeout_s: float = 2 * UP_TIMEOUT_S, **changes: Any) -> Result:
+    def deploy(self, *, timeout_s: float = 2 * UP_TIMEOUT_S, **changes: Any) -> Result:
         """Reset the spec as `configure` does, and run `pulumi up`."""
         self.configure(**changes)
         return self.stack.up(timeout_s=timeout_s)
 
     def kill_server(self, pod: str) -> None:
         """Send SIGKILL to the server in a Pod."""
-        inside.one(self.namespace, pod, SERVER).kill()
+        pod_processes.one(self.namespace, pod, SERVER).kill()
 
     def delete(self, pods: Iterable[str], *, grace_s: int | None = None) -> None:
         """Delete these Pods together, and wait until each has been recreated."""
@@ -176,16 +176,18 @@ class Dataset(Instance):
         )
 
 
-def make(sandbox: Sandbox, architecture: str, **changes: Any) -> Dataset:
+def deploy_group(sandbox: Sandbox, architecture: str, **changes: Any) -> ReplicationGroup:
     """Deploy a replication group in a stack of its own."""
     stack = sandbox.stack(config=small(architecture, **changes))
     stack.up()
-    return of_stack(sandbox, stack, architecture, int(changes.get("replicas", 2)))
+    return wrap_deployed(sandbox, stack, architecture, int(changes.get("replicas", 2)))
 
 
-def of_stack(
-    sandbox: Sandbox, stack: Stack, architecture: str, replicas: int, *, name: str = INSTANCE, watchers: int = 3
-) -> Dataset:
-    """Wrap an already deployed instance and create its client Pod. `watchers` is the Sentinel count for `failover`."""
+def wrap_deployed(
+    sandbox: Sandbox, stack: Stack, architecture: str, replicas: int, *, name: str = INSTANCE, sentinel_count: int = 3
+) -> ReplicationGroup:
+    """Wrap an already deployed instance and create its client Pod. `sentinel_count` applies only to `failover`."""
     client = client_of(sandbox, stack, instance=name, name=f"{name}-client")
-    return Dataset(sandbox, stack, client, architecture, replicas, watchers if architecture == FAILOVER else 0, name)
+    return ReplicationGroup(
+        sandbox, stack, client, architecture, replicas, sentinel_count if architecture == FAILOVER else 0, name
+    )

@@ -7,39 +7,39 @@ from datetime import datetime
 
 import pytest
 
-from tests.e2e.harness.both import NAMES
 from tests.e2e.harness.client import service
-from tests.e2e.harness.dataset import Dataset, uids
+from tests.e2e.harness.group_pair import NAMES
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.leaks import leaks, secret_of
-from tests.e2e.harness.rest import at_rest
+from tests.e2e.harness.replication import ReplicationGroup, uids
+from tests.e2e.harness.steady_state import wait_for_steady_state
 from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
 
-pytestmark = pytest.mark.xdist_group("dataset_first_up")
+pytestmark = pytest.mark.xdist_group("replication_first_up")
 
 
-def test_up_returns_when_all_of_it_is_ready(dataset: Dataset) -> None:
+def test_up_returns_when_group_is_ready(group: ReplicationGroup) -> None:
     # No polling: the instance must be Ready as soon as `pulumi up` has returned.
-    observed = dataset.ready()
-    output = dataset.stack.outputs()[dataset.name]
+    observed = group.ready()
+    output = group.stack.outputs()[group.name]
     assert output["phase"] == "Ready"
     assert output["primary"] == observed.primary.pod
-    if _ready_s(dataset, 0) < MEMBER_TIMEOUT_S:
+    if _ready_s(group, 0) < MEMBER_TIMEOUT_S:
         # If ordinal 0 takes longer, the update picks another member that responds.
-        assert observed.primary.pod == dataset.pod(0)
+        assert observed.primary.pod == group.pod(0)
     assert output["serverVersion"] == observed.primary.version
     conditions = {condition["type"]: condition["status"] for condition in output["conditions"]}
     assert conditions["Ready"] == conditions["OnePrimary"] == conditions["ReplicasInSync"] == "True"
-    assert output["endpoints"]["uri"] == f"valkey://{dataset.rw}.{dataset.namespace}.svc:6379"
-    assert output["endpoints"]["replicas"] == f"valkey://{dataset.ro}.{dataset.namespace}.svc:6379"
+    assert output["endpoints"]["uri"] == f"valkey://{group.rw}.{group.namespace}.svc:6379"
+    assert output["endpoints"]["replicas"] == f"valkey://{group.ro}.{group.namespace}.svc:6379"
     hosts = output["endpoints"].get("sentinels", [])
-    assert len(hosts) == dataset.sentinels
-    assert output["endpoints"].get("primaryName") == (f"{dataset.namespace}.{dataset.name}" if hosts else None)
+    assert len(hosts) == group.sentinels
+    assert output["endpoints"].get("primaryName") == (f"{group.namespace}.{group.name}" if hosts else None)
 
 
-def _ready_s(dataset: Dataset, ordinal: int) -> float:
+def _ready_s(group: ReplicationGroup, ordinal: int) -> float:
     """Return the seconds from the creation of a member's Pod until it became Ready."""
-    pod = dataset.kube.get("pods", dataset.namespace, dataset.pod(ordinal))
+    pod = group.kube.get("pods", group.namespace, group.pod(ordinal))
     assert pod is not None
     ready = next(item["lastTransitionTime"] for item in pod["status"]["conditions"] if item["type"] == "Ready")
     return (
@@ -47,24 +47,26 @@ def _ready_s(dataset: Dataset, ordinal: int) -> float:
     ).total_seconds()
 
 
-def test_clients_write_through_rw_and_read_through_ro(dataset: Dataset) -> None:
-    client, read_only = dataset.client, service(dataset.ro)
-    for number, endpoint in enumerate(dataset.endpoints):
+def test_clients_write_through_rw_and_read_through_ro(group: ReplicationGroup) -> None:
+    client, read_only = group.client, service(group.ro)
+    for number, endpoint in enumerate(group.endpoints):
         written = client.write(endpoint, 500, first=1000 * number)
         assert len(written) == 500
         eventually(
-            "the replicas have it", lambda numbers=written: not client.lost(service(dataset.ro), numbers), timeout_s=30
+            "the replicas have every key",
+            lambda numbers=written: not client.lost(service(group.ro), numbers),
+            timeout_s=30,
         )
-    assert client.count(service(dataset.rw)) == 500 * len(dataset.endpoints)
+    assert client.count(service(group.rw)) == 500 * len(group.endpoints)
     with pytest.raises(AssertionError, match="ReadOnly"):
         client.write(read_only, 1, first=99_999)
 
 
-def test_nothing_is_left_to_do(dataset: Dataset) -> None:
-    kube, namespace = dataset.kube, dataset.namespace
-    dataset.healed()  # also waits for the role labels, which lag
-    before = at_rest(kube, namespace)
-    assert dataset.stack.up("--expect-no-changes").changes() == {}
+def test_second_up_changes_nothing(group: ReplicationGroup) -> None:
+    kube, namespace = group.kube, group.namespace
+    group.healed()  # also waits for the role labels, which lag
+    before = wait_for_steady_state(kube, namespace)
+    assert group.stack.up("--expect-no-changes").changes() == {}
     after = kube.snapshot(namespace)
     # Lease renewals and status timestamps do not count as changes.
     volatile = {
@@ -74,30 +76,30 @@ def test_nothing_is_left_to_do(dataset: Dataset) -> None:
     }
     assert {name for name in before if before[name] != after.get(name)} <= volatile
     assert set(after) - set(before) <= volatile
-    assert dataset.stack.run("preview", "--expect-no-changes").changes() == {}
-    dataset.stack.run("refresh", "--yes", "--skip-preview", "--expect-no-changes")
+    assert group.stack.run("preview", "--expect-no-changes").changes() == {}
+    group.stack.run("refresh", "--yes", "--skip-preview", "--expect-no-changes")
 
 
-def test_status_and_events_tell_what_is(dataset: Dataset) -> None:
-    stack, namespace = dataset.stack, dataset.namespace
-    line = next(line for line in stack.valkeyctl("status").splitlines() if f"{namespace}/{dataset.name}" in line)
+def test_status_and_events_report_ready(group: ReplicationGroup) -> None:
+    stack, namespace = group.stack, group.namespace
+    line = next(line for line in stack.valkeyctl("status").splitlines() if f"{namespace}/{group.name}" in line)
     assert "Ready" in line
     statuses = json.loads(stack.valkeyctl("status", "--namespace", namespace, "--exit-code", "--json"))
-    (item,) = [each for each in statuses if each["instance"] == dataset.name]
+    (item,) = [entry for entry in statuses if entry["instance"] == group.name]
     assert (item["phase"], item["problem"]) == ("Ready", "")
-    assert sorted(member["pod"] for member in item["members"]) == [dataset.pod(ordinal) for ordinal in range(3)]
-    status = dataset.kube.get("configmaps", namespace, f"{dataset.name}-status")
+    assert sorted(member["pod"] for member in item["members"]) == [group.pod(ordinal) for ordinal in range(3)]
+    status = group.kube.get("configmaps", namespace, f"{group.name}-status")
     assert status is not None
     assert status["data"]["phase"] == "Ready"
     # Expect one Event from the update. Agents emit their own, with a prefix, after a transient problem.
-    ready = [event for event in dataset.kube.items("events", namespace) if event["reason"] == "Ready"]
+    ready = [event for event in group.kube.items("events", namespace) if event["reason"] == "Ready"]
     events = [event for event in ready if not event["message"].startswith("agent ")]
-    about = [event["involvedObject"] for event in events if event["involvedObject"]["name"].startswith(dataset.name)]
-    assert [each["kind"] for each in about] == ["StatefulSet"]
+    about = [event["involvedObject"] for event in events if event["involvedObject"]["name"].startswith(group.name)]
+    assert [entry["kind"] for entry in about] == ["StatefulSet"]
 
 
-def test_every_object_says_whose_it_is(dataset: Dataset) -> None:
-    expected = f"organization/valkey/{dataset.stack.name}/{dataset.name}"
+def test_every_object_has_owner_annotation(group: ReplicationGroup) -> None:
+    expected = f"organization/valkey/{group.stack.name}/{group.name}"
     kinds = (
         "statefulsets",
         "services",
@@ -110,27 +112,27 @@ def test_every_object_says_whose_it_is(dataset: Dataset) -> None:
         "rolebindings",
         "leases",
     )
-    selector = f"app.kubernetes.io/managed-by=pulumi,app.kubernetes.io/instance={dataset.name}"
+    selector = f"app.kubernetes.io/managed-by=pulumi,app.kubernetes.io/instance={group.name}"
     found: dict[str, list[str]] = {}
     for kind in kinds:
-        for item in dataset.kube.items(kind, dataset.namespace, selector):
+        for item in group.kube.items(kind, group.namespace, selector):
             metadata = item["metadata"]
             assert metadata["annotations"]["valkeyctl/owner"] == expected, f"{kind} {metadata['name']}"
             found.setdefault(kind, []).append(metadata["name"])
     assert set(found) == set(kinds)
-    assert {dataset.name, dataset.rw, dataset.ro, f"{dataset.name}-headless"} <= set(found["services"])
-    for pod in dataset.kube.items("pods", dataset.namespace, f"app.kubernetes.io/instance={dataset.name}"):
+    assert {group.name, group.rw, group.ro, f"{group.name}-headless"} <= set(found["services"])
+    for pod in group.kube.items("pods", group.namespace, f"app.kubernetes.io/instance={group.name}"):
         name, labels = pod["metadata"]["name"], pod["metadata"]["labels"]
         app_name = "valkey-sentinel" if "-sentinel-" in name else "valkey"
         assert labels["app.kubernetes.io/name"] == app_name, name
         assert re.fullmatch(r"[0-4]", labels["apps.kubernetes.io/pod-index"])
 
 
-def test_no_secret_is_readable_outside_its_secret(dataset: Dataset) -> None:
-    stack, kube, namespace = dataset.stack, dataset.kube, dataset.namespace
-    output = stack.outputs()[dataset.name]
+def test_no_secret_is_readable_outside_its_secret(group: ReplicationGroup) -> None:
+    stack, kube, namespace = group.stack, group.kube, group.namespace
+    output = stack.outputs()[group.name]
     secrets = [secret_of(kube, namespace, output["secretName"], output["secretKey"])]
-    if dataset.sentinels:
+    if group.sentinels:
         secrets += [secret_of(kube, namespace, output["sentinelSecretName"], key) for key in ("password", "operator")]
     assert all(len(secret) >= 16 for secret in secrets)
     # The most verbose log level includes all traffic between the engine and the providers.
@@ -139,11 +141,11 @@ def test_no_secret_is_readable_outside_its_secret(dataset: Dataset) -> None:
     assert leaks(kube, stack, namespace, secrets) == []
 
 
-def test_all_pods_deleted_at_once_take_no_data_with_them(dataset: Dataset) -> None:
+def test_graceful_deletion_of_all_pods_loses_no_data(group: ReplicationGroup) -> None:
     """Check that the primary delays its shutdown until a new replica has synced, even as the Sentinels restart."""
-    before = dataset.healed()
-    with dataset.writing() as records:
+    before = group.healed()
+    with group.writing() as records:
         time.sleep(1)
-        dataset.delete([*before.servers, *before.sentinels])
-    assert uids(dataset.healed()).isdisjoint(uids(before))
-    assert dataset.missing(records) == []
+        group.delete([*before.servers, *before.sentinels])
+    assert uids(group.healed()).isdisjoint(uids(before))
+    assert group.missing(records) == []

@@ -6,15 +6,15 @@ from itertools import product
 
 import pytest
 
-from tests.e2e.config.test_live_settings import FIRST, current_revisions, lives, told
-from tests.e2e.conftest import Formed
+from tests.e2e.config.test_live_settings import INITIAL_CONFIG, config_values, current_revisions, pod_identities
+from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.quota import allow_no_jobs
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
-from tests.e2e.rollouts.test_roll import MORE_MEMORY, ROLL_S, WRITE_GAP_TIMEOUT_MS, roll, uids
+from tests.e2e.rollouts.test_rolling_update import MORE_MEMORY, ROLLOUT_TIMEOUT_S, WRITE_GAP_TIMEOUT_MS, roll_out, uids
 
-NO_ROOM = {"requests": {"cpu": "64", "memory": "32Mi"}, "limits": {"memory": "64Mi"}}
+UNSCHEDULABLE = {"requests": {"cpu": "64", "memory": "32Mi"}, "limits": {"memory": "64Mi"}}
 
 pytestmark = pytest.mark.timeout(1200)
 
@@ -28,7 +28,7 @@ def zones(kube: Kube, namespace: str) -> dict[str, str]:
     }
 
 
-def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox, kube: Kube) -> None:
+def test_primary_placement_follows_spec(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack()
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
@@ -51,9 +51,9 @@ def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox
     probe.command(kube, namespace, f"{INSTANCE}-s1-1", "CLUSTER FAILOVER")
 
     def moved() -> bool:
-        return probe.primary_of(probe.ask(kube, namespace, INSTANCE), 1).pod == f"{INSTANCE}-s1-1"
+        return probe.primary_of(probe.observe(kube, namespace, INSTANCE), 1).pod == f"{INSTANCE}-s1-1"
 
-    eventually("the role has moved", moved, timeout_s=30)
+    eventually("s1-1 is the primary", moved, timeout_s=30)
     preview = stack.run("preview")
     assert "switch over from s1-1 to s1-0" in preview.output
     stack.up()
@@ -63,13 +63,13 @@ def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox
     # Start from the most uneven placement across zones. `spreadPrimaries` must reach the most even one.
     zone_by_pod = zones(kube, namespace)
 
-    def most(ordinals: Iterable[int]) -> int:
+    def max_per_zone(ordinals: Iterable[int]) -> int:
         return max(
             Counter(zone_by_pod[f"{INSTANCE}-s{shard}-{ordinal}"] for shard, ordinal in enumerate(ordinals)).values()
         )
 
-    placements = sorted(product((0, 1), repeat=3), key=most)
-    assert most(placements[0]) < most(placements[-1]), zone_by_pod
+    placements = sorted(product((0, 1), repeat=3), key=max_per_zone)
+    assert max_per_zone(placements[0]) < max_per_zone(placements[-1]), zone_by_pod
     stack.configure({INSTANCE: small(primaries=dict(enumerate(placements[-1])))})
     stack.up()
     stack.configure({INSTANCE: small(spreadPrimaries=True)})
@@ -78,30 +78,30 @@ def test_roles_move_as_declared_and_come_back_after_an_incident(sandbox: Sandbox
     with client.writing(INSTANCE) as record:
         stack.up()
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
-    assert most(int(probe.primary_of(nodes, shard).pod[-1]) for shard in range(3)) == most(placements[0]), zone_by_pod
+    assert max_per_zone(int(probe.primary_of(nodes, shard).pod[-1]) for shard in range(3)) == max_per_zone(
+        placements[0]
+    ), zone_by_pod
     assert client.lost(INSTANCE, record.acknowledged) == []
     stack.run("preview", "--expect-no-changes")
 
 
-def test_a_roll_to_pods_that_find_no_room_stops_at_the_first_and_is_mended(sandbox: Sandbox, kube: Kube) -> None:
+def test_unschedulable_rollout_stops_at_first_pod_and_is_fixed(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=tiny())
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
     before, written = uids(kube, namespace), client.write(INSTANCE, 500)
-    stack.configure({INSTANCE: tiny(resources=NO_ROOM, timeoutSeconds=30)})
-    failed = stack.up(expect=-1, timeout_s=ROLL_S)
+    stack.configure({INSTANCE: tiny(resources=UNSCHEDULABLE, timeoutSeconds=30)})
+    failed = stack.up(expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
     assert "nsufficient cpu" in failed.output
     assert "will fail to start if they restart before this is fixed" in failed.output
-    assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "it stopped at the first"
+    assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "the rollout stops at its first Pod"
     assert client.lost(INSTANCE, written) == []
-    roll(stack, tiny(resources=MORE_MEMORY))
+    roll_out(stack, tiny(resources=MORE_MEMORY))
     probe.assert_ready(kube, namespace, INSTANCE, shards=1)
     assert client.lost(INSTANCE, written) == []
 
 
-def test_a_setting_that_could_not_be_tried_stops_a_roll_at_the_first_and_is_corrected(
-    sandbox: Sandbox, kube: Kube
-) -> None:
+def test_unvalidated_bad_setting_stops_rollout_at_first_pod(sandbox: Sandbox, kube: Kube) -> None:
     """Check a bad setting that cannot be validated first, because the version changes and Jobs are forbidden.
 
     The setting is applied live, so removing it does not change the Pod template.
@@ -112,31 +112,31 @@ def test_a_setting_that_could_not_be_tried_stops_a_roll_at_the_first_and_is_corr
     before, written = uids(kube, namespace), client.write(INSTANCE, 500)
     allow_no_jobs(kube, namespace)
     stack.configure({INSTANCE: tiny(version="9.1", config={"locale-collate": "xx_NOWHERE"})})
-    failed = stack.up(expect=-1, timeout_s=ROLL_S)
+    failed = stack.up(expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
     assert "skipped the config dry run" in failed.output
-    assert "Failed to configure LOCALE" in failed.output, "the server's own words"
+    assert "Failed to configure LOCALE" in failed.output, "the output quotes the server's error"
     assert "will fail to start if they restart before this is fixed" in failed.output
-    assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "it stopped at the first"
-    repaired = roll(stack, tiny(version="9.1"))
+    assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "the rollout stops at its first Pod"
+    repaired = roll_out(stack, tiny(version="9.1"))
     assert "replaced Pod that was not running (CrashLoopBackOff)" in repaired.output
     probe.assert_ready(kube, namespace, INSTANCE, shards=1)
     assert client.lost(INSTANCE, written) == []
 
 
-def test_an_only_copy_on_a_volume_is_replaced_without_consent(sandbox: Sandbox, kube: Kube) -> None:
+def test_only_copy_on_volume_is_replaced_without_consent(sandbox: Sandbox, kube: Kube) -> None:
     config = tiny(replicas=0, persistence={"size": "64Mi"})
     stack = sandbox.stack(config=config)
     stack.up()
     before, client = uids(kube, sandbox.namespace), sandbox.client(stack)
     # The client cannot rediscover the only server at its new IP address, so do not bound the gap.
-    with client.writing(INSTANCE, most_gap_ms=None) as record:
-        roll(stack, {**config, "restart": "now"})
+    with client.writing(INSTANCE, max_gap_ms=None) as record:
+        roll_out(stack, {**config, "restart": "now"})
         probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1, replicas=0)
     assert not set(uids(kube, sandbox.namespace).values()) & set(before.values())
     assert client.lost(INSTANCE, record.acknowledged) == []
 
 
-def test_a_new_token_restarts_everything_once(sandbox: Sandbox, kube: Kube) -> None:
+def test_new_restart_token_replaces_each_pod_once(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=tiny(shards=2, persistence={"size": "64Mi"}))
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
@@ -144,9 +144,9 @@ def test_a_new_token_restarts_everything_once(sandbox: Sandbox, kube: Kube) -> N
     ids = {pod: node.node_id for pod, node in probe.assert_ready(kube, namespace, INSTANCE, shards=2).items()}
     with client.writing(INSTANCE) as record:
         config = tiny(shards=2, restart="now", rollout={"maxParallelShards": 2}, persistence={"size": "64Mi"})
-        roll(stack, config)
+        roll_out(stack, config)
     nodes = probe.assert_ready(kube, namespace, INSTANCE, shards=2)
-    assert {pod: node.node_id for pod, node in nodes.items()} == ids, "on their volumes they are the same members"
+    assert {pod: node.node_id for pod, node in nodes.items()} == ids, "nodes with volumes keep their IDs"
     assert not set(uids(kube, namespace).values()) & set(before.values())
     assert client.lost(INSTANCE, record.acknowledged) == []
     after = uids(kube, namespace)
@@ -154,8 +154,8 @@ def test_a_new_token_restarts_everything_once(sandbox: Sandbox, kube: Kube) -> N
     assert uids(kube, namespace) == after
 
 
-def test_a_setting_that_a_start_needs_replaces_the_pods(shared: Callable[..., Formed], kube: Kube) -> None:
-    formed = shared(config=FIRST)
+def test_startup_only_setting_replaces_pods(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> None:
+    formed = shared_cluster(config=INITIAL_CONFIG)
     stack, namespace = formed.stack, formed.namespace
     revisions = current_revisions(kube, namespace)
     stack.configure({INSTANCE: small(config={"tcp-backlog": 300})})
@@ -167,18 +167,18 @@ def test_a_setting_that_a_start_needs_replaces_the_pods(shared: Callable[..., Fo
         stack.up(timeout_s=400)
     assert formed.client.lost(INSTANCE, record.acknowledged) == []
     assert current_revisions(kube, namespace) != revisions
-    assert {str(revision) for _, revision, _ in lives(kube, namespace)} == current_revisions(kube, namespace)
-    assert told(kube, namespace, "tcp-backlog") == {"300"}
+    assert {str(revision) for _, revision, _ in pod_identities(kube, namespace)} == current_revisions(kube, namespace)
+    assert config_values(kube, namespace, "tcp-backlog") == {"300"}
 
 
-def test_an_upgrade_of_all_shards_loses_no_write(sandbox: Sandbox, kube: Kube) -> None:
+def test_upgrade_of_all_shards_loses_no_write(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=small(version="8.1"))
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
     written = client.write(INSTANCE, 2000)
     stack.configure({INSTANCE: small(version="9.1")})
     with client.writing(INSTANCE) as record:
-        stack.up(timeout_s=ROLL_S)
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
     assert {node.server["valkey_version"][:4] for node in nodes.values()} == {"9.1."}
     assert record.gap_ms < WRITE_GAP_TIMEOUT_MS, record

@@ -8,14 +8,14 @@ from tests.e2e.harness.leaks import leaks
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
 
 
-def test_six_shards(sandbox: Sandbox, kube: Kube) -> None:
+def test_six_shards_get_even_slot_counts(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=small(shards=6, replicas=0))
     stack.up()
     nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=6, replicas=0)
     assert probe.spread(nodes) == [2730, 2730, 2731, 2731, 2731, 2731]
 
 
-def test_explicit_layout(sandbox: Sandbox, kube: Kube) -> None:
+def test_explicit_slot_layout_is_applied(sandbox: Sandbox, kube: Kube) -> None:
     slots = {0: "0-99,1000-16383", 1: "100-499", 2: "500-999"}
     stack = sandbox.stack(config=small(slots=slots, replicas=0))
     stack.up()
@@ -28,7 +28,7 @@ def test_explicit_layout(sandbox: Sandbox, kube: Kube) -> None:
     assert stack.outputs()[INSTANCE]["layout"]["s0"] == "0-99,1000-16383"
 
 
-def test_a_password_of_ones_own_and_settings_reach_the_server(sandbox: Sandbox, kube: Kube) -> None:
+def test_custom_password_and_settings_reach_server(sandbox: Sandbox, kube: Kube) -> None:
     quoted = "with 'single' and \"double\" quotes, $HOME `id` \\ # and spaces"
     password = f"{quoted}; ünïcødé-Ω-密码; tab\tand%percent+plus/slash=="
     kube.create_namespace(sandbox.namespace)

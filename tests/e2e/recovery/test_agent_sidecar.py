@@ -8,23 +8,23 @@ from typing import Any
 import pytest
 
 from components.manifests.rbac import rules
-from tests.e2e.conftest import Formed
-from tests.e2e.harness import inside, probe
+from tests.e2e.conftest import FormedCluster
+from tests.e2e.harness import pod_processes, probe
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.program import sources
 from tests.e2e.harness.sandbox import INSTANCE
 from valkeyctl.providers.agent_bundle import build
 
-pytestmark = pytest.mark.xdist_group("agent_shape")
+pytestmark = pytest.mark.xdist_group("agent_sidecar")
 
 PODS = [f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(2)]
 MIB = 1 << 20
 """Bytes per mebibyte."""
-# The CPU time of the loop in `slowness` on a typical machine.
-USUAL_S = 0.05
+# The CPU time of the loop in `cpu_slowdown` on a typical machine.
+REFERENCE_CPU_S = 0.05
 
 # A script that lists the agent's permissions with a SelfSubjectRulesReview.
-ASK = """
+RULES_REVIEW = """
 import json, ssl, urllib.request
 folder = "/var/run/secrets/kubernetes.io/serviceaccount"
 body = {"kind": "SelfSubjectRulesReview", "apiVersion": "authorization.k8s.io/v1",
@@ -38,17 +38,17 @@ trusted = ssl.create_default_context(cafile=f"{folder}/ca.crt")
 print(urllib.request.urlopen(request, context=trusted, timeout=20).read().decode())
 """
 # The API groups for self-reviews, which every ServiceAccount may use.
-EVERYBODYS = {"authorization.k8s.io", "authentication.k8s.io"}
+SELF_REVIEW_GROUPS = {"authorization.k8s.io", "authentication.k8s.io"}
 
 
-def in_agent(kube: Kube, formed: Formed, pod: str, script: str) -> str:
+def in_agent(kube: Kube, formed: FormedCluster, pod: str, script: str) -> str:
     """Run a Python script in the agent container, and return its output."""
-    result = kube.execute_again(formed.namespace, pod, ["python", "-c", script], container="agent", timeout_s=60)
+    result = kube.execute_with_retry(formed.namespace, pod, ["python", "-c", script], container="agent", timeout_s=60)
     assert result.code == 0, result.err
     return result.out
 
 
-def status_of(kube: Kube, formed: Formed, pod: str) -> Object:
+def status_of(kube: Kube, formed: FormedCluster, pod: str) -> Object:
     found = kube.get("pods", formed.namespace, pod)
     assert found is not None
     return found["status"]
@@ -59,10 +59,10 @@ def comparable(found: list[dict[str, Any]]) -> set[tuple[Any, ...]]:
     return {tuple(frozenset(rule.get(key) or ()) for key in keys) for rule in found}
 
 
-def test_rights_are_the_named_ones_and_no_others(formed: Formed, kube: Kube) -> None:
-    response = json.loads(in_agent(kube, formed, PODS[0], ASK))["status"]
+def test_rbac_rules_are_exactly_those_of_the_role(formed: FormedCluster, kube: Kube) -> None:
+    response = json.loads(in_agent(kube, formed, PODS[0], RULES_REVIEW))["status"]
     assert response["incomplete"] is False
-    found = [rule for rule in response["resourceRules"] if not EVERYBODYS & set(rule["apiGroups"])]
+    found = [rule for rule in response["resourceRules"] if not SELF_REVIEW_GROUPS & set(rule["apiGroups"])]
     secret = formed.stack.outputs()[INSTANCE]["secretName"]
     listed = rules(INSTANCE, shards=3, replicas=1, config_map=f"{INSTANCE}-config", secret=secret)
     assert comparable(found) == comparable([dict(rule) for rule in listed])
@@ -88,7 +88,7 @@ def test_rights_are_the_named_ones_and_no_others(formed: Formed, kube: Kube) -> 
         ("create", "serviceaccounts/token", f"{INSTANCE}-agent"),
     ],
 )
-def test_may_not(formed: Formed, kube: Kube, verb: str, resource: str, name: str) -> None:
+def test_rbac_denies_request(formed: FormedCluster, kube: Kube, verb: str, resource: str, name: str) -> None:
     kind, _, part = resource.partition("/")
     plural, _, group = kind.partition(".")
     attributes = {"namespace": formed.namespace, "verb": verb, "group": group, "resource": plural, "subresource": part}
@@ -99,9 +99,9 @@ def test_may_not(formed: Formed, kube: Kube, verb: str, resource: str, name: str
 
 
 @pytest.mark.parametrize("pod", [PODS[0], PODS[5]])
-def test_credentials_are_in_the_agents_container_alone(formed: Formed, kube: Kube, pod: str) -> None:
+def test_only_agent_container_has_api_token(formed: FormedCluster, kube: Kube, pod: str) -> None:
     mounts = {
-        container: kube.execute_again(formed.namespace, pod, ["cat", "/proc/mounts"], container=container).out
+        container: kube.execute_with_retry(formed.namespace, pod, ["cat", "/proc/mounts"], container=container).out
         for container in ("server", "agent")
     }
     assert "kubernetes.io/serviceaccount" in mounts["agent"]
@@ -110,7 +110,7 @@ def test_credentials_are_in_the_agents_container_alone(formed: Formed, kube: Kub
     assert "serviceaccount" not in found.out
 
 
-def test_is_locked_down(formed: Formed, kube: Kube) -> None:
+def test_agent_container_is_hardened(formed: FormedCluster, kube: Kube) -> None:
     status = in_agent(kube, formed, PODS[1], "print(open('/proc/1/status').read())")
     facts = {line.partition(":")[0]: line.partition(":")[2].split() for line in status.splitlines()}
     assert facts["Uid"] == ["999"] * 4
@@ -128,7 +128,7 @@ def test_is_locked_down(formed: Formed, kube: Kube) -> None:
     }
 
 
-def test_runs_the_same_bytes_that_any_other_machine_would_make(formed: Formed, kube: Kube) -> None:
+def test_agent_bundle_is_reproducible(formed: FormedCluster, kube: Kube) -> None:
     bundle = build(sources() / "valkeyctl")
     script = "import hashlib; print(hashlib.sha256(open('/opt/agent/agent.pyz', 'rb').read()).hexdigest())"
     for pod in (PODS[0], PODS[5]):
@@ -138,7 +138,7 @@ def test_runs_the_same_bytes_that_any_other_machine_would_make(formed: Formed, k
         assert found["metadata"]["annotations"]["valkeyctl/agent"] == bundle.digest
 
 
-def test_is_started_before_the_server(formed: Formed, kube: Kube) -> None:
+def test_agent_starts_before_server(formed: FormedCluster, kube: Kube) -> None:
     for pod in PODS:
         status = status_of(kube, formed, pod)
         (agent,), (server,) = status["initContainerStatuses"], status["containerStatuses"]
@@ -148,25 +148,25 @@ def test_is_started_before_the_server(formed: Formed, kube: Kube) -> None:
         assert agent["restartCount"] == 0
 
 
-def test_takes_little_memory(formed: Formed) -> None:
+def test_agent_uses_at_most_48_mib(formed: FormedCluster) -> None:
     # Use PSS, because the agents on a node share the mapped pages of their image.
-    agents = inside.find(formed.namespace, inside.AGENT)
+    agents = pod_processes.find(formed.namespace, pod_processes.AGENT)
     assert sorted(agents) == sorted(PODS)
     used = {pod: agent.memory_bytes // MIB for pod, agent in agents.items()}
     assert max(used.values()) <= 48, used
 
 
-def slowness() -> float:
+def cpu_slowdown() -> float:
     """Return how many times slower this CPU is than a typical one, and at least 1."""
     took: list[float] = []
     for _ in range(5):
         started = time.process_time()
         sum(number & 1 for number in range(1_000_000))
         took.append(time.process_time() - started)
-    return max(1.0, min(took) / USUAL_S)
+    return max(1.0, min(took) / REFERENCE_CPU_S)
 
 
-def test_takes_little_processor_time_at_rest(formed: Formed, kube: Kube) -> None:
+def test_idle_agent_uses_little_cpu(formed: FormedCluster, kube: Kube) -> None:
     # Wait for lazy imports to finish.
     time.sleep(10)
     script = (
@@ -177,10 +177,10 @@ def test_takes_little_processor_time_at_rest(formed: Formed, kube: Kube) -> None
         "before = used()\ntime.sleep(20)\nprint(used() - before)\n"
     )
     # The target is half of this bound, and `bench/` measures it. Contention and slow CPUs inflate CPU time.
-    assert float(in_agent(kube, formed, PODS[2], script)) <= 0.01 * 20 * slowness()
+    assert float(in_agent(kube, formed, PODS[2], script)) <= 0.01 * 20 * cpu_slowdown()
 
 
-def test_its_port_is_open_only_within_the_instance(formed: Formed, kube: Kube) -> None:
+def test_agent_port_is_open_only_within_instance(formed: FormedCluster, kube: Kube) -> None:
     target = formed.nodes[PODS[3]].ip
     assert formed.client.connects(target, 6379)
     assert not formed.client.connects(target, 9379)
@@ -188,18 +188,18 @@ def test_its_port_is_open_only_within_the_instance(formed: Formed, kube: Kube) -
     assert in_agent(kube, formed, PODS[0], script).strip() == "200"
 
 
-def test_one_that_ends_is_started_anew_and_the_server_goes_on(formed: Formed, kube: Kube) -> None:
+def test_agent_restart_does_not_restart_server(formed: FormedCluster, kube: Kube) -> None:
     pod = PODS[4]
     (server,) = status_of(kube, formed, pod)["containerStatuses"]
     kube.execute(formed.namespace, pod, ["python", "-c", "import os; os.kill(1, 15)"], container="agent")
 
-    def again() -> bool:
+    def restarted() -> bool:
         status = status_of(kube, formed, pod)
         (agent,) = status["initContainerStatuses"]
         conditions = {condition["type"]: condition["status"] for condition in status["conditions"]}
         return agent["restartCount"] == 1 and "running" in agent["state"] and conditions["Ready"] == "True"
 
-    eventually("the agent runs again and the Pod is Ready", again, timeout_s=60)
+    eventually("the agent runs again and the Pod is Ready", restarted, timeout_s=60)
     (after,) = status_of(kube, formed, pod)["containerStatuses"]
     assert after["restartCount"] == server["restartCount"]
     assert after["containerID"] == server["containerID"]

@@ -8,27 +8,27 @@ import time
 
 import pytest
 
-from tests.e2e.harness.both import make_both
-from tests.e2e.harness.dataset import IN_FLIGHT, uids
+from tests.e2e.harness.group_pair import deploy_group_pair
+from tests.e2e.harness.replication import IN_FLIGHT, uids
 from tests.e2e.harness.sandbox import Sandbox
 
 # With `appendfsync always`, every acknowledged write is on the primary's volume.
 VOLUMES = {"persistence": {"size": "64Mi", "reclaimPolicy": "Delete"}, "config": {"appendfsync": "always"}}
 # Long enough for a failover in either mode.
-WATCHED_S = 12
+FAILOVER_WAIT_S = 12
 
 
 @pytest.mark.timeout(600)
-def test_a_killed_primary_and_then_all_pods_at_once(sandbox: Sandbox) -> None:
-    both = make_both(sandbox, **VOLUMES)
-    observed = both.kill_primaries(both.ready(), WATCHED_S)
-    both.assert_nothing_lost()
+def test_groups_recover_from_killed_primary_and_loss_of_all_pods(sandbox: Sandbox) -> None:
+    groups = deploy_group_pair(sandbox, **VOLUMES)
+    observed = groups.kill_primaries(groups.ready(), FAILOVER_WAIT_S)
+    groups.assert_nothing_lost()
 
-    with both.writing(in_flight=IN_FLIGHT):
+    with groups.writing(in_flight=IN_FLIGHT):
         time.sleep(2)
-        for dataset in both.each:
-            dataset.delete(observed[dataset.name].servers, grace_s=0)
-        time.sleep(WATCHED_S)
-        after = both.healed()
+        for group in groups.instances:
+            group.delete(observed[group.name].servers, grace_s=0)
+        time.sleep(FAILOVER_WAIT_S)
+        after = groups.healed()
     assert all(uids(after[name]).isdisjoint(uids(state)) for name, state in observed.items())
-    both.assert_nothing_lost()
+    groups.assert_nothing_lost()

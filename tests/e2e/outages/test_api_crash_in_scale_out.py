@@ -15,19 +15,19 @@ from tests.e2e.platform.platform import local
 VERSION = "8.1"
 
 
-def test_a_scale_out_goes_on_after_the_api_server_was_killed(
-    sandbox: Sandbox, form: Callable[..., Stack], kube: Kube
+def test_scale_out_resumes_after_api_server_crash(
+    sandbox: Sandbox, deploy_cluster: Callable[..., Stack], kube: Kube
 ) -> None:
-    scale_without_it(sandbox, form(version=VERSION), kube, shards=4)
+    scale_during_api_crash(sandbox, deploy_cluster(version=VERSION), kube, shards=4)
 
 
-def scale_without_it(sandbox: Sandbox, stack: Stack, kube: Kube, shards: int) -> None:
+def scale_during_api_crash(sandbox: Sandbox, stack: Stack, kube: Kube, shards: int) -> None:
     """Scale to `shards`, kill the API server during slot migration, and verify that the next update recovers."""
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 3000)
     client.fill(INSTANCE, 60_000, 300)
     stack.configure({INSTANCE: small(shards=shards, version=VERSION)})
-    with client.writing(INSTANCE, alone=True) as record:
+    with client.writing(INSTANCE, detached=True) as record:
         scaling = stack.start("up", "--yes", "--skip-preview")
         scaling.until(lambda mark: mark.startswith("say SlotAssignment") and "slots migrated" in mark)
         kill(running(Layout(state_dir()).id, "kube-apiserver"))

@@ -14,7 +14,7 @@ SECRET = "certificates"  # noqa: S105 - a Secret name, not a password
 RENEWAL_TIMEOUT_S = 240
 
 
-class Certified:
+class TlsSecret:
     """A namespace with a TLS Secret that a test can renew or corrupt."""
 
     def __init__(
@@ -44,7 +44,7 @@ class Certified:
         """Replace the certificate with a new one from the same CA, as a routine renewal does."""
         self._kube.patch("secrets", self._namespace, self._secret, {"stringData": self._issue()})
 
-    def spoil(self) -> None:
+    def corrupt(self) -> None:
         """Replace the private key with one that does not match the certificate."""
         self._kube.patch(
             "secrets",

@@ -3,23 +3,23 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from tests.e2e.harness import inside, probe
-from tests.e2e.harness.inside import SERVER
+from tests.e2e.harness import pod_processes, probe
 from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.pod_processes import SERVER
 from tests.e2e.harness.sandbox import INSTANCE
 
 SHARDS, REPLICAS = 3, 1
 
 
 @dataclass(frozen=True)
-class Breakable:
+class FaultInjector:
     """The cluster under test in one namespace."""
 
     kube: Kube
     namespace: str
 
     def nodes(self) -> dict[str, probe.Node]:
-        return probe.ask(self.kube, self.namespace, INSTANCE)
+        return probe.observe(self.kube, self.namespace, INSTANCE)
 
     def primaries(self) -> list[str]:
         """Return the Pod names of the primaries, in shard order."""
@@ -28,7 +28,7 @@ class Breakable:
 
     def kill(self, pods: Iterable[str]) -> None:
         """Send SIGKILL to the servers of these Pods, as close together as possible."""
-        processes = [inside.one(self.namespace, pod, SERVER) for pod in pods]
+        processes = [pod_processes.one(self.namespace, pod, SERVER) for pod in pods]
         for process in processes:
             process.kill()
 
@@ -36,11 +36,11 @@ class Breakable:
         for pod in pods:
             self.kube.delete("pods", self.namespace, pod)
 
-    def whole(self) -> bool:
+    def is_healthy(self) -> bool:
         """Return whether all nodes are healthy and all Pods are Ready. An unreachable node yields False."""
         try:
             faults = probe.faults(self.nodes(), INSTANCE, SHARDS, REPLICAS)
-        except (probe.SilentError, KeyError, TypeError, StopIteration):
+        except (probe.NoResponseError, KeyError, TypeError, StopIteration):
             return False
         return not faults and self._pods_ready()
 

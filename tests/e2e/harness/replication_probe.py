@@ -10,7 +10,7 @@ from functools import partial
 
 from tests.e2e.harness import direct
 from tests.e2e.harness.kube import Kube, Object, eventually
-from tests.e2e.harness.probe import SilentError, command, parse_info
+from tests.e2e.harness.probe import NoResponseError, command, parse_info
 
 ROLE = "valkeyctl/role"
 _SERVER_QUERIES = ("INFO replication", "INFO server")
@@ -56,11 +56,11 @@ class Sentinel:
 
 
 @dataclass(frozen=True)
-class Seen:
-    """The observed state of a replication group. `behind` maps "rw" and "ro" to their EndpointSlice addresses."""
+class GroupState:
+    """The observed state of a replication group. `endpoints` maps "rw" and "ro" to their EndpointSlice addresses."""
 
     servers: Mapping[str, Server]
-    behind: Mapping[str, frozenset[str]]
+    endpoints: Mapping[str, frozenset[str]]
     sentinels: Mapping[str, Sentinel]
 
     @property
@@ -73,100 +73,100 @@ class Seen:
         return [server for _, server in sorted(self.servers.items()) if not server.is_primary]
 
 
-def ask(kube: Kube, namespace: str, instance: str, *, monitored: bool = False) -> Seen:
+def observe(kube: Kube, namespace: str, instance: str, *, monitored: bool = False) -> GroupState:
     """Observe the instance, including its Sentinels if `monitored`. Raises SilentError if a Pod does not respond."""
     servers = _pods(kube, namespace, "valkey", instance)
     sentinel_pods = _pods(kube, namespace, "valkey-sentinel", instance) if monitored else []
     with ThreadPoolExecutor(8) as pool:
-        server_states = pool.map(partial(_server, at=direct.processes(direct.SERVER)), servers)
+        server_states = pool.map(partial(_server, pids=direct.processes(direct.SERVER)), servers)
         sentinel_pids = direct.processes(direct.SENTINEL)
         sentinel_states = pool.map(
-            partial(_sentinel, at=sentinel_pids, monitored=f"{namespace}.{instance}"), sentinel_pods
+            partial(_sentinel, pids=sentinel_pids, monitored=f"{namespace}.{instance}"), sentinel_pods
         )
-        return Seen(
+        return GroupState(
             servers={item.pod: item for item in server_states},
-            behind={which: _endpoint_addresses(kube, namespace, f"{instance}-{which}") for which in ("rw", "ro")},
+            endpoints={suffix: _endpoint_addresses(kube, namespace, f"{instance}-{suffix}") for suffix in ("rw", "ro")},
             sentinels={item.pod: item for item in sentinel_states},
         )
 
 
-def faults(seen: Seen, instance: str, replicas: int, sentinels: int = 0) -> list[str]:
+def faults(state: GroupState, instance: str, replicas: int, sentinels: int = 0) -> list[str]:
     """Return a description of each deviation from a Ready instance, or an empty list.
 
     Role labels are not checked, because they lag by a few seconds. See `faults_of_labels`.
     """
     desired = {f"{instance}-s0-{ordinal}" for ordinal in range(replicas + 1)}
-    problems = [f"no Pod {name}" for name in sorted(desired - set(seen.servers))]
-    problems += [f"{name} is not declared" for name in sorted(set(seen.servers) - desired)]
-    primaries = [server for server in seen.servers.values() if server.is_primary]
+    problems = [f"no Pod {name}" for name in sorted(desired - set(state.servers))]
+    problems += [f"{name} is not in the spec" for name in sorted(set(state.servers) - desired)]
+    primaries = [server for server in state.servers.values() if server.is_primary]
     if len(primaries) != 1:
         return [*problems, f"{len(primaries)} primaries: {[item.pod for item in primaries]}"]
     primary = primaries[0]
     if (attached := primary.replication.get("connected_slaves")) != str(replicas):
         problems.append(f"{primary.pod}: connected_slaves:{attached}")
-    for server in seen.replicas:
+    for server in state.replicas:
         problems += [f"{server.pod}: {text}" for text in _faults_of_replica(server, primary)]
-    expected = {"rw": {primary.ip}, "ro": {server.ip for server in seen.replicas} or {primary.ip}}
+    expected = {"rw": {primary.ip}, "ro": {server.ip for server in state.replicas} or {primary.ip}}
     problems += [
-        f"behind {which}: {sorted(seen.behind[which])} instead of {sorted(addresses)}"
-        for which, addresses in expected.items()
-        if seen.behind[which] != addresses
+        f"endpoints of -{suffix}: {sorted(state.endpoints[suffix])} instead of {sorted(addresses)}"
+        for suffix, addresses in expected.items()
+        if state.endpoints[suffix] != addresses
     ]
     sentinel_pods = {f"{instance}-sentinel-{ordinal}" for ordinal in range(sentinels)}
-    problems += [f"no Sentinel {name}" for name in sorted(sentinel_pods - set(seen.sentinels))]
-    problems += [f"the Sentinel {name} is not declared" for name in sorted(set(seen.sentinels) - sentinel_pods)]
-    for sentinel in seen.sentinels.values():
-        problems += [f"{sentinel.pod}: {text}" for text in _faults_of_sentinel(sentinel, seen, primary)]
+    problems += [f"no Sentinel {name}" for name in sorted(sentinel_pods - set(state.sentinels))]
+    problems += [f"the Sentinel {name} is not in the spec" for name in sorted(set(state.sentinels) - sentinel_pods)]
+    for sentinel in state.sentinels.values():
+        problems += [f"{sentinel.pod}: {text}" for text in _faults_of_sentinel(sentinel, state, primary)]
     return problems
 
 
-def assert_ready(kube: Kube, namespace: str, instance: str, replicas: int, sentinels: int = 0) -> Seen:
+def assert_ready(kube: Kube, namespace: str, instance: str, replicas: int, sentinels: int = 0) -> GroupState:
     """Assert that the instance is Ready without waiting, as it must be after `pulumi up`. Return its state."""
-    observed = ask(kube, namespace, instance, monitored=sentinels > 0)
+    observed = observe(kube, namespace, instance, monitored=sentinels > 0)
     problems = faults(observed, instance, replicas, sentinels)
     assert not problems, "\n".join([f"{instance} is not Ready:", *problems])
     return observed
 
 
-def eventually_moved(kube: Kube, namespace: str, instance: str, was: str, *, timeout_s: float = 90) -> None:
-    """Wait until a Pod other than `was` is the primary."""
+def wait_for_failover(kube: Kube, namespace: str, instance: str, old_primary: str, *, timeout_s: float = 90) -> None:
+    """Wait until a Pod other than `old_primary` is the primary."""
 
     def moved() -> bool:
         try:
-            observed = ask(kube, namespace, instance)
-        except SilentError:
+            observed = observe(kube, namespace, instance)
+        except NoResponseError:
             return False
-        return any(server.is_primary and server.pod != was for server in observed.servers.values())
+        return any(server.is_primary and server.pod != old_primary for server in observed.servers.values())
 
-    eventually("another one is the primary", moved, timeout_s=timeout_s)
+    eventually("another Pod is the primary", moved, timeout_s=timeout_s)
 
 
 def eventually_ready(
     kube: Kube, namespace: str, instance: str, replicas: int, sentinels: int = 0, *, timeout_s: float = 90
-) -> Seen:
+) -> GroupState:
     """Wait until the instance is Ready and its role labels are correct, and return its observed state."""
     last: list[str] = []
 
-    def ready() -> Seen | None:
+    def ready() -> GroupState | None:
         try:
-            observed = ask(kube, namespace, instance, monitored=sentinels > 0)
-        except SilentError as error:
+            observed = observe(kube, namespace, instance, monitored=sentinels > 0)
+        except NoResponseError as error:
             last[:] = [str(error)]
             return None
         last[:] = [*faults(observed, instance, replicas, sentinels), *faults_of_labels(observed)]
         return None if last else observed
 
     try:
-        return eventually(f"{instance} is Ready by itself", ready, timeout_s=timeout_s, pause_s=1)
+        return eventually(f"{instance} is Ready", ready, timeout_s=timeout_s, pause_s=1)
     except AssertionError as late:
         raise AssertionError("\n".join([str(late), *last])) from None
 
 
-def faults_of_labels(seen: Seen) -> list[str]:
+def faults_of_labels(state: GroupState) -> list[str]:
     """Return a description of each Pod whose role label differs from the role of its server."""
     return [
-        f"{server.pod} is labelled {server.label!r}"
-        for server in seen.servers.values()
+        f"{server.pod} is labeled {server.label!r}"
+        for server in state.servers.values()
         if server.label != ("primary" if server.is_primary else "replica")
     ]
 
@@ -188,11 +188,11 @@ def _endpoint_addresses(kube: Kube, namespace: str, service: str) -> frozenset[s
     )
 
 
-def _server(pod: Object, at: Mapping[str, int]) -> Server:
+def _server(pod: Object, pids: Mapping[str, int]) -> Server:
     name, ip = pod["metadata"]["name"], pod["status"].get("podIP")
-    replication, server_info = map(parse_info, _query(pod, direct.SERVER, at, _SERVER_QUERIES))
+    replication, server_info = map(parse_info, _query(pod, direct.SERVER, pids, _SERVER_QUERIES))
     if not ip or "role" not in replication:
-        raise SilentError(f"{name}: {ip} {replication}")
+        raise NoResponseError(f"{name}: {ip} {replication}")
     return Server(
         pod=name,
         uid=pod["metadata"]["uid"],
@@ -203,9 +203,9 @@ def _server(pod: Object, at: Mapping[str, int]) -> Server:
     )
 
 
-def _sentinel(pod: Object, at: Mapping[str, int], monitored: str) -> Sentinel:
+def _sentinel(pod: Object, pids: Mapping[str, int], monitored: str) -> Sentinel:
     my_id, primary, replicas, others, quorum = _query(
-        pod, direct.SENTINEL, at, [f"SENTINEL {query}".replace("NAME", monitored) for query in _SENTINEL_QUERIES]
+        pod, direct.SENTINEL, pids, [f"SENTINEL {query}".replace("NAME", monitored) for query in _SENTINEL_QUERIES]
     )
     return Sentinel(
         pod=pod["metadata"]["name"],
@@ -217,12 +217,12 @@ def _sentinel(pod: Object, at: Mapping[str, int], monitored: str) -> Sentinel:
     )
 
 
-def _query(pod: Object, door: direct.Door, at: Mapping[str, int], questions: Sequence[str]) -> list[str]:
+def _query(pod: Object, process_type: direct.ProcessType, pids: Mapping[str, int], queries: Sequence[str]) -> list[str]:
     try:
-        with direct.talk(pod, door, at=at) as server:
-            return [server.ask(*query.split()) for query in questions]
-    except (direct.UnreachableError, direct.RefusedError) as error:
-        raise SilentError(f"{pod['metadata']['name']}: {error}") from None
+        with direct.connect(pod, process_type, pids=pids) as server:
+            return [server.execute(*query.split()) for query in queries]
+    except (direct.UnreachableError, direct.CommandRejectedError) as error:
+        raise NoResponseError(f"{pod['metadata']['name']}: {error}") from None
 
 
 def _tables(text: str) -> tuple[Mapping[str, str], ...]:
@@ -240,32 +240,32 @@ def _tables(text: str) -> tuple[Mapping[str, str], ...]:
 def _faults_of_replica(server: Server, primary: Server) -> list[str]:
     problems: list[str] = []
     if not server.follows(primary):
-        problems.append(f"replicates {server.replication.get('master_host')}, and not {primary.pod}")
+        problems.append(f"replicates {server.replication.get('master_host')} instead of {primary.pod}")
     for key, expected in (("master_link_status", "up"), ("master_sync_in_progress", "0"), ("slave_read_only", "1")):
         if (value := server.replication.get(key)) != expected:
             problems.append(f"{key}:{value}")
     return problems
 
 
-def _faults_of_sentinel(sentinel: Sentinel, seen: Seen, primary: Server) -> list[str]:
+def _faults_of_sentinel(sentinel: Sentinel, state: GroupState, primary: Server) -> list[str]:
     problems: list[str] = []
     if _pod_of(sentinel.primary) != primary.pod:
-        problems.append(f"takes {sentinel.primary.get('ip')} for the primary, and not {primary.pod}")
+        problems.append(f"reports {sentinel.primary.get('ip')} as the primary instead of {primary.pod}")
     problems += [
-        f"calls {_pod_of(item)} {item.get('flags')}"
+        f"flags {_pod_of(item)} as {item.get('flags')}"
         for item in (sentinel.primary, *sentinel.replicas, *sentinel.others)
         if set(item.get("flags", "none").split(",")) & _BAD_FLAGS
     ]
-    problems += _difference("replicas", sentinel.replicas, {server.pod for server in seen.replicas})
-    problems += _difference("Sentinels", sentinel.others, set(seen.sentinels) - {sentinel.pod})
+    problems += _difference("replicas", sentinel.replicas, {server.pod for server in state.replicas})
+    problems += _difference("Sentinels", sentinel.others, set(state.sentinels) - {sentinel.pod})
     if not sentinel.quorum.startswith("OK"):
         problems.append(f"CKQUORUM: {sentinel.quorum}")
     return problems
 
 
-def _difference(what: str, told: Sequence[Mapping[str, str]], right: set[str]) -> list[str]:
-    names = {_pod_of(item) for item in told}
-    return [] if names == right and len(told) == len(right) else [f"knows the {what} {sorted(names)}"]
+def _difference(what: str, reported: Sequence[Mapping[str, str]], expected: set[str]) -> list[str]:
+    names = {_pod_of(item) for item in reported}
+    return [] if names == expected and len(reported) == len(expected) else [f"knows the {what} {sorted(names)}"]
 
 
 def _pod_of(table: Mapping[str, str]) -> str:

@@ -2,18 +2,18 @@
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.quota import allow_pods, lift
+from tests.e2e.harness.quota import allow_pods, remove_quota
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 
 
-def test_the_second_says_who_holds_it(sandbox: Sandbox, kube: Kube) -> None:
+def test_concurrent_up_fails_and_names_lock_holder(sandbox: Sandbox, kube: Kube) -> None:
     # The quota blocks the last Pod, so the first update keeps reconciling and holds the lock.
     kube.create_namespace(sandbox.namespace)
     allow_pods(kube, sandbox.namespace, 1)
     first, second = (sandbox.stack("same", config=tiny()) for _ in range(2))
     working = first.start("up", "--yes", "--skip-preview")
     working.until(lambda mark: mark.startswith("start create SlotAssignment"))
-    eventually("the lease is taken", lambda: _holder(kube, sandbox.namespace), timeout_s=20)
+    eventually("the Lease has a holder", lambda: _holder(kube, sandbox.namespace), timeout_s=20)
     holder = _holder(kube, sandbox.namespace)
     assert holder is not None
 
@@ -22,7 +22,7 @@ def test_the_second_says_who_holds_it(sandbox: Sandbox, kube: Kube) -> None:
     assert "Traceback" not in refused.output
     assert _holder(kube, sandbox.namespace) == holder
 
-    lift(kube, sandbox.namespace)
+    remove_quota(kube, sandbox.namespace)
     first.finish(working)
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
     # The lock is free now, so the second stack succeeds.
@@ -30,13 +30,13 @@ def test_the_second_says_who_holds_it(sandbox: Sandbox, kube: Kube) -> None:
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
 
 
-def test_a_stale_lease_is_taken_over(sandbox: Sandbox, kube: Kube) -> None:
+def test_expired_lease_is_taken_over(sandbox: Sandbox, kube: Kube) -> None:
     # Simulate a holder that has stopped renewing the Lease.
     stack = sandbox.stack(config=tiny())
     stack.up()
     expired = {"spec": {"holderIdentity": "somebody@gone", "renewTime": "2020-01-01T00:00:00.000000Z"}}
     kube.patch("leases", sandbox.namespace, INSTANCE, expired)
-    nodes = probe.ask(kube, sandbox.namespace, INSTANCE)
+    nodes = probe.observe(kube, sandbox.namespace, INSTANCE)
     probe.command(kube, sandbox.namespace, probe.replica_of(nodes, 0).pod, "CLUSTER RESET SOFT")
     stack.up()
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.e2e.harness import probe
-from tests.e2e.harness.breakable import Breakable
+from tests.e2e.harness.fault_injector import FaultInjector
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
@@ -17,10 +17,10 @@ OUTAGE_S = 60
 NODE_TIMEOUT_MS = 5000
 
 
-def test_nothing_stops_serving_while_the_api_server_is_away(
-    sandbox: Sandbox, form: Callable[..., Stack], kube: Kube
+def test_cluster_serves_during_api_server_outage(
+    sandbox: Sandbox, deploy_cluster: Callable[..., Stack], kube: Kube
 ) -> None:
-    stack = form()
+    stack = deploy_cluster()
     client = sandbox.client(stack)
     nodes = probe.assert_ready(kube, stack.namespace, INSTANCE)
     with client.writing(INSTANCE) as record:
@@ -31,8 +31,8 @@ def test_nothing_stops_serving_while_the_api_server_is_away(
         assert healed.code == 0, healed.err
         # Kubernetes marked the unreachable nodes NotReady and removed their Pods from the Service. Existing connections
         # keep working, but new clients must wait until the kubelets report again.
-        eventually("Pods count as ready", Breakable(kube, stack.namespace).whole, timeout_s=60)
-        eventually("new clients find it again", lambda: client.connects(INSTANCE, 6379), timeout_s=30)
+        eventually("all Pods are Ready", FaultInjector(kube, stack.namespace).is_healthy, timeout_s=60)
+        eventually("new clients can connect again", lambda: client.connects(INSTANCE, 6379), timeout_s=30)
     assert record.acknowledged
     assert record.gap_ms < NODE_TIMEOUT_MS, record
     assert client.lost(INSTANCE, list(record.acknowledged)) == []

@@ -6,15 +6,15 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.conftest import Formed
+from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE
-from tests.e2e.recovery.test_agent_heals import LEASE_KIND, by_itself
+from tests.e2e.recovery.test_self_healing import LEASE_KIND, wait_until_healed
 
 
 @pytest.fixture
-def counted(formed: Formed, kube: Kube) -> Iterator[str]:
+def flow_schema(formed: FormedCluster, kube: Kube) -> Iterator[str]:
     """Create a FlowSchema that matches only the agents' ServiceAccount, and yield its name for the metrics query."""
     name = f"{formed.namespace}-agents"
     path = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas"
@@ -46,17 +46,19 @@ def requests(kube: Kube, schema: str) -> float:
     return sum(float(found) for found in re.findall(pattern, kube.text("/metrics"), re.MULTILINE))
 
 
-def test_at_rest_the_agents_hardly_ask_the_api_server(formed: Formed, kube: Kube, counted: str) -> None:
-    nodes = formed.sound()
+def test_idle_agent_sends_at_most_two_api_requests_per_minute(
+    formed: FormedCluster, kube: Kube, flow_schema: str
+) -> None:
+    nodes = formed.ensure_ready()
     # Control: a repair must increase the counter.
     probe.command(kube, formed.namespace, probe.replica_of(nodes, 1).pod, "CLUSTER RESET SOFT")
-    by_itself(kube, formed.namespace)
-    eventually("requests are counted", lambda: requests(kube, counted) > 5, timeout_s=60)
-    eventually("nobody leads", lambda: not _holder(kube, formed.namespace), timeout_s=60)
+    wait_until_healed(kube, formed.namespace)
+    eventually("requests are counted", lambda: requests(kube, flow_schema) > 5, timeout_s=60)
+    eventually("the Lease is released", lambda: not _holder(kube, formed.namespace), timeout_s=60)
     time.sleep(15)
-    before, seconds = requests(kube, counted), 120
+    before, seconds = requests(kube, flow_schema), 120
     time.sleep(seconds)
-    per_agent_per_minute = (requests(kube, counted) - before) / len(nodes) / (seconds / 60)
+    per_agent_per_minute = (requests(kube, flow_schema) - before) / len(nodes) / (seconds / 60)
     assert per_agent_per_minute <= 2
 
 

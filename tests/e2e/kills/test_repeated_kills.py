@@ -1,4 +1,4 @@
-"""SIGKILL at the steps that `test_killed` omits and during scaling and rollouts, plus two racing updates."""
+"""SIGKILL at the steps that `test_first_up` omits and during scaling and rollouts, plus two racing updates."""
 
 import re
 
@@ -8,49 +8,51 @@ from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
-from tests.e2e.kills.test_killed import IN_TOPOLOGY, kill_in_the_topology, kill_on_the_way, killed
-from tests.e2e.rollouts.test_roll import MORE_MEMORY
+from tests.e2e.kills.test_first_up import DURING_FORMATION, kill_before_formation, kill_during_formation, kill_update
+from tests.e2e.rollouts.test_rolling_update import MORE_MEMORY
 
-MOST_KILLS = 12
+MAX_KILLS = 12
 # The marks that precede the SlotAssignment update when a shard is added.
-BEFORE = (r"end update Preflight", r"start create StatefulSet", r"end create ShardGuard")
+EARLY_MARKS = (r"end update Preflight", r"start create StatefulSet", r"end create ShardGuard")
 VICTIMS = pytest.mark.parametrize("victim", ["provider", "pulumi"])
 
 
-def killed_word_by_word(stack: Stack, victim: str) -> int:
+def kill_at_each_message(stack: Stack, victim: str) -> int:
     """Run `pulumi up` repeatedly, killing each run one SlotAssignment message later. Return the number of kills."""
     kills = 0
-    while kills < MOST_KILLS and killed(stack, victim, "say SlotAssignment", kills + 1):
+    while kills < MAX_KILLS and kill_update(stack, victim, "say SlotAssignment", kills + 1):
         kills += 1
     return kills
 
 
 @pytest.mark.timeout(900)
-def test_the_provider_is_killed_again_and_again_on_the_way(sandbox: Sandbox, kube: Kube) -> None:
-    kill_on_the_way(sandbox, kube, "provider")
+def test_up_resumes_after_provider_kills_before_formation(sandbox: Sandbox, kube: Kube) -> None:
+    kill_before_formation(sandbox, kube, "provider")
 
 
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
-    ("victim", "row"),
-    [("provider", IN_TOPOLOGY[1::2]), ("pulumi", IN_TOPOLOGY[::2])],
-    ids=["provider at the 2nd, 4th", "pulumi at the 1st, 3rd, 5th"],
+    ("victim", "points"),
+    [("provider", DURING_FORMATION[1::2]), ("pulumi", DURING_FORMATION[::2])],
+    ids=["provider at points 2, 4", "pulumi at points 1, 3, 5"],
 )
-def test_killed_in_the_other_steps_of_the_topology(sandbox: Sandbox, kube: Kube, victim: str, row: list[str]) -> None:
-    kill_in_the_topology(sandbox, kube, victim, row)
+def test_up_resumes_after_kills_at_remaining_formation_points(
+    sandbox: Sandbox, kube: Kube, victim: str, points: list[str]
+) -> None:
+    kill_during_formation(sandbox, kube, victim, points)
 
 
 @pytest.mark.timeout(1200)
 @VICTIMS
-def test_killed_again_and_again_while_it_scales_and_rolls(sandbox: Sandbox, kube: Kube, victim: str) -> None:
+def test_scale_out_with_rollout_survives_repeated_kills(sandbox: Sandbox, kube: Kube, victim: str) -> None:
     stack = sandbox.stack(config=small())
     stack.up()
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 1500)
     stack.configure({INSTANCE: small(shards=4, resources=MORE_MEMORY)})
     with client.writing(INSTANCE) as record:
-        assert [mark for mark in BEFORE if not killed(stack, victim, mark, 1)] == []
-        assert killed_word_by_word(stack, victim) > 3
+        assert [mark for mark in EARLY_MARKS if not kill_update(stack, victim, mark, 1)] == []
+        assert kill_at_each_message(stack, victim) > 3
         stack.up()
     nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=4)
     assert probe.spread(nodes) == [4096] * 4
@@ -60,21 +62,21 @@ def test_killed_again_and_again_while_it_scales_and_rolls(sandbox: Sandbox, kube
 
 @pytest.mark.timeout(900)
 @VICTIMS
-def test_killed_again_and_again_while_it_scales_in(sandbox: Sandbox, kube: Kube, victim: str) -> None:
+def test_scale_in_survives_repeated_kills(sandbox: Sandbox, kube: Kube, victim: str) -> None:
     stack = sandbox.stack(config=small(shards=4))
     stack.up()
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 1500)
     stack.configure({INSTANCE: small()})
     with client.writing(INSTANCE) as record:
-        assert killed_word_by_word(stack, victim) > 0
+        assert kill_at_each_message(stack, victim) > 0
         stack.up()
     assert probe.spread(probe.assert_ready(kube, sandbox.namespace, INSTANCE)) == [5461, 5461, 5462]
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
     stack.run("preview", "--expect-no-changes")
 
 
-def test_a_race_from_nothing_ends_well(sandbox: Sandbox, kube: Kube) -> None:
+def test_racing_first_ups_form_one_cluster(sandbox: Sandbox, kube: Kube) -> None:
     stacks = [sandbox.stack("same", config=tiny(shards=2)) for _ in range(2)]
     ended = [
         stack.finish(run, expect=None) for stack, run in [(s, s.start("up", "--yes", "--skip-preview")) for s in stacks]

@@ -13,11 +13,11 @@ SERVER, AGENT = "valkey-server", "agent.pyz"
 
 @dataclass(frozen=True)
 class Process:
-    """A process in a Pod. `word` is the command-line substring that identifies it."""
+    """A process in a Pod. `pattern` is the command-line substring that identifies it."""
 
     pid: int
     pod: str
-    word: str
+    pattern: str
 
     def kill(self) -> None:
         """Send SIGKILL. Does nothing if the process has exited."""
@@ -33,7 +33,7 @@ class Process:
 
     @property
     def alive(self) -> bool:
-        return self.word in command_line(self.pid)
+        return self.pattern in command_line(self.pid)
 
     @property
     def cpu_s(self) -> float:
@@ -54,8 +54,8 @@ class Process:
                 os.kill(self.pid, number)
 
 
-def find(namespace: str, word: str, pods: str = "") -> dict[str, Process]:
-    """Return the processes whose command line contains `word`, by Pod name. `pods` filters by name prefix.
+def find(namespace: str, pattern: str, pods: str = "") -> dict[str, Process]:
+    """Return the processes whose command line contains `pattern`, by Pod name. `pods` filters by name prefix.
 
     Valkey overwrites its environment with its process title. So the Pod name comes from the environment of the agent
     that shares the process's network namespace.
@@ -65,17 +65,17 @@ def find(namespace: str, word: str, pods: str = "") -> dict[str, Process]:
         variables = _environment(pid)
         if variables.get("POD_NAMESPACE") == namespace:
             names[_network(pid)] = variables["POD_NAME"]
-    found = ((pid, names.get(_network(pid), "")) for pid in _matching_pids(word))
-    return {pod: Process(pid, pod, word) for pid, pod in found if pod and pod.startswith(pods)}
+    found = ((pid, names.get(_network(pid), "")) for pid in _matching_pids(pattern))
+    return {pod: Process(pid, pod, pattern) for pid, pod in found if pod and pod.startswith(pods)}
 
 
-def one(namespace: str, pod: str, word: str) -> Process:
+def one(namespace: str, pod: str, pattern: str) -> Process:
     """Return the matching process of one Pod. Raises KeyError if there is none."""
-    return find(namespace, word, pod)[pod]
+    return find(namespace, pattern, pod)[pod]
 
 
-def _matching_pids(word: str) -> list[int]:
-    return [pid for pid in all_processes() if word in command_line(pid)]
+def _matching_pids(pattern: str) -> list[int]:
+    return [pid for pid in all_processes() if pattern in command_line(pid)]
 
 
 def _network(pid: int) -> str:

@@ -1,0 +1,93 @@
+"""A stack with a `replica` and a `failover` instance, so that one `pulumi up` tests both topologies."""
+
+import re
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
+from tests.e2e.harness.program import Result
+from tests.e2e.harness.replication import (
+    ARCHITECTURES,
+    FAILOVER,
+    IN_FLIGHT,
+    REPLICA,
+    ReplicationGroup,
+    small,
+    wrap_deployed,
+)
+from tests.e2e.harness.replication_probe import GroupState
+from tests.e2e.harness.sandbox import Sandbox
+
+# Instance name by topology.
+NAMES = {REPLICA: "cache", FAILOVER: "orders"}
+
+
+@dataclass(frozen=True)
+class GroupPair(Deployment[ReplicationGroup]):
+    """A `replica` instance and a `failover` instance in one stack."""
+
+    def configure(self, **changes: Any) -> None:
+        """Reset both specs to the `small` defaults plus `changes`, without deploying."""
+        for group in self.instances:
+            group.configure(**changes)
+
+    def deploy(self, **changes: Any) -> Result:
+        """Reset both specs as `configure` does, and run `pulumi up`."""
+        self.configure(**changes)
+        return self.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+
+    def assert_planned(self, pattern: str) -> None:
+        """Assert that `pulumi preview` logs a planned change that matches `pattern` for each instance."""
+        preview = self.stack.run("preview")
+        for group in self.instances:
+            planned = re.compile(rf"say (PrimaryAssignment|Preflight) {group.name}: to do: .*{pattern}")
+            assert any(planned.match(mark.text) for mark in preview.log.marks), preview.output
+            assert "update" in {
+                preview.changes().get(f"{kind} {group.name}") for kind in ("PrimaryAssignment", "Preflight")
+            }
+
+    def with_replicas(self, replicas: int) -> "GroupPair":
+        """Return a copy that expects `replicas` replicas in each instance."""
+        return replace(self, instances=tuple(group.with_replicas(replicas) for group in self.instances))
+
+    def with_new_clients(self) -> "GroupPair":
+        """Return a copy with new client Pods, which mount the Secrets that the stack outputs name now."""
+        wrapped = (
+            wrap_deployed(group.sandbox, self.stack, group.architecture, group.replicas, name=group.name)
+            for group in self.instances
+        )
+        return replace(self, instances=tuple(wrapped))
+
+    def ready(self) -> dict[str, GroupState]:
+        """Assert that both instances are Ready now, and return their observed state by name."""
+        return {group.name: group.ready() for group in self.instances}
+
+    def healed(self) -> dict[str, GroupState]:
+        """Wait until both instances are Ready without a `pulumi up`, and return their observed state by name."""
+        return {group.name: group.healed() for group in self.instances}
+
+    def kill_primaries(self, before: Mapping[str, GroupState], failover_wait_s: float) -> dict[str, GroupState]:
+        """Kill both primaries under write load, and return the observed state after recovery.
+
+        `before` is the state that identifies the primaries. The wait for recovery starts `failover_wait_s` seconds
+        after the kill.
+        """
+        with self.writing(in_flight=IN_FLIGHT):
+            time.sleep(3)
+            for group in self.instances:
+                group.kill_server(before[group.name].primary.pod)
+            time.sleep(failover_wait_s)
+            return self.healed()
+
+
+def deploy_group_pair(sandbox: Sandbox, **changes: Any) -> GroupPair:
+    """Deploy both instances in a new stack, with `changes` applied to the `small` defaults."""
+    stack = sandbox.stack()
+    stack.configure({NAMES[architecture]: small(architecture, **changes) for architecture in ARCHITECTURES})
+    stack.up()
+    replicas = int(changes.get("replicas", 2))
+    return GroupPair(
+        stack, tuple(wrap_deployed(sandbox, stack, group, replicas, name=NAMES[group]) for group in ARCHITECTURES)
+    )

@@ -1,0 +1,180 @@
+"""Replication groups during node isolation, drain, power loss and API server outages, without split brain.
+
+Each test runs on a `replica` and a `failover` instance at the same time. Writers connect to every server directly,
+and their timestamps show whether the old and the new primary ever accepted writes concurrently.
+"""
+
+import re
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
+
+import pytest
+
+from tests.e2e.harness.client import Client, service
+from tests.e2e.harness.group_pair import GroupPair
+from tests.e2e.harness.kube import eventually
+from tests.e2e.harness.probe import NoResponseError
+from tests.e2e.harness.replication import (
+    FAILOVER,
+    IN_FLIGHT,
+    RECOVERY_TIMEOUT_S,
+    ReplicationGroup,
+    client_of,
+    sentinel_section,
+)
+from tests.e2e.harness.replication_probe import GroupState
+from tests.e2e.harness.writer import DirectWrites, find_split_brain
+from tests.e2e.platform.platform import local
+
+pytestmark = [pytest.mark.usefixtures("repaired"), pytest.mark.timeout(600)]
+# Longer than both the Lease duration and a Sentinel failover.
+FAILOVER_WAIT_S = 45
+# Each PodDisruptionBudget allows one eviction at a time, after the previous Pod is Ready again.
+DRAIN_TIMEOUT_S = 240
+# With Sentinels, fencing depends on these settings: an isolated primary rejects writes before it is declared down.
+FENCED = {
+    "minReplicasToWrite": 1,
+    "minReplicasMaxLagSeconds": 1,
+    "sentinel": sentinel_section(downAfterMilliseconds=5000),
+}
+
+
+def run_local(*command: str) -> None:
+    done = local(*command)
+    assert done.code == 0, done.err
+
+
+def node_of(group: ReplicationGroup, pod: str) -> str:
+    return (group.kube.get("pods", group.namespace, pod) or {})["spec"]["nodeName"]
+
+
+def colocate_primaries(groups: GroupPair) -> str:
+    """Move all primaries to one Kubernetes node that runs no client Pod, and return its name.
+
+    Relies on each instance having a member on every node.
+    """
+    pods = groups.instances[0].kube.items("pods", groups.stack.namespace)
+    client_nodes = {pod["spec"]["nodeName"] for pod in pods if pod["metadata"]["name"].endswith("-client")}
+    node = next(pod["spec"]["nodeName"] for pod in pods if pod["spec"]["nodeName"] not in client_nodes)
+    for group in groups.instances:
+        ordinal = next(o for o in range(group.replicas + 1) if node_of(group, group.pod(o)) == node)
+        group.configure(primary=ordinal, **(FENCED if group.architecture == FAILOVER else {}))
+    groups.stack.up()
+    assert {node_of(group, group.primary()) for group in groups.instances} == {node}
+    return node
+
+
+@contextmanager
+def direct_writers(clients: Iterable[Client], state: GroupState) -> Iterator[list[DirectWrites]]:
+    """Write from each client to every server directly during the block."""
+    hosts = [server.ip for server in state.servers.values()]
+    with ExitStack() as stack:
+        yield [stack.enter_context(client.writing_directly(hosts)) for client in clients]
+
+
+def test_isolated_primary_causes_no_split_brain(groups: GroupPair) -> None:
+    cut_off, before = colocate_primaries(groups), groups.ready()
+    groups.write(1000, first=4_000_000)
+    with ExitStack() as stack:
+        found: dict[str, list[DirectWrites]] = {}
+        for instance in groups.instances:
+            isolated_client = client_of(
+                instance.sandbox, instance.stack, instance=instance.name, name=f"{instance.name}-cut-off", node=cut_off
+            )
+            stack.callback(isolated_client.remove)
+            found[instance.name] = stack.enter_context(
+                direct_writers([isolated_client, instance.client], before[instance.name])
+            )
+        # Also run ordinary application clients, which measure the write gap.
+        stack.enter_context(groups.writing(in_flight=IN_FLIGHT))
+        time.sleep(3)
+        run_local("cut", cut_off.removeprefix("node"), "all")
+        time.sleep(FAILOVER_WAIT_S)
+        groups.write(100, first=5_000_000)
+        run_local("heal", cut_off.removeprefix("node"), "all")
+        observed = groups.healed()
+    for instance in groups.instances:
+        successor, direct_writes = observed[instance.name].primary, found[instance.name]
+        assert successor.pod != before[instance.name].primary.pod
+        accepted = [write.number for records in direct_writes for write in records.by_host[successor.ip]]
+        assert accepted, f"the new primary of {instance.name} accepted no write"
+        assert find_split_brain(direct_writes) == []
+        assert instance.client.lost(service(instance.rw), accepted) == []
+    groups.assert_nothing_lost()
+
+
+def test_node_drain_loses_no_write(groups: GroupPair) -> None:
+    drained, before = colocate_primaries(groups), groups.ready()
+    groups.write(500, first=9_000_000)
+    kube = groups.instances[0].kube
+    try:
+        with groups.writing():
+            time.sleep(2)
+            more = ("--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT_S}s")
+            kube.kubectl(groups.stack.namespace, "drain", drained, *more)
+            observed = groups.healed()
+    finally:
+        kube.kubectl(groups.stack.namespace, "uncordon", drained)
+    assert all(observed[name].primary.pod != instance.primary.pod for name, instance in before.items())
+    groups.assert_nothing_lost()
+
+
+def test_groups_serve_during_api_server_outage(groups: GroupPair) -> None:
+    before = groups.ready()
+    with ExitStack() as stack:
+        direct_writes = {
+            instance.name: stack.enter_context(direct_writers([instance.client], before[instance.name]))[0]
+            for instance in groups.instances
+        }
+        records = stack.enter_context(groups.writing())
+        run_local("cut", "api", "others")
+        time.sleep(FAILOVER_WAIT_S)
+        run_local("heal", "api", "others")
+        eventually(
+            "each instance has a reachable primary",
+            lambda: all(map(_has_primary, groups.instances)),
+            timeout_s=RECOVERY_TIMEOUT_S,
+        )
+    observed = groups.healed()
+    assert all(observed[name].primary.pod == instance.primary.pod for name, instance in before.items())
+    for name, found in direct_writes.items():
+        assert [host for host, accepted in found.by_host.items() if accepted] == [before[name].primary.ip], (
+            "only the primary accepted writes"
+        )
+    groups.assert_nothing_lost()
+    assert all(record.gap_ms < 5000 for record in records), records
+
+
+def test_primaries_lost_during_api_server_outage_fail_over(groups: GroupPair) -> None:
+    """Check that Sentinels fail over without the API server or DNS. Lease failover waits for the API server."""
+    lost, before = colocate_primaries(groups), groups.ready()
+    groups.write(1000, first=8_000_000)
+    run_local("cut", "api", "others")
+    run_local("node", "kill", lost.removeprefix("node"))
+    time.sleep(FAILOVER_WAIT_S)
+    restored_at = datetime.now(UTC)
+    run_local("heal", "api", "others")
+    run_local("node", "start", lost.removeprefix("node"))
+    observed = groups.healed()
+    assert all(observed[name].primary.pod != instance.primary.pod for name, instance in before.items())
+    groups.assert_nothing_lost()
+    monitored = next(instance for instance in groups.instances if instance.sentinels)
+    logs = [
+        monitored.sandbox.log_of(monitored.namespace, pod, "sentinel") for pod in observed[monitored.name].sentinels
+    ]
+    assert any(when < restored_at for log in logs for when in _failover_times(log)), logs
+
+
+def _failover_times(log: str) -> list[datetime]:
+    """Return the times of the `+switch-master` entries in a Sentinel log."""
+    found = re.findall(r"(\d+ \w+ \d+ [\d:.]+) # \+switch-master", log)
+    return [datetime.strptime(when, "%d %b %Y %H:%M:%S.%f").replace(tzinfo=UTC) for when in found]
+
+
+def _has_primary(group: ReplicationGroup) -> bool:
+    try:
+        return group.primary() != ""
+    except (NoResponseError, StopIteration):
+        return False

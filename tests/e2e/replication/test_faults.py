@@ -1,0 +1,154 @@
+"""Recovery of replication groups from manual changes, a killed rollout, killed or frozen servers and deleted Pods.
+
+The write gap has only a loose bound here; `bench/` measures it.
+"""
+
+import time
+from contextlib import ExitStack
+
+import pytest
+
+from tests.e2e.harness import pod_processes, probe, replication_probe
+from tests.e2e.harness.client import service
+from tests.e2e.harness.group_pair import GroupPair, deploy_group_pair
+from tests.e2e.harness.pod_processes import AGENT, SERVER
+from tests.e2e.harness.replication import RECOVERY_TIMEOUT_S, REPLICA, ReplicationGroup, uids
+from tests.e2e.harness.replication_probe import ROLE
+from tests.e2e.harness.sandbox import Sandbox
+from tests.e2e.harness.writer import find_split_brain
+
+pytestmark = [pytest.mark.xdist_group("replication_faults"), pytest.mark.timeout(900)]
+# Long enough for a failover in either mode.
+FAILOVER_WAIT_S = 20
+
+
+# --- Manual changes ---
+
+
+def test_agents_revert_manual_changes(groups: GroupPair) -> None:
+    """Check the repair of a promoted replica, a removed role label, `SENTINEL REMOVE` and emptied EndpointSlices."""
+    observed = groups.healed()
+    with groups.writing():
+        for group in groups.instances:
+            before, namespace = observed[group.name], group.namespace
+            probe.command(group.kube, namespace, before.replicas[0].pod, "REPLICAOF NO ONE")
+            group.kube.kubectl(namespace, "label", "pod", before.primary.pod, f"{ROLE}-")
+            for sentinel in list(before.sentinels)[:1]:
+                forget = f"SENTINEL REMOVE {namespace}.{group.name}"
+                replication_probe.command_to_sentinel(group.kube, namespace, sentinel, forget)
+        time.sleep(5)
+        after = groups.healed()
+    assert {name: state.primary.pod for name, state in after.items()} == {
+        name: state.primary.pod for name, state in observed.items()
+    }
+    groups.assert_nothing_lost()
+
+    for group in groups.instances:
+        for name in (group.rw, group.ro):
+            group.kube.patch("endpointslices", group.namespace, name, {"endpoints": [], "ports": []})
+    groups.healed()
+    groups.write(100, first=7_000_000)
+    groups.assert_nothing_lost()
+
+
+# --- Killed pulumi ---
+
+
+def test_killed_rollout_is_resumed(groups: GroupPair) -> None:
+    observed = groups.ready()
+    groups.configure(restart="killed")
+    with groups.writing():
+        running = groups.stack.start("up", "--yes", "--skip-preview")
+        running.until(lambda mark: "replaced Pod" in mark)
+        running.kill()
+        groups.stack.cancel()
+        groups.stack.up(timeout_s=4 * RECOVERY_TIMEOUT_S)
+        after = groups.ready()
+    assert all(uids(state).isdisjoint(uids(observed[name])) for name, state in after.items())
+    groups.assert_nothing_lost()
+
+
+# --- Killed servers and deleted Pods ---
+
+
+def test_killed_primary_fails_over_to_replica(groups: GroupPair) -> None:
+    groups.write(1000)
+    before = groups.ready()
+    observed = groups.kill_primaries(before, FAILOVER_WAIT_S)
+    assert all(observed[name].primary.pod != state.primary.pod for name, state in before.items()), (
+        "a primary that restarts empty must be demoted"
+    )
+    groups.assert_nothing_lost()
+
+
+@pytest.mark.parametrize("group", [REPLICA], indirect=True)
+@pytest.mark.parametrize("frozen", [[AGENT], [SERVER], [AGENT, SERVER]], ids=["agent", "server", "both"])
+def test_frozen_primary_causes_no_split_brain(
+    group: ReplicationGroup, frozen_processes: list[pod_processes.Process], frozen: list[str]
+) -> None:
+    """Check that Lease failover kills the old primary's server before its successor accepts writes."""
+    before = group.ready()
+    old_primary, addresses = before.primary, [server.ip for server in before.servers.values()]
+    server = pod_processes.one(group.namespace, old_primary.pod, SERVER)
+    with group.client.writing_directly(addresses) as direct_writes:
+        time.sleep(3)
+        frozen_processes += [pod_processes.one(group.namespace, old_primary.pod, program) for program in frozen]
+        for process in frozen_processes:
+            process.freeze()
+        time.sleep(FAILOVER_WAIT_S)
+        assert not server.alive, "the old primary is killed, so it cannot accept queued writes"
+        for process in frozen_processes:
+            process.thaw()
+        observed = group.healed()
+    assert observed.primary.pod != old_primary.pod
+    assert find_split_brain([direct_writes]) == []
+    accepted = [write.number for write in direct_writes.by_host[observed.primary.ip]]
+    assert group.client.lost(service(group.rw), accepted) == []
+
+
+def test_primary_switches_over_before_removal_on_8_1(sandbox: Sandbox) -> None:
+    """Check the agent's switchover on Valkey 8.1, which has no failover on shutdown of its own."""
+    older = deploy_group_pair(sandbox, version="8.1")
+    for removal in ("deleted", "evicted"):
+        assert_switchover_on_removal(older, removal)
+
+
+@pytest.mark.parametrize("removal", ["deleted", "evicted"])
+def test_primary_switches_over_before_removal(groups: GroupPair, removal: str) -> None:
+    assert_switchover_on_removal(groups, removal)
+
+
+def assert_switchover_on_removal(groups: GroupPair, removal: str) -> None:
+    """Delete or evict the primaries' Pods under write load, and assert a switchover without data loss."""
+    before = groups.ready()
+    with groups.writing():
+        time.sleep(2)
+        for group in groups.instances:
+            pod = before[group.name].primary.pod
+            group.delete([pod]) if removal == "deleted" else group.evict(pod)
+        time.sleep(5)
+    observed = groups.healed()
+    assert all(observed[name].primary.pod != state.primary.pod for name, state in before.items())
+    groups.assert_nothing_lost()
+
+
+def test_groups_reform_after_losing_all_pods(groups: GroupPair) -> None:
+    # Without volumes the data is lost, but the instances must serve again.
+    observed = groups.ready()
+    with ExitStack() as stack:
+        by_instance = [stack.enter_context(group.writing(max_gap_ms=None)) for group in groups.instances]
+        time.sleep(2)
+        for group in groups.instances:
+            group.delete([*observed[group.name].servers, *observed[group.name].sentinels], grace_s=0)
+        after = groups.healed()
+    assert all(record.gap_ms < RECOVERY_TIMEOUT_S * 1000 for records in by_instance for record in records), by_instance
+    for group in groups.instances:
+        before, now = observed[group.name], after[group.name]
+        assert uids(now).isdisjoint(uids(before))
+        assert {pod: state.my_id for pod, state in now.sentinels.items()} == {
+            pod: state.my_id for pod, state in before.sentinels.items()
+        }
+        for endpoint in group.endpoints:
+            written = group.client.write(endpoint, 300)
+            assert group.client.lost(endpoint, written) == []
+    assert groups.stack.run("preview", "--expect-no-changes").changes() == {}
