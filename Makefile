@@ -18,10 +18,10 @@ help:  ## list the targets
 venv:  ## create or update the Python environment in .venv
 	@./local/venv.sh
 
-up: venv  ## tools, local Kubernetes, `pulumi up` of the local stack, and how to connect
+up: venv  ## build the tools, start the local cluster and deploy the local stack
 	@$(PY) -m local up --stack local
 
-down: venv  ## destroy the local stack and remove the local Kubernetes and everything that it made
+down: venv  ## destroy the local stack and remove the local cluster
 	@$(PY) -m local down
 
 env: venv  ## print the exports for a shell: eval "$$(make -s env)"

@@ -1,24 +1,24 @@
 name: valkey
-description: Valkey on Kubernetes, the data plane included
+description: Valkey on Kubernetes, with failover, scaling and rolling updates
 runtime:
   name: python
   options:
-    # No `virtualenv`: the Python that is first on PATH runs the program, whichever environment its packages are in.
+    # No `virtualenv`: the first Python on PATH runs the program, so any active environment works.
     toolchain: pip
 stackConfigDir: stacks
 options:
-  # Every `up` first reads what really is, and puts back what has drifted.
+  # Refresh before every update, so that drift is detected and reverted.
   refresh: always
 config:
   valkey:kubernetes:
     type: object
-    description: "Where the instances live: context of the kubeconfig, namespace (docs/reference/stack-config.md)"
+    description: "The kubeconfig context and the namespace of the instances (docs/reference/stack-config.md)"
     default: {}
   valkey:defaults:
     type: object
-    description: "What the instances have in common (docs/reference/stack-config.md)"
+    description: "Default values for all instances (docs/reference/stack-config.md)"
     default: {}
   valkey:instances:
     type: object
-    description: "The instances, name → what it is (docs/reference/stack-config.md)"
+    description: "The spec of each instance, by name (docs/reference/stack-config.md)"
     default: {}

@@ -1,7 +1,8 @@
 # yaml-language-server: $schema=../docs/reference/stack-config.schema.json
-# For a Kubernetes of your own: `pulumi stack init dev && pulumi up`. It goes to the kubeconfig's current context; pin yours:
+# A stack for your own Kubernetes cluster: `pulumi stack init dev && pulumi up`.
+# It uses the current kubeconfig context unless you pin one:
 #   pulumi config set --stack dev --path valkey:kubernetes.context my-context
-# Judged in CI by policies/profiles/dev.json.
+# CI checks this stack against policies/profiles/dev.json.
 config:
   valkey:kubernetes:
     namespace: valkey-dev

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=../docs/reference/stack-config.schema.json
-# The stack that `make up` brings up, on the local Kubernetes that it makes.
-# The salt of the empty passphrase, so that making the stack doesn't change this file; nothing in the stack is secret.
+# The stack that `make up` deploys to the local Kubernetes cluster.
+# The salt is for the empty passphrase, so that `pulumi stack init` leaves this file unchanged. The stack has no secrets.
 encryptionsalt: v1:B2wpjTeAIyo=:v1:LZMEzYV+0ooExwO2:77ANt6j1LpfLPz4HDV5KBZy2RBbXvg==
 config:
   valkey:kubernetes:

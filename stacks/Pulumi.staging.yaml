@@ -1,12 +1,12 @@
 # yaml-language-server: $schema=../docs/reference/stack-config.schema.json
-# As production, smaller. Pin your cluster before the first `up`:
+# A smaller version of production. Before the first `pulumi up`, pin the Kubernetes context:
 #   pulumi config set --stack staging --path valkey:kubernetes.context my-staging
-# And have the Secret `valkey-tls` made, with a certificate for both instances: see docs/how-to/enable-tls.md.
-# Judged in CI by policies/profiles/staging.json.
+# Also create the Secret `valkey-tls` with a certificate for both instances; see docs/how-to/enable-tls.md.
+# CI checks this stack against policies/profiles/staging.json.
 config:
   valkey:kubernetes:
     namespace: valkey-staging
-  # What all instances have in common. Each may say otherwise.
+  # Defaults for all instances. Each instance can override them.
   valkey:defaults:
     architecture: cluster
     version: "9.1.2"
@@ -21,7 +21,7 @@ config:
   valkey:instances:
     sessions:
       config: {maxmemory-policy: noeviction}
-    # A cache may lose its data: in memory, the least recently used key goes first.
+    # A cache can lose its data, so it has no volumes and evicts the least recently used keys.
     cache:
       persistence: null
       config: {maxmemory-policy: allkeys-lru}

@@ -25,7 +25,7 @@ Item = tuple[bytes, int, bytes]
 SLOTS = 16384
 #: Attempts per batch, one second apart. A failover takes several seconds.
 ATTEMPTS = 30
-TOLD_EVERY_S = 5
+PROGRESS_INTERVAL_S = 5
 
 
 class Instance:
@@ -45,9 +45,9 @@ class Instance:
         self._password = password.read_bytes().decode() if password else None
         self._tls = {"ssl": True, "ssl_ca_certs": str(authority), "ssl_check_hostname": True} if authority else {}
         self._clients: dict[tuple[Address, int], valkey.Valkey] = {}
-        self.look()
+        self.refresh_slots()
 
-    def look(self) -> None:
+    def refresh_slots(self) -> None:
         """Refresh the slot map, and exit if a slot has no primary. A server without cluster mode owns all slots."""
         seed = self.client(self._seed)
         self._owners: dict[int, Address] = {}
@@ -58,7 +58,9 @@ class Instance:
             owner = (host.decode() if host else self._seed[0], port)
             self._owners |= dict.fromkeys(range(start, end + 1), owner)
         if len(self._owners) < SLOTS:
-            raise SystemExit(f"{self.name}: {SLOTS - len(self._owners)} slots have no primary; heal it first")
+            raise SystemExit(
+                f"{self.name}: {SLOTS - len(self._owners)} slots have no primary; repair the cluster first"
+            )
 
     def client(self, server: Address, database: int = 0) -> valkey.Valkey:
         """Return the cached client for `server` and `database`."""
@@ -77,7 +79,7 @@ class Instance:
             for name, stats in self.client(server).info("keyspace").items()
         }
 
-    def refuse_unknown(self, databases: Iterable[int]) -> None:
+    def require_databases(self, databases: Iterable[int]) -> None:
         """Exit with an error if the instance lacks one of `databases`."""
         for database in sorted(databases):
             try:
@@ -108,16 +110,16 @@ class Instance:
                 time.sleep(1)
             try:
                 if attempt:
-                    self.look()
+                    self.refresh_slots()
                 items, last_error = self._restore(database, items)
             except (valkey.ConnectionError, valkey.TimeoutError) as error:
                 last_error = error
             if not items:
                 return
             if "DUMP payload" in str(last_error):
-                remedy = "set `rdb-version-check: relaxed` under its config, as long as this takes"
-                raise SystemExit(f"{self.name} is older than the other, and refuses what that has packed: {remedy}")
-        raise SystemExit(f"{self.name} doesn't take {len(items)} keys, among them {items[0][0]!r}: {last_error}")
+                remedy = "set `rdb-version-check: relaxed` in its `config` during the copy"
+                raise SystemExit(f"{self.name} is older than the source and rejects its DUMP format: {remedy}")
+        raise SystemExit(f"{self.name} rejected {len(items)} keys, including {items[0][0]!r}: {last_error}")
 
     def _restore(self, database: int, items: Sequence[Item]) -> tuple[list[Item], Exception | None]:
         """Send each item to the owner of its slot. Return the rejected items and the last error."""
@@ -145,7 +147,7 @@ def copy(source: Instance, target: Instance, batch: int) -> int:
         for items in source.read(server, database, batch):
             target.write(database, items)
             copied += len(items)
-            if time.monotonic() - reported_at > TOLD_EVERY_S:
+            if time.monotonic() - reported_at > PROGRESS_INTERVAL_S:
                 reported_at = time.monotonic()
                 print(f"{copied} of about {sum(counts.values())} keys", flush=True)
     return copied
@@ -153,28 +155,26 @@ def copy(source: Instance, target: Instance, batch: int) -> int:
 
 def main() -> None:
     """Parse the command line, check the target, and copy the keys."""
-    parser = argparse.ArgumentParser(description="Copy all keys of one instance of Valkey into another.")
+    parser = argparse.ArgumentParser(description="Copy all keys from one Valkey instance to another.")
     parser.add_argument("source", help="host or host:port of the instance to read")
     parser.add_argument("target", help="host or host:port of the instance to write")
     parser.add_argument("--from-password", type=Path, help="file with the password of the source")
     parser.add_argument("--to-password", type=Path, help="file with the password of the target")
-    parser.add_argument("--from-authority", type=Path, help="file with who has signed for the source, if it speaks TLS")
-    parser.add_argument("--to-authority", type=Path, help="the same for the target")
-    parser.add_argument("--replace", action="store_true", help="write into a target that has keys, over the same names")
-    parser.add_argument("--batch", type=int, default=100, help="keys at a time; fewer where they are large (100)")
+    parser.add_argument("--from-authority", type=Path, help="CA certificate file of the source; enables TLS")
+    parser.add_argument("--to-authority", type=Path, help="CA certificate file of the target; enables TLS")
+    parser.add_argument("--replace", action="store_true", help="allow a non-empty target and overwrite its keys")
+    parser.add_argument("--batch", type=int, default=100, help="keys per batch; lower it for large keys (default 100)")
     args = parser.parse_args()
     try:
         source = Instance(args.source, args.from_password, args.from_authority)
         target = Instance(args.target, args.to_password, args.to_authority)
-        target.refuse_unknown({database for _, database in source.counts()})
+        target.require_databases({database for _, database in source.counts()})
         if (existing := sum(target.counts().values())) and not args.replace:
-            raise SystemExit(
-                f"{target.name} has {existing} keys; with --replace those of the same names are overwritten"
-            )
+            raise SystemExit(f"{target.name} has {existing} keys; with --replace, matching keys are overwritten")
         copied = copy(source, target, args.batch)
         print(f"{copied} keys copied; {target.name} has {sum(target.counts().values())} now")
     except valkey.ValkeyError as error:
-        raise SystemExit(f"{error}. Once that is mended, run it again with --replace") from error
+        raise SystemExit(f"{error}. Fix the cause and run the copy again with --replace") from error
 
 
 if __name__ == "__main__":
