@@ -302,7 +302,7 @@ def test_a_stray_is_attached_again_and_what_it_took_is_told() -> None:
     world = formed()
     promote_manually(world, B)
     assert actions(world.view()) == (Demote(B, A, name(A)),)
-    assert "DROPPED" not in actions(world.view())[0].describe()
+    assert "DATA LOSS" not in actions(world.view())[0].describe()
     world.write(B)
     (step,) = actions(world.view())
     assert "DATA LOSS: discards 10 bytes" in step.describe()
