@@ -1,4 +1,4 @@
-"""`python -m valkeyctl status`: what it finds and shows, on an API server in this process."""
+"""Tests for `python -m valkeyctl status`, run against an in-process fake API server."""
 
 import datetime
 import json
@@ -35,8 +35,8 @@ def run(fake: FakeApi, tmp_path: Path, *arguments: str) -> Result:
     return CliRunner().invoke(app, ["status", "--kubeconfig", str(path), *arguments], env={"COLUMNS": "200"})
 
 
-def known(api: Api, fake: FakeApi) -> None:
-    """Two shards that nobody can dial, one Pod of which fits nowhere."""
+def create_failed_instance(api: Api, fake: FakeApi) -> None:
+    """Create a failed two-shard instance with unreachable servers and one unschedulable Pod."""
     status = InstanceStatus(
         "Failed",
         formed=True,
@@ -53,8 +53,8 @@ def known(api: Api, fake: FakeApi) -> None:
     fake.put("/api/v1/nodes/node1", zone)
 
 
-def test_instances_are_found_by_status_and_by_statefulsets(api: Api, fake: FakeApi) -> None:
-    known(api, fake)
+def test_instances_are_found_by_status_and_statefulset(api: Api, fake: FakeApi) -> None:
+    create_failed_instance(api, fake)
     other = workload(0)
     other["metadata"] = {"name": "cache-s0", "labels": {**other["metadata"]["labels"]}}
     other["metadata"]["labels"]["app.kubernetes.io/instance"] = "cache"
@@ -68,26 +68,26 @@ def test_instances_are_found_by_status_and_by_statefulsets(api: Api, fake: FakeA
     assert [one.instance for one in find_instances(api, "valkey", "cache")] == ["cache"]
 
 
-def test_servers_are_signed_in_at_with_the_secret_that_their_pods_mount(api: Api, fake: FakeApi) -> None:
-    """Whatever the status says, which agents may write, or where somebody has deleted it."""
-    made = workload(0)
+def test_credentials_come_from_secret_mounted_by_pods(api: Api, fake: FakeApi) -> None:
+    """The status ConfigMap is not trusted: agents can write it, and it may have been deleted."""
+    manifest = workload(0)
     secret = {"secretName": "mine", "items": [{"key": "word", "path": "password"}]}
-    made["spec"]["template"]["spec"] = {"volumes": [{"name": "config"}, {"name": "secret", "secret": secret}]}
-    fake.put(f"{SETS}/sessions-s0", made)
+    manifest["spec"]["template"]["spec"] = {"volumes": [{"name": "config"}, {"name": "secret", "secret": secret}]}
+    fake.put(f"{SETS}/sessions-s0", manifest)
     mounted = {"user": None, "secretName": "mine", "key": "word"}
     assert [one.desired.credentials for one in find_instances(api, "valkey", None)] == [mounted]
-    declared = DesiredState(
+    desired = DesiredState(
         shards=1, replicas=1, credentials={"user": None, "secretName": "payments", "key": "password"}
     )
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=declared))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=desired))
     assert [one.desired.credentials for one in find_instances(api, "valkey", None)] == [mounted]
 
 
-def test_it_shows_members_what_is_wrong_and_what_to_do(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    known(api, fake)
-    done = run(fake, tmp_path, "-n", "valkey", "--transport", "direct")
-    assert done.exit_code == 0, done.output
-    assert "valkey/sessions  Unreachable" in done.output
+def test_status_shows_members_problems_and_last_failure(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+    create_failed_instance(api, fake)
+    result = run(fake, tmp_path, "-n", "valkey", "--transport", "direct")
+    assert result.exit_code == 0, result.output
+    assert "valkey/sessions  Unreachable" in result.output
     for text in (
         "sessions-s0-0",
         "north",
@@ -95,10 +95,10 @@ def test_it_shows_members_what_is_wrong_and_what_to_do(api: Api, fake: FakeApi, 
         "absent",
         "the last `pulumi up` failed: it did not work",
     ):
-        assert text in done.output, done.output
+        assert text in result.output, result.output
 
 
-def test_pods_that_are_yet_to_be_rolled_are_something_that_up_would_do(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+def test_outdated_pods_are_listed_as_pending_work(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     write_status(
         api,
         "valkey",
@@ -109,32 +109,32 @@ def test_pods_that_are_yet_to_be_rolled_are_something_that_up_would_do(api: Api,
     fake.put(f"{SETS}/sessions-s0", workload(0, revision="r1"))
     for ordinal, revision in enumerate(("r0", "r1")):
         fake.put(f"{PODS}/sessions-s0-{ordinal}", pod(0, ordinal, revision=revision, podIP="127.0.0.1"))
-    told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
-    todo = told.partition("`pulumi up` would:")[2]
+    output = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
+    todo = output.partition("`pulumi up` would:")[2]
     assert "replace outdated Pods: sessions-s0-0\n" in todo
 
 
-@pytest.mark.parametrize(("silent_s", "works"), [(1, True), (3600, False)])
-def test_an_up_that_was_killed_elsewhere_is_not_waited_for(
+@pytest.mark.parametrize(("lease_age_s", "is_held"), [(1, True), (3600, False)])
+def test_expired_lease_is_not_shown_as_reconcile_in_progress(
     api: Api,
     fake: FakeApi,
     tmp_path: Path,
-    silent_s: int,
-    works: bool,  # noqa: FBT001
+    lease_age_s: int,
+    is_held: bool,  # noqa: FBT001
 ) -> None:
-    """It stands in the Lease until somebody else wants that. What is to be done stays hidden as long as one works."""
-    known(api, fake)
-    renewed = datetime.datetime.now(tz=datetime.UTC) - datetime.timedelta(seconds=silent_s)
+    """A killed `pulumi up` remains the Lease holder. Pending work is hidden only while the Lease is current."""
+    create_failed_instance(api, fake)
+    renewed = datetime.datetime.now(tz=datetime.UTC) - datetime.timedelta(seconds=lease_age_s)
     at = renewed.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
     spec = {"holderIdentity": "ci@runner pid 7, up of x [a]", "leaseDurationSeconds": 10, "renewTime": at}
     fake.put("/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions", {"spec": spec})
-    told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
-    assert ("reconcile in progress by ci@runner pid 7" in told) is works
-    assert ("`pulumi up` would:" in told) is not works
+    output = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
+    assert ("reconcile in progress by ci@runner pid 7" in output) is is_held
+    assert ("`pulumi up` would:" in output) is not is_held
 
 
-def test_the_failure_is_the_one_whose_it_was(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    for whose, by_agent, said in (
+def test_failure_is_attributed_to_pulumi_or_agent(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+    for process, by_agent, expected in (
         ("any text", False, "the last `pulumi up` failed: no"),
         ("up north", True, "up north could not repair the instance: no"),
     ):
@@ -142,15 +142,15 @@ def test_the_failure_is_the_one_whose_it_was(api: Api, fake: FakeApi, tmp_path: 
         status = InstanceStatus(
             "Failed",
             failure="no",
-            failed_process=whose,
+            failed_process=process,
             failure_details=details,
             desired=DesiredState(shards=1, replicas=0, port=1),
         )
         write_status(api, "valkey", "sessions", OWNER, status)
-        assert said in run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
+        assert expected in run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
 
 
-def test_a_bad_image_is_told_once_with_its_remedy(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+def test_image_pull_error_is_shown_once_with_fix(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     text = "failed to resolve reference docker.io/valkey/valkey:9.9.9: not found"
     problem = f"sessions-s0-0, sessions-s0-1, sessions-s1-0, sessions-s1-1: ErrImagePull ({text})"
     details = FailureDetails(pod_problems=(problem,), summary="any text")
@@ -164,23 +164,23 @@ def test_a_bad_image_is_told_once_with_its_remedy(api: Api, fake: FakeApi, tmp_p
     for shard in range(2):
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard))
         for ordinal in range(2):
-            made = pod(shard, ordinal, podIP=None, containerStatuses=waiting("ErrImagePull", text))
-            made["spec"]["containers"] = [{"name": "server", "image": "valkey/valkey:9.9.9"}]
-            fake.put(f"{PODS}/sessions-s{shard}-{ordinal}", made)
-    done = run(fake, tmp_path, "-n", "valkey", "--transport", "direct")
-    assert done.output.count(text) == 1, done.output
-    assert "sessions-s0-0, sessions-s0-1, sessions-s1-0, sessions-s1-1: ErrImagePull" in done.output
-    assert "suggested fixes:" in done.output
-    assert "check `image`: valkey/valkey:9.9.9" in done.output
-    # Nothing comes of waiting: that is no advice.
-    assert "`pulumi up` would:" not in done.output
+            manifest = pod(shard, ordinal, podIP=None, containerStatuses=waiting("ErrImagePull", text))
+            manifest["spec"]["containers"] = [{"name": "server", "image": "valkey/valkey:9.9.9"}]
+            fake.put(f"{PODS}/sessions-s{shard}-{ordinal}", manifest)
+    result = run(fake, tmp_path, "-n", "valkey", "--transport", "direct")
+    assert result.output.count(text) == 1, result.output
+    assert "sessions-s0-0, sessions-s0-1, sessions-s1-0, sessions-s1-1: ErrImagePull" in result.output
+    assert "suggested fixes:" in result.output
+    assert "check `image`: valkey/valkey:9.9.9" in result.output
+    # Waiting would not help, so no plan is shown.
+    assert "`pulumi up` would:" not in result.output
 
 
-@pytest.mark.parametrize("now", ["well", "worse", "otherwise"])
-def test_what_was_wrong_with_pods_stays_a_sentence_of_the_failure(
-    api: Api, fake: FakeApi, tmp_path: Path, now: str
+@pytest.mark.parametrize("pods", ["recovered", "same problems", "some problems"])
+def test_failure_omits_pod_problems_only_if_conditions_show_them(
+    api: Api, fake: FakeApi, tmp_path: Path, pods: str
 ) -> None:
-    """It is left out only where the conditions say the same: all of it, and nothing else of the text."""
+    """The rest of the failure message is always kept."""
     failure = "the engine has ended. Pods: sessions-s0-0: CrashLoopBackOff; sessions-s0-1: Terminating. Run it again."
     problems = ("sessions-s0-0: CrashLoopBackOff", "sessions-s0-1: Terminating")
     details = FailureDetails(pod_problems=problems, summary="the engine has ended. Run it again.")
@@ -193,65 +193,61 @@ def test_what_was_wrong_with_pods_stays_a_sentence_of_the_failure(
     )
     write_status(api, "valkey", "sessions", OWNER, status)
     fake.put(f"{SETS}/sessions-s0", workload(0))
-    crashes = {} if now == "well" else {"containerStatuses": waiting("CrashLoopBackOff")}
+    crashes = {} if pods == "recovered" else {"containerStatuses": waiting("CrashLoopBackOff")}
     fake.put(f"{PODS}/sessions-s0-0", pod(0, podIP="127.0.0.1", **crashes))
     second = pod(0, 1, podIP="127.0.0.1")
-    if now == "worse":
+    if pods == "same problems":
         second["metadata"]["deletionTimestamp"] = "2026-11-30T12:00:00Z"
     fake.put(f"{PODS}/sessions-s0-1", second)
-    told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
-    whole = "the engine has ended. Run it again." if now == "worse" else failure
-    assert f"the last `pulumi up` failed: {whole}\n" in told, told
+    output = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
+    expected = "the engine has ended. Run it again." if pods == "same problems" else failure
+    assert f"the last `pulumi up` failed: {expected}\n" in output, output
 
 
-def test_a_shard_that_leaves_is_shown_until_it_is_gone(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    known(api, fake)
+def test_leaving_shard_is_shown_until_deleted(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+    create_failed_instance(api, fake)
     fake.put(f"{SETS}/sessions-s2", workload(2, replicas=1))
     fake.put(f"{PODS}/sessions-s2-0", pod(2, podIP="127.0.0.1"))
-    told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
-    (line,) = (line for line in told.splitlines() if line.strip().startswith("sessions-s2-0 "))
+    output = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
+    (line,) = (line for line in output.splitlines() if line.strip().startswith("sessions-s2-0 "))
     assert "no longer in the spec" in line
 
 
 @pytest.mark.parametrize("architecture", ["cluster", "replica"])
-def test_a_server_that_is_busy_for_seconds_is_waited_for(
-    api: Api, fake: FakeApi, tmp_path: Path, architecture: str
-) -> None:
-    def late(_: bytes) -> bytes:
+def test_slow_server_is_awaited(api: Api, fake: FakeApi, tmp_path: Path, architecture: str) -> None:
+    def slow_reply(_: bytes) -> bytes:
         time.sleep(2.5)
         return b"-LOADING Valkey is loading the dataset in memory\r\n"
 
-    server = Scripted(late)
+    server = Scripted(slow_reply)
     try:
-        declared = DesiredState(shards=1, replicas=0, port=server.port, architecture=architecture)
-        write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, desired=declared))
+        desired = DesiredState(shards=1, replicas=0, port=server.port, architecture=architecture)
+        write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, desired=desired))
         fake.put(f"{SETS}/sessions-s0", workload(0, replicas=1))
         fake.put(f"{PODS}/sessions-s0-0", pod(0, podIP="127.0.0.1"))
-        told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
+        output = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
     finally:
         server.close()
-    assert "still loading its dataset" in told, told
+    assert "still loading its dataset" in output, output
 
 
 @pytest.mark.parametrize("architecture", ["cluster", "replica"])
-def test_a_server_that_is_not_running_is_told_with_where_to_see_why(
-    api: Api, fake: FakeApi, tmp_path: Path, architecture: str
-) -> None:
-    declared = DesiredState(shards=1, replicas=1, port=1, architecture=architecture)
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, desired=declared))
+def test_stopped_server_is_shown_with_log_command(api: Api, fake: FakeApi, tmp_path: Path, architecture: str) -> None:
+    desired = DesiredState(shards=1, replicas=1, port=1, architecture=architecture)
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, desired=desired))
     fake.put(f"{SETS}/sessions-s0", workload(0))
     for ordinal in range(2):
         fake.put(f"{PODS}/sessions-s0-{ordinal}", pod(0, ordinal, podIP="127.0.0.1"))
-    told = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
-    why = "connection refused: the server is not running or not listening yet"
-    (line,) = (line for line in told.splitlines() if line.startswith("sessions-s0-1 "))
-    assert line.endswith(f"  {why}"), "the table has the Pod's name already"
-    assert f"MembersPresent is False (NotListening): sessions-s0-0 (127.0.0.1:1): {why}; " in told
-    assert "check the log: `kubectl -n valkey logs sessions-s0-0 -c server`\n" in told
-    assert "check the log: `kubectl -n valkey logs sessions-s0-1 -c server`\n" in told
+    output = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
+    reason = "connection refused: the server is not running or not listening yet"
+    (line,) = (line for line in output.splitlines() if line.startswith("sessions-s0-1 "))
+    assert line.endswith(f"  {reason}"), "the table has the Pod's name already"
+    assert f"MembersPresent is False (NotListening): sessions-s0-0 (127.0.0.1:1): {reason}; " in output
+    assert "check the log: `kubectl -n valkey logs sessions-s0-0 -c server`\n" in output
+    assert "check the log: `kubectl -n valkey logs sessions-s0-1 -c server`\n" in output
 
 
-def test_what_ends_an_up_is_told_as_that() -> None:
+def test_blocked_plan_is_rendered_as_fail_line() -> None:
     gone = Blocked("shard 1: s1-0 is gone", "Bring it back.")
     stop = PlanLine("fail: shard 1: s1-0 is gone. Bring it back.", blocked=gone)
     assert lines_of(gone) == (stop,)
@@ -263,25 +259,25 @@ def test_what_ends_an_up_is_told_as_that() -> None:
     assert lines_of(Done()) == ()
 
 
-def test_what_takes_a_person_is_told_behind_any_number_of_steps() -> None:
-    """The condition Ready, which begins with it, isn't told besides."""
+def test_fail_line_survives_truncation_of_long_plan() -> None:
+    """The Ready condition, which has the same message, is not shown as well."""
     waits = tuple(Wait(Member(shard, 0), "it answers") for shard in range(12))
     todo = lines_of(Steps[Wait]((), waits, Blocked("the data of shard 1 is gone", "Bring it back.")))
-    told = [line for line, _ in _detail_lines(Overview("valkey", "sessions", "Failed", todo=todo))]
-    assert told[-2:] == ["  fail: the data of shard 1 is gone. Bring it back.", "  … and 4 more"]
+    output = [line for line, _ in _detail_lines(Overview("valkey", "sessions", "Failed", todo=todo))]
+    assert output[-2:] == ["  fail: the data of shard 1 is gone. Bring it back.", "  … and 4 more"]
 
 
-def test_a_lost_node_is_named(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    known(api, fake)
+def test_not_ready_kubernetes_node_is_named(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+    create_failed_instance(api, fake)
     condition = {"type": "Ready", "status": "Unknown", "message": "Kubelet stopped posting node status."}
     fake.put("/api/v1/nodes/node2", {"status": {"conditions": [condition]}})
-    done = run(fake, tmp_path, "-n", "valkey", "--transport", "direct")
-    assert "sessions-s1-0: NodeNotReady (node node2 is NotReady: Kubelet stopped posting node status)" in done.output
-    assert "PodsStarted is False (NodeNotReady)" in done.output
-    assert "restore node node2" in done.output
+    result = run(fake, tmp_path, "-n", "valkey", "--transport", "direct")
+    assert "sessions-s1-0: NodeNotReady (node node2 is NotReady: Kubelet stopped posting node status)" in result.output
+    assert "PodsStarted is False (NodeNotReady)" in result.output
+    assert "restore node node2" in result.output
 
 
-def test_causes_come_before_what_they_bring_about_and_nothing_is_said_twice() -> None:
+def test_conditions_list_causes_first_without_duplicates() -> None:
     unknown = [Condition(kind, Status.UNKNOWN, "MembersMissing", "not known of s0-1") for kind in ("Serving", "Known")]
     conditions = (
         Condition("Ready", Status.FALSE, "Reconciling", "s0-1: wait until it answers"),
@@ -289,58 +285,62 @@ def test_causes_come_before_what_they_bring_about_and_nothing_is_said_twice() ->
         *unknown,
         Condition("PodsStarted", Status.FALSE, "NodeNotReady", "node2 is lost"),
     )
-    seen = Overview("valkey", "sessions", "Degraded", conditions, todo=(PlanLine("s0-1: wait until it answers"),))
+    observed = Overview("valkey", "sessions", "Degraded", conditions, todo=(PlanLine("s0-1: wait until it answers"),))
     lines = [
         "PodsStarted is False (NodeNotReady): node2 is lost",
         "MembersPresent is False (NoReply): s0-1: no answer",
         "Serving, Known are Unknown (MembersMissing): not known of s0-1",
     ]
-    assert list(_condition_lines(seen)) == lines
-    # Why it is blocked stands nowhere else while somebody works on it.
+    assert list(_condition_lines(observed)) == lines
+    # While another process reconciles, only the Ready condition shows why it is blocked.
     blocked = Condition("Ready", Status.FALSE, "Blocked", "its data is gone")
     assert "Ready is False (Blocked): its data is gone" in _condition_lines(
-        replace(seen, conditions=(blocked,), busy="ann")
+        replace(observed, conditions=(blocked,), busy="ann")
     )
-    assert list(_condition_lines(replace(seen, conditions=(blocked,)))) == []
-    assert list(_condition_lines(replace(seen, conditions=(blocked,), todo=()))) == [
+    assert list(_condition_lines(replace(observed, conditions=(blocked,)))) == []
+    assert list(_condition_lines(replace(observed, conditions=(blocked,), todo=()))) == [
         "Ready is False (Blocked): its data is gone"
     ]
 
 
-def test_exit_codes_are_for_scripts(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    where = ("-n", "valkey", "--transport", "direct", "--exit-code")
-    assert run(fake, tmp_path, *where).exit_code == 2
-    known(api, fake)
-    assert run(fake, tmp_path, *where).exit_code == 1
-    assert run(fake, tmp_path, *where, "--json").exit_code == 1
-    assert run(fake, tmp_path, *where, "--stack", "prdo").exit_code == 2
-    assert run(fake, tmp_path, *where, "--instance", "sesions").exit_code == 2
-    assert run(fake, tmp_path, *where[2:], "-n", "valkye").exit_code == 2
-    assert run(fake, tmp_path, *where, "--context", "nope").exit_code == 2
+def test_exit_code_reflects_health(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+    options = ("-n", "valkey", "--transport", "direct", "--exit-code")
+    assert run(fake, tmp_path, *options).exit_code == 2
+    create_failed_instance(api, fake)
+    assert run(fake, tmp_path, *options).exit_code == 1
+    assert run(fake, tmp_path, *options, "--json").exit_code == 1
+    assert run(fake, tmp_path, *options, "--stack", "prdo").exit_code == 2
+    assert run(fake, tmp_path, *options, "--instance", "sesions").exit_code == 2
+    assert run(fake, tmp_path, *options[2:], "-n", "valkye").exit_code == 2
+    assert run(fake, tmp_path, *options, "--context", "nope").exit_code == 2
     ready = Overview("valkey", "sessions", "Ready")
-    assert [exit_code_of(seen) for seen in ([], [ready], [ready, replace(ready, phase="Degraded")])] == [2, 0, 1]
+    assert [exit_code_of(observed) for observed in ([], [ready], [ready, replace(ready, phase="Degraded")])] == [
+        2,
+        0,
+        1,
+    ]
 
 
-def test_a_paused_one_misses_nobody(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+def test_paused_instance_reports_no_missing_members(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     status = InstanceStatus(
         "Paused", formed=True, server_version="9.1.2", desired=DesiredState(shards=2, replicas=1, port=1, paused=True)
     )
     write_status(api, "valkey", "sessions", OWNER, status)
     for shard in range(2):
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard, replicas=0))
-    done = run(fake, tmp_path, "-n", "valkey", "--exit-code")
-    assert done.exit_code == 0, done.output
-    assert "valkey/sessions  Paused  cluster  Valkey 9.1.2" in done.output
-    assert "Paused is" not in done.output
-    for word in ("absent", "ScaledDown", "pulumi up", "sessions-s0"):
-        assert word not in done.output
-    (seen,) = json.loads(run(fake, tmp_path, "-n", "valkey", "--json").output)
-    assert (seen["phase"], seen["members"]) == ("Paused", [])
-    assert seen["conditions"][0]["message"] == "all Pods are stopped; their volumes are retained"
+    result = run(fake, tmp_path, "-n", "valkey", "--exit-code")
+    assert result.exit_code == 0, result.output
+    assert "valkey/sessions  Paused  cluster  Valkey 9.1.2" in result.output
+    assert "Paused is" not in result.output
+    for text in ("absent", "ScaledDown", "pulumi up", "sessions-s0"):
+        assert text not in result.output
+    (observed,) = json.loads(run(fake, tmp_path, "-n", "valkey", "--json").output)
+    assert (observed["phase"], observed["members"]) == ("Paused", [])
+    assert observed["conditions"][0]["message"] == "all Pods are stopped; their volumes are retained"
 
 
-@pytest.mark.parametrize("left", ["a Pod", "a StatefulSet that was scaled up"])
-def test_a_pause_that_is_not_whole_is_said(api: Api, fake: FakeApi, tmp_path: Path, left: str) -> None:
+@pytest.mark.parametrize("leftover", ["a Pod", "a StatefulSet that was scaled up"])
+def test_incomplete_pause_is_degraded(api: Api, fake: FakeApi, tmp_path: Path, leftover: str) -> None:
     write_status(
         api,
         "valkey",
@@ -348,76 +348,78 @@ def test_a_pause_that_is_not_whole_is_said(api: Api, fake: FakeApi, tmp_path: Pa
         OWNER,
         InstanceStatus("Paused", desired=DesiredState(shards=1, replicas=0, port=1, paused=True)),
     )
-    fake.put(f"{SETS}/sessions-s0", workload(0, replicas=0 if left == "a Pod" else 1))
-    if left == "a Pod":
+    fake.put(f"{SETS}/sessions-s0", workload(0, replicas=0 if leftover == "a Pod" else 1))
+    if leftover == "a Pod":
         fake.put(f"{PODS}/sessions-s0-0", pod(0))
-    done = run(fake, tmp_path, "-n", "valkey", "--exit-code")
-    assert done.exit_code == 1, done.output
-    assert "valkey/sessions  Degraded" in done.output
-    assert "Paused is False (PodsRunning)" in done.output
-    assert "have not stopped: sessions-s0-0" in done.output
-    assert "stop 1 Pod, because `paused`" in done.output
+    result = run(fake, tmp_path, "-n", "valkey", "--exit-code")
+    assert result.exit_code == 1, result.output
+    assert "valkey/sessions  Degraded" in result.output
+    assert "Paused is False (PodsRunning)" in result.output
+    assert "have not stopped: sessions-s0-0" in result.output
+    assert "stop 1 Pod, because `paused`" in result.output
 
 
-def test_a_name_that_is_mistyped_is_told_with_those_there_are(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+def test_mistyped_stack_lists_existing_stacks(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=DesiredState(shards=1, replicas=0)))
-    done = run(fake, tmp_path, "-n", "valkey", "--stack", "prdo")
-    assert "No instance of stack prdo in namespace valkey" in done.output
-    assert "belong to acme/valkey/prod." in done.output
+    result = run(fake, tmp_path, "-n", "valkey", "--stack", "prdo")
+    assert "No instance of stack prdo in namespace valkey" in result.output
+    assert "belong to acme/valkey/prod." in result.output
     assert "namespace does not exist" in run(fake, tmp_path, "-n", "valkye").output
 
 
-def test_json_is_for_programs(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    known(api, fake)
-    done = run(fake, tmp_path, "--json", "-n", "valkey", "--transport", "direct")
-    seen = json.loads(done.output)
-    assert [(one["namespace"], one["instance"], one["phase"]) for one in seen] == [
+def test_json_output_has_stable_keys(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+    create_failed_instance(api, fake)
+    result = run(fake, tmp_path, "--json", "-n", "valkey", "--transport", "direct")
+    observed = json.loads(result.output)
+    assert [(one["namespace"], one["instance"], one["phase"]) for one in observed] == [
         ("valkey", "sessions", "Unreachable")
     ]
-    assert [member["pod"] for member in seen[0]["members"]] == [f"sessions-{m}" for m in _members()]
-    assert seen[0]["members"][0]["zone"] == "north"
-    # The keys are written as those of a stack's outputs.
-    assert set(seen[0]) == {
+    assert [member["pod"] for member in observed[0]["members"]] == [f"sessions-{m}" for m in _members()]
+    assert observed[0]["members"][0]["zone"] == "north"
+    # The keys are camelCase, like the stack outputs.
+    assert set(observed[0]) == {
         *("namespace", "instance", "phase", "conditions", "members", "advice", "todo", "failure", "failureOf", "busy"),
         *("problem", "serverVersion", "architecture", "owner", "sentinels", "observedAt"),
     }
     keys = {"pod", "role", "slots", "lag", "keys", "node", "zone", "version", "problem"}
-    assert set(seen[0]["members"][0]) == keys
-    assert set(seen[0]["conditions"][0]) == {"type", "status", "reason", "message"}
+    assert set(observed[0]["members"][0]) == keys
+    assert set(observed[0]["conditions"][0]) == {"type", "status", "reason", "message"}
 
 
 def _members() -> list[Member]:
     return [Member(shard, ordinal) for shard in range(2) for ordinal in range(2)]
 
 
-def test_a_missing_secret_is_said(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    declared = DesiredState(shards=1, replicas=0, credentials={"user": None, "secretName": "gone", "key": "password"})
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=declared))
-    done = run(fake, tmp_path, "-n", "valkey")
-    assert done.exit_code == 0
-    assert "namespace valkey has no Secret 'gone'" in done.output
+def test_missing_secret_is_reported(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+    desired = DesiredState(shards=1, replicas=0, credentials={"user": None, "secretName": "gone", "key": "password"})
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=desired))
+    result = run(fake, tmp_path, "-n", "valkey")
+    assert result.exit_code == 0
+    assert "namespace valkey has no Secret 'gone'" in result.output
 
 
-def test_who_may_read_no_secrets_sees_what_is_wrong_with_the_pods(api: Api, fake: FakeApi, tmp_path: Path) -> None:
-    """As with Kubernetes' role `view`. And a busy API server refuses now and then."""
-    declared = DesiredState(
+def test_pod_problems_are_shown_without_secret_access(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+    """The `view` ClusterRole cannot read Secrets. Transient API errors are retried."""
+    desired = DesiredState(
         shards=1, replicas=0, credentials={"user": None, "secretName": "sessions-auth", "key": "password"}
     )
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=declared))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=desired))
     fake.put(f"{SETS}/sessions-s0", workload(0, replicas=1))
     fake.put(
         f"{PODS}/sessions-s0-0", pod(0, containerStatuses=waiting("ImagePullBackOff", "not found", image="valkey:0"))
     )
-    refused = [429, 503]
-    fake.fault = lambda _method, path: 403 if "/secrets/" in path else refused.pop() if refused else None
-    done = run(fake, tmp_path, "-n", "valkey", "--exit-code")
-    assert done.exit_code == 2, "nobody knows how it is"
-    assert "sessions-s0-0" in done.output
-    assert "ImagePullBackOff" in done.output
-    assert "suggested fixes:" in done.output
+    transient_errors = [429, 503]
+    fake.fault = lambda _method, path: (
+        403 if "/secrets/" in path else transient_errors.pop() if transient_errors else None
+    )
+    result = run(fake, tmp_path, "-n", "valkey", "--exit-code")
+    assert result.exit_code == 2, "the instance's health is unknown"
+    assert "sessions-s0-0" in result.output
+    assert "ImagePullBackOff" in result.output
+    assert "suggested fixes:" in result.output
 
 
-def test_what_takes_a_person_is_told_though_somebody_works_on_it() -> None:
+def test_blocker_is_shown_during_reconcile() -> None:
     todo = (PlanLine("come to a stop"), PlanLine("any text", blocked=Blocked("its data is gone", "")))
     lines = [text for text, _ in _detail_lines(Overview("valkey", "sessions", "Degraded", todo=todo, busy="ann"))]
     assert lines == [
@@ -427,7 +429,7 @@ def test_what_takes_a_person_is_told_though_somebody_works_on_it() -> None:
 
 
 @pytest.mark.parametrize("paused", [False, True])
-def test_what_was_seen_before_is_not_told_as_if_it_held_now(
+def test_stored_conditions_are_shown_with_their_timestamp(
     api: Api,
     fake: FakeApi,
     tmp_path: Path,
@@ -440,16 +442,16 @@ def test_what_was_seen_before_is_not_told_as_if_it_held_now(
     )
     write_status(api, "valkey", "sessions", OWNER, status)
     fake.fault = lambda _method, path: 403 if "/pods" in path else None
-    done = run(fake, tmp_path, "-n", "valkey")
-    assert "valkey/sessions  Unreachable" in done.output
-    assert "Ready" not in done.output
-    assert f"  as of {at}: Serving is False (Down)\n" in done.output
-    (seen,) = json.loads(run(fake, tmp_path, "-n", "valkey", "--json").output)
-    assert seen["observedAt"] == at
+    result = run(fake, tmp_path, "-n", "valkey")
+    assert "valkey/sessions  Unreachable" in result.output
+    assert "Ready" not in result.output
+    assert f"  as of {at}: Serving is False (Down)\n" in result.output
+    (observed,) = json.loads(run(fake, tmp_path, "-n", "valkey", "--json").output)
+    assert observed["observedAt"] == at
 
 
 @pytest.mark.parametrize(
-    ("arguments", "told"),
+    ("arguments", "message"),
     [
         (("--transport", "foo"), "'foo' is not one of 'portForward', 'direct'"),
         (("--stack", ""), "'' is not a valid stack name: use prod, valkey/prod or acme/valkey/prod."),
@@ -460,42 +462,45 @@ def test_what_was_seen_before_is_not_told_as_if_it_held_now(
         (("-n", "a" * 64), "is not a valid name"),
     ],
 )
-def test_a_wrong_option_is_refused(fake: FakeApi, tmp_path: Path, arguments: tuple[str, ...], told: str) -> None:
-    done = run(fake, tmp_path, *arguments)
-    assert done.exit_code == 2
-    assert told in done.output
-    assert arguments[0] in done.output
+def test_invalid_option_is_rejected(fake: FakeApi, tmp_path: Path, arguments: tuple[str, ...], message: str) -> None:
+    result = run(fake, tmp_path, *arguments)
+    assert result.exit_code == 2
+    assert message in result.output
+    assert arguments[0] in result.output
 
 
 @pytest.mark.parametrize("arguments", [("--help",), (), ("--json",)])
-def test_a_full_disk_is_told_without_a_traceback(fake: FakeApi, tmp_path: Path, arguments: tuple[str, ...]) -> None:
+def test_output_write_error_has_no_traceback(fake: FakeApi, tmp_path: Path, arguments: tuple[str, ...]) -> None:
     path = tmp_path / "kubeconfig"
     path.write_text(fake.kubeconfig)
     command = [sys.executable, "-m", "valkeyctl", "status", "--kubeconfig", str(path), "-n", "valkey", *arguments]
     with Path("/dev/full").open("w") as full:
-        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
-    assert (done.returncode, done.stderr) == (2, "error: cannot write to standard output: No space left on device\n")
+        result = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, check=False)
+    assert (result.returncode, result.stderr) == (
+        2,
+        "error: cannot write to standard output: No space left on device\n",
+    )
 
 
-def test_nothing_found_is_said(fake: FakeApi, tmp_path: Path) -> None:
-    done = run(fake, tmp_path, "-n", "valkey", "--instance", "cache")
-    assert done.exit_code == 0
-    assert "No instance cache in namespace valkey (context 'fake' of" in done.output
+def test_unknown_instance_is_reported(fake: FakeApi, tmp_path: Path) -> None:
+    result = run(fake, tmp_path, "-n", "valkey", "--instance", "cache")
+    assert result.exit_code == 0
+    assert "No instance cache in namespace valkey (context 'fake' of" in result.output
 
 
 @pytest.mark.parametrize("arguments", [(), ("--json",), ("--context", "nope")])
-def test_what_cannot_be_reached_is_an_error_and_no_traceback(
+def test_unreachable_api_server_is_error_without_traceback(
     fake: FakeApi, tmp_path: Path, arguments: tuple[str, ...]
 ) -> None:
     fake.close()
-    done = run(fake, tmp_path, *arguments)
-    assert done.exit_code == 1
-    assert "error: " in done.output
-    assert "Traceback" not in done.output
-    assert "not-so-secret-token" not in done.output
+    result = run(fake, tmp_path, *arguments)
+    assert result.exit_code == 1
+    assert "error: " in result.output
+    assert "Traceback" not in result.output
+    assert "not-so-secret-token" not in result.output
 
 
-def test_who_may_not_list_everywhere_sees_the_contexts_namespace(api: Api, fake: FakeApi) -> None:
+def test_forbidden_cluster_wide_list_falls_back_to_context_namespace(api: Api, fake: FakeApi) -> None:
     fake.put(
         "/api/v1/namespaces/default/configmaps/cache-status",
         {"metadata": {"labels": workload(0)["metadata"]["labels"]}},
@@ -510,7 +515,7 @@ def test_who_may_not_list_everywhere_sees_the_contexts_namespace(api: Api, fake:
         find_instances(api, None, None)
 
 
-def test_what_counts_as_wrong() -> None:
+def test_unhealthy_conditions_respect_polarity() -> None:
     conditions = [
         Condition("SlotsCovered", Status.TRUE, "AllSlots"),
         Condition("ReplicasInSync", Status.FALSE, "LinkDown"),
@@ -521,7 +526,7 @@ def test_what_counts_as_wrong() -> None:
     assert [c.reason for c in unhealthy_conditions(conditions)] == ["LinkDown", "NobodyAnswers", "RevisionBehind"]
 
 
-def test_it_shows_the_architecture_and_only_unhealthy_conditions(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+def test_status_shows_architecture_and_only_unhealthy_conditions(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     conditions = [
         Condition("QuorumReachable", Status.TRUE, "Majority"),
         Condition("PodsOutdated", Status.FALSE, "AllCurrent"),
@@ -534,23 +539,23 @@ def test_it_shows_the_architecture_and_only_unhealthy_conditions(api: Api, fake:
     fake.objects["/api/v1/namespaces/valkey/configmaps/cache-status"]["metadata"]["labels"][
         "app.kubernetes.io/instance"
     ] = "cache"
-    done = run(fake, tmp_path, "-n", "valkey", "--transport", "direct")
-    assert "valkey/cache  Degraded  later" in done.output
-    assert "QuorumReachable" not in done.output
-    assert "PodsOutdated" not in done.output
-    assert "Ready is False (NoPrimary)" in done.output
-    # What it can't ask it doesn't make up.
-    assert "does not support the architecture later" in done.output
-    seen = json.loads(run(fake, tmp_path, "-n", "valkey", "--json").output)
-    assert (seen[0]["architecture"], seen[0]["owner"]) == ("later", "acme/valkey/prod/cache")
+    result = run(fake, tmp_path, "-n", "valkey", "--transport", "direct")
+    assert "valkey/cache  Degraded  later" in result.output
+    assert "QuorumReachable" not in result.output
+    assert "PodsOutdated" not in result.output
+    assert "Ready is False (NoPrimary)" in result.output
+    # An unknown architecture is reported instead of queried.
+    assert "does not support the architecture later" in result.output
+    observed = json.loads(run(fake, tmp_path, "-n", "valkey", "--json").output)
+    assert (observed[0]["architecture"], observed[0]["owner"]) == ("later", "acme/valkey/prod/cache")
 
 
 @pytest.mark.parametrize(
     ("stack", "shown"),
     [("prod", True), ("valkey/prod", True), ("acme/valkey/prod", True), ("dev", False), ("other/prod", False)],
 )
-def test_the_instances_of_one_stack(api: Api, fake: FakeApi, tmp_path: Path, stack: str, shown: bool) -> None:  # noqa: FBT001
+def test_stack_option_filters_instances(api: Api, fake: FakeApi, tmp_path: Path, stack: str, shown: bool) -> None:  # noqa: FBT001
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", desired=DesiredState(shards=1, replicas=0)))
-    done = run(fake, tmp_path, "-n", "valkey", "--stack", stack, "--transport", "direct")
-    assert ("valkey/sessions" in done.output) == shown
-    assert (f"No instance of stack {stack} in namespace valkey" in done.output) != shown
+    result = run(fake, tmp_path, "-n", "valkey", "--stack", stack, "--transport", "direct")
+    assert ("valkey/sessions" in result.output) == shown
+    assert (f"No instance of stack {stack} in namespace valkey" in result.output) != shown

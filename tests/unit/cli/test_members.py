@@ -1,4 +1,4 @@
-"""What is told of primaries whose memory is used up."""
+"""Tests for the `MemoryAvailable` condition of primaries that have reached `maxmemory`."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ MB = 1_000_000
 
 
 def with_memory(view: View, policy: str, used: int, *, expiring: int = 0) -> View:
-    """The same view in which the first shard's primary and its replica use so many of 100 MB."""
+    """Return `view` with both members of shard 0 using `used` MB of 100 MB."""
     memory = Memory(100 * MB, policy, expiring=expiring, counted=used * MB)
     return change(change(view, S00, memory=memory), S01, memory=memory)
 
 
-def test_a_primary_that_has_no_memory_left_is_told_with_what_to_do() -> None:
-    seen = with_memory(absent(formed().view(), S10), "noeviction", 100)
-    (told,) = memory_conditions(seen.outcomes.values())
-    assert (told.type, told.status) == ("MemoryAvailable", Status.FALSE)
-    assert told.message.startswith("s0-0 uses about 100 of 100 MB of its `maxmemory`, and `noeviction` ")
-    assert "s0-1" not in told.message, "nobody writes to a replica"
-    assert "`config.maxmemory`" in told.message
+def test_full_primary_is_reported_with_remedy() -> None:
+    observed = with_memory(absent(formed().view(), S10), "noeviction", 100)
+    (condition,) = memory_conditions(observed.outcomes.values())
+    assert (condition.type, condition.status) == ("MemoryAvailable", Status.FALSE)
+    assert condition.message.startswith("s0-0 uses about 100 of 100 MB of its `maxmemory`, and `noeviction` ")
+    assert "s0-1" not in condition.message, "replicas receive no writes"
+    assert "`config.maxmemory`" in condition.message
 
 
 @pytest.mark.parametrize(
-    ("policy", "used", "expiring", "refuses"),
+    ("policy", "used", "expiring", "rejects_writes"),
     [
         ("noeviction", 98, 0, False),
         ("volatile-lru", 100, 0, True),
@@ -36,16 +36,16 @@ def test_a_primary_that_has_no_memory_left_is_told_with_what_to_do() -> None:
         ("allkeys-lru", 100, 0, False),
     ],
 )
-def test_whether_writes_are_refused_is_the_policy_s_matter(
+def test_condition_depends_on_eviction_policy(
     policy: str,
     used: int,
     expiring: int,
-    refuses: bool,  # noqa: FBT001
+    rejects_writes: bool,  # noqa: FBT001
 ) -> None:
-    seen = with_memory(formed().view(), policy, used, expiring=expiring)
-    assert bool(memory_conditions(seen.outcomes.values())) is refuses
+    observed = with_memory(formed().view(), policy, used, expiring=expiring)
+    assert bool(memory_conditions(observed.outcomes.values())) is rejects_writes
 
 
-def test_one_without_a_limit_has_memory_left() -> None:
-    seen = change(formed().view(), S00, memory=Memory(0, "noeviction", counted=MB))
-    assert memory_conditions(seen.outcomes.values()) == ()
+def test_server_without_maxmemory_is_never_full() -> None:
+    observed = change(formed().view(), S00, memory=Memory(0, "noeviction", counted=MB))
+    assert memory_conditions(observed.outcomes.values()) == ()

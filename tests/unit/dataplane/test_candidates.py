@@ -43,7 +43,7 @@ def itself(candidate: Candidate) -> Candidate:
 
 
 @pytest.mark.parametrize(("major", "minor"), list(combinations(CRITERIA, 2)), ids=lambda criterion: criterion[0])
-def test_each_criterion_outranks_the_later_ones(
+def test_each_criterion_outranks_later_ones(
     major: tuple[str, object, object], minor: tuple[str, object, object]
 ) -> None:
     winner = replace(Candidate(FIRST), **{major[0]: major[1], minor[0]: minor[2]})
@@ -68,12 +68,12 @@ def test_switchover_without_replicas_has_no_target() -> None:
     assert switchover_target([], itself, primary_offset=0) is None
 
 
-def test_least_data_loss_prefers_keys_and_then_the_offset() -> None:
+def test_least_data_loss_prefers_keys_then_offset() -> None:
     servers = [Candidate(FIRST, 900, keys=1), Candidate(SECOND, 10, keys=5), Candidate(THIRD, 20, keys=5)]
     assert least_data_loss(servers, itself).member == THIRD
 
 
-def test_an_interrupted_bootstrap_resumes_with_the_same_primary() -> None:
+def test_interrupted_bootstrap_resumes_with_same_primary() -> None:
     servers = [Candidate(FIRST), Candidate(SECOND, preferred=True)]
     assert initial_primary(servers, itself).member == SECOND
     assert initial_primary([*servers, Candidate(THIRD, replicas=1)], itself).member == THIRD
@@ -112,6 +112,6 @@ def test_replica_data_is_ranked_by_tier_before_recency() -> None:
         (DataState(DataKind.COMPLETE_AOF), False),
     ],
 )
-def test_an_in_sync_replica_against_the_primarys_disk(primary: DataState, *, ahead: bool) -> None:
+def test_in_sync_replica_is_ranked_against_primary_disk(primary: DataState, *, ahead: bool) -> None:
     replica = Status(DataState(DataKind.IN_MEMORY, "current", 10), synced=True)
     assert CandidateRanking([replica]).is_ahead(replica, Status(primary)) is ahead

@@ -13,7 +13,7 @@ from valkeyctl.dataplane import tls
 
 
 @pytest.mark.parametrize("matching", [True, False])
-def test_the_key_file_is_private_and_closed_before_it_is_deleted(
+def test_key_file_is_private_and_closed_before_deletion(
     tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch, *, matching: bool
 ) -> None:
     authority, folder = Authority(tmp_path_factory.mktemp("authority")), tmp_path_factory.mktemp("temp")

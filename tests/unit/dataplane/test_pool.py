@@ -1,4 +1,4 @@
-"""How members are talked with: bounded in number and time, and what goes wrong is told in our words."""
+"""Tests for `fan_out`, error translation, cluster step commands and progress events."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import threading
 import time
 
 import pytest
-from valkey import exceptions as theirs
+from valkey import exceptions as valkey_errors
 
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.dataplane.cluster.views import S00, S01, S10, endpoint
@@ -20,14 +20,14 @@ from valkeyctl.dataplane.progress import Progress, ProgressEmitter
 from valkeyctl.dataplane.slots import SlotSet
 
 
-def test_fans_out_bounded_in_number() -> None:
-    running, most, lock = 0, 0, threading.Lock()
+def test_fan_out_limits_concurrency() -> None:
+    running, peak, lock = 0, 0, threading.Lock()
 
     def work(key: int) -> int:
-        nonlocal running, most
+        nonlocal running, peak
         with lock:
             running += 1
-            most = max(most, running)
+            peak = max(peak, running)
         time.sleep(0.01)
         with lock:
             running -= 1
@@ -36,69 +36,72 @@ def test_fans_out_bounded_in_number() -> None:
     results = fan_out(range(30), work, max_parallel=4, timeout_s=5, on_timeout=lambda _: -1)
     assert results == {key: key * 2 for key in range(30)}
     assert list(results) == list(range(30))
-    assert 1 < most <= 4
+    assert 1 < peak <= 4
 
 
-def test_who_is_late_is_given_up_and_holds_up_nobody() -> None:
-    release, given_up = threading.Event(), list[int]()
+def test_fan_out_abandons_slow_tasks_without_delaying_others() -> None:
+    release, timed_out = threading.Event(), list[int]()
 
     def work(key: int) -> str:
         if key < 2:
             release.wait(LONG_WAIT_S)
         return "done"
 
-    def late(key: int) -> str:
-        given_up.append(key)
+    def on_timeout(key: int) -> str:
+        timed_out.append(key)
         return "late"
 
-    began = time.monotonic()
-    results = fan_out(range(8), work, max_parallel=2, timeout_s=0.2, on_timeout=late)
-    assert time.monotonic() - began < TIMEOUT_S
+    started_at = time.monotonic()
+    results = fan_out(range(8), work, max_parallel=2, timeout_s=0.2, on_timeout=on_timeout)
+    assert time.monotonic() - started_at < TIMEOUT_S
     release.set()
     assert results == {key: "late" if key < 2 else "done" for key in range(8)}
-    assert sorted(given_up) == [0, 1]
+    assert sorted(timed_out) == [0, 1]
 
 
-def test_nothing_to_do_is_done_at_once() -> None:
+def test_fan_out_without_tasks_returns_empty_result() -> None:
     assert fan_out(list[int](), lambda key: key, max_parallel=4, timeout_s=1, on_timeout=lambda key: key) == {}
 
 
 @pytest.mark.parametrize(
     ("error", "kind"),
     [
-        (theirs.AuthenticationError("invalid username-password pair"), errors.AuthFailedError),
-        (theirs.ResponseError("WRONGPASS invalid"), errors.AuthFailedError),
-        (theirs.ResponseError("NOAUTH Authentication required."), errors.AuthFailedError),
-        (theirs.NoPermissionError("User x has no permissions to run the 'info' command"), errors.NoPermissionError),
-        (theirs.BusyLoadingError("loading"), errors.LoadingError),
-        (theirs.ResponseError("ERR unknown command"), errors.ReplyError),
-        (theirs.TimeoutError("Timeout reading from socket"), errors.ReplyTimeoutError),
+        (valkey_errors.AuthenticationError("invalid username-password pair"), errors.AuthFailedError),
+        (valkey_errors.ResponseError("WRONGPASS invalid"), errors.AuthFailedError),
+        (valkey_errors.ResponseError("NOAUTH Authentication required."), errors.AuthFailedError),
+        (
+            valkey_errors.NoPermissionError("User x has no permissions to run the 'info' command"),
+            errors.NoPermissionError,
+        ),
+        (valkey_errors.BusyLoadingError("loading"), errors.LoadingError),
+        (valkey_errors.ResponseError("ERR unknown command"), errors.ReplyError),
+        (valkey_errors.TimeoutError("Timeout reading from socket"), errors.ReplyTimeoutError),
         (TimeoutError("timed out"), errors.ReplyTimeoutError),
-        (theirs.ConnectionError("Error 111 connecting"), errors.ConnectFailedError),
+        (valkey_errors.ConnectionError("Error 111 connecting"), errors.ConnectFailedError),
         (ConnectionResetError("reset"), errors.ConnectFailedError),
         (ConnectionRefusedError(111, "Connection refused"), errors.NotListeningError),
         (ssl.SSLCertVerificationError("self-signed certificate"), errors.ConnectFailedError),
-        (theirs.InvalidResponse("Protocol Error"), errors.InvalidReplyError),
+        (valkey_errors.InvalidResponse("Protocol Error"), errors.InvalidReplyError),
         (ValueError("invalid literal"), errors.InvalidReplyError),
     ],
 )
-def test_translates_errors_and_keeps_their_cause(error: Exception, kind: type[errors.ValkeyctlError]) -> None:
+def test_client_errors_are_translated_and_keep_their_cause(error: Exception, kind: type[errors.ValkeyctlError]) -> None:
     with pytest.raises(kind) as caught, translating_errors(endpoint(S00, "10.0.0.1")):
         raise error
     assert caught.value.__cause__ is error
     assert "t-s0-0 (10.0.0.1:6379)" in str(caught.value)
 
 
-def test_our_own_errors_pass_and_long_texts_are_cut() -> None:
-    mine = errors.BlockedError("needs a person", remedy="Ask one.")
+def test_own_errors_pass_through_and_long_messages_are_truncated() -> None:
+    own_error = errors.BlockedError("blocked", remedy="Fix it.")
     with pytest.raises(errors.BlockedError) as caught, translating_errors(endpoint(S00, "10.0.0.1")):
-        raise mine
-    assert caught.value is mine
-    assert str(mine) == "needs a person. Ask one."
+        raise own_error
+    assert caught.value is own_error
+    assert str(own_error) == "blocked. Fix it."
     assert len(str(translate_error(OSError("x" * 5000), endpoint(S00, "10.0.0.1")))) < 300
 
 
-def test_credentials_never_show_the_password() -> None:
+def test_credentials_never_show_password() -> None:
     credentials = Credentials("operator", "hunter2")
     assert "hunter2" not in f"{credentials!r} {credentials} {DirectDialer(credentials)!r}"
     assert "operator" in repr(credentials)
@@ -120,19 +123,19 @@ ALL_STEPS = [
 
 
 @pytest.mark.parametrize("step", ALL_STEPS, ids=lambda step: type(step).__name__)
-def test_every_step_says_where_and_what_and_needs_a_listed_right(step: steps.Action) -> None:
+def test_step_names_its_member_and_uses_only_listed_commands(step: steps.Action) -> None:
     assert step.describe().startswith(f"{step.member}: ")
-    where = {member: endpoint(member, f"10.0.0.{member.ordinal}") for member in (S00, S01)}
-    for name, *arguments in _commands(step, where):
+    endpoints = {member: endpoint(member, f"10.0.0.{member.ordinal}") for member in (S00, S01)}
+    for name, *arguments in _commands(step, endpoints):
         assert f"{name}|{arguments[0]}".lower() in REQUIRED_COMMANDS
 
 
-def test_addresses_come_from_the_directory_alone() -> None:
-    where = {S01: endpoint(S01, "10.0.0.9")}
-    assert _commands(steps.Meet(S00, S01), where) == [("CLUSTER", "MEET", "10.0.0.9", 6379, 16379)]
+def test_meet_uses_discovered_address() -> None:
+    endpoints = {S01: endpoint(S01, "10.0.0.9")}
+    assert _commands(steps.Meet(S00, S01), endpoints) == [("CLUSTER", "MEET", "10.0.0.9", 6379, 16379)]
 
 
-def test_many_steps_of_a_kind_are_one_line() -> None:
+def test_many_steps_of_one_type_are_summarized_in_one_line() -> None:
     few = [steps.Meet(S00, S01), steps.SetEpoch(S10, 3)]
     assert [step.message for step in steps.summarize_steps(few)] == [
         "s0-0: meet s0-1 (CLUSTER MEET)",
@@ -144,16 +147,16 @@ def test_many_steps_of_a_kind_are_one_line() -> None:
     )
 
 
-def test_tells_changes_only() -> None:
-    told: list[Progress] = []
-    teller = ProgressEmitter(told.append)
-    teller.emit("forming", ("a",), new=(steps.CompletedStep("s0-0: meet s0-1"),))
-    teller.emit("forming", ("a",))
-    teller.emit("forming", ("b",))
-    teller.emit("forming", ("b",), new=(steps.CompletedStep("s0-0: meet s1-0"),))
-    assert [(line.new, line.waiting) for line in told] == [
+def test_progress_is_emitted_only_on_change() -> None:
+    events: list[Progress] = []
+    emitter = ProgressEmitter(events.append)
+    emitter.emit("forming", ("a",), new=(steps.CompletedStep("s0-0: meet s0-1"),))
+    emitter.emit("forming", ("a",))
+    emitter.emit("forming", ("b",))
+    emitter.emit("forming", ("b",), new=(steps.CompletedStep("s0-0: meet s1-0"),))
+    assert [(line.new, line.waiting) for line in events] == [
         ((steps.CompletedStep("s0-0: meet s0-1"),), ("a",)),
         ((), ("b",)),
         ((steps.CompletedStep("s0-0: meet s1-0"),), ("b",)),
     ]
-    assert told[-1].done == ("s0-0: meet s0-1", "s0-0: meet s1-0")
+    assert events[-1].done == ("s0-0: meet s0-1", "s0-0: meet s1-0")

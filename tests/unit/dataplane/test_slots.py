@@ -1,4 +1,4 @@
-"""Slot sets as sets, texts that say what they mean, and layouts that move as little as can be."""
+"""Tests for `SlotSet`, slot range parsing and layout planning."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ ranges = st.lists(st.tuples(st.integers(0, SLOTS - 1), st.integers(0, 900)), max
 
 
 @st.composite
-def layouts(draw: st.DrawFn, *, whole: bool = False) -> Layout:
-    """A layout of up to 6 shards in which some slots may have no owner, or all have one."""
+def layouts(draw: st.DrawFn, *, complete: bool = False) -> Layout:
+    """Generate a layout of up to 6 shards. Unless `complete`, some slots may have no owner."""
     shards = draw(st.integers(1, 6))
     cuts = sorted(draw(st.sets(st.integers(1, SLOTS - 1), max_size=12)))
-    owners = st.integers(0 if whole else -1, shards - 1)
+    owners = st.integers(0 if complete else -1, shards - 1)
     layout = [SlotSet()] * shards
     for first, end in zip([0, *cuts], [*cuts, SLOTS], strict=True):
         owner = draw(owners)
@@ -40,7 +40,7 @@ def layouts(draw: st.DrawFn, *, whole: bool = False) -> Layout:
 
 
 @given(slot_numbers, slot_numbers)
-def test_behaves_as_a_set(one: set[int], other: set[int]) -> None:
+def test_slot_set_behaves_like_set(one: set[int], other: set[int]) -> None:
     a, b = SlotSet.of(one), SlotSet.of(other)
     assert set(a | b) == one | other
     assert set(a & b) == one & other
@@ -56,14 +56,14 @@ def test_behaves_as_a_set(one: set[int], other: set[int]) -> None:
 
 
 @given(ranges)
-def test_reads_what_it_writes(slots: SlotSet) -> None:
+def test_slot_set_round_trips_through_text(slots: SlotSet) -> None:
     assert SlotSet.parse(str(slots)) == slots
     assert union(SlotSet.span(first, last) for first, last in slots.ranges) == slots
     assert all(last + 1 < after for (_, last), (after, _) in zip(slots.ranges, slots.ranges[1:], strict=False))
 
 
 @given(ranges, st.integers(0, SLOTS))
-def test_takes_the_lowest(slots: SlotSet, count: int) -> None:
+def test_lowest_returns_first_slots(slots: SlotSet, count: int) -> None:
     assert list(slots.lowest(count)) == list(slots)[:count]
 
 
@@ -82,19 +82,19 @@ def test_takes_the_lowest(slots: SlotSet, count: int) -> None:
         ("0-10,10", "'10' repeats slots that are already listed"),
     ],
 )
-def test_says_what_is_wrong_with_a_text(text: str, message: str) -> None:
+def test_invalid_slot_text_is_rejected_with_reason(text: str, message: str) -> None:
     with pytest.raises(InvalidSlotsError, match=message.replace("(", r"\(")):
         SlotSet.parse(text)
 
 
-def test_reads_spaces_single_slots_and_nothing() -> None:
+def test_parse_accepts_spaces_single_slots_and_empty_text() -> None:
     assert SlotSet.parse(" 0 - 2 , 5 ") == SlotSet.of([0, 1, 2, 5])
     assert SlotSet.parse("") == SlotSet()
     assert str(SlotSet.all()) == "0-16383"
 
 
 @pytest.mark.parametrize(
-    ("declared", "message"),
+    ("layout", "message"),
     [
         ({0: "0-16383", 2: ""}, "numbered consecutively from 0, got 0, 2"),
         ({0: "0-9000", 1: "9000-16383"}, "shard 1 overlaps another shard in slots 9000"),
@@ -103,13 +103,13 @@ def test_reads_spaces_single_slots_and_nothing() -> None:
         ({}, "slots 0-16383 are not assigned"),
     ],
 )
-def test_says_what_is_wrong_with_a_layout(declared: dict[int, str], message: str) -> None:
+def test_invalid_layout_is_rejected_with_reason(layout: dict[int, str], message: str) -> None:
     with pytest.raises(InvalidSlotsError, match=message):
-        parse_layout(declared)
+        parse_layout(layout)
 
 
 @pytest.mark.parametrize("shards", [1, 2, 3, 5, 7, 64, 127, 128])
-def test_splits_a_new_instance_evenly_in_one_range_each(shards: int) -> None:
+def test_new_layout_is_even_with_one_range_per_shard(shards: int) -> None:
     layout = planned_layout(shards)
     assert not coverage_problem(layout)
     assert all(len(slots.ranges) == 1 for slots in layout)
@@ -117,27 +117,26 @@ def test_splits_a_new_instance_evenly_in_one_range_each(shards: int) -> None:
     assert layout == equal_layout(shards)
 
 
-def test_three_shards_are_split_as_announced() -> None:
+def test_three_shard_layout_has_expected_ranges() -> None:
     assert describe_layout(planned_layout(3)) == {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
     assert [len(slots) for slots in planned_layout(3)] == [5461, 5461, 5462]
 
 
 def fewest_moves(shards: int, previous: Layout) -> int:
-    """The least number of owned slots that must change their shard for sizes within one of equal, by trying all ways.
+    """Return the minimum number of owned slots that must move to balance `shards` shards to within one slot.
 
-    A shard above its quota gives what is too much; only who gets the larger quotas can be chosen, and trying every
-    choice comes down to trying every number of the largest shards.
+    Each shard gives up the slots above its quota. The only choice is which shards get the larger quota.
     """
     sizes = [len(previous[s]) if s < len(previous) else 0 for s in range(shards)]
     leaving = sum(len(slots) for slots in previous[shards:])
     floor, extra = divmod(SLOTS, shards)
-    # Moves when nobody has the larger quota, less one for each of `extra` shards that would have to give.
+    # Count the moves at the smaller quota, then save one for each source that can get the larger quota.
     moves = sum(max(0, size - floor) for size in sizes)
     return leaving + moves - min(extra, sum(1 for size in sizes if size > floor))
 
 
 @given(st.integers(1, 8), layouts())
-def test_moves_the_fewest_slots(shards: int, previous: Layout) -> None:
+def test_planned_layout_moves_fewest_slots(shards: int, previous: Layout) -> None:
     planned = planned_layout(shards, previous)
     assert not coverage_problem(planned)
     assert max(map(len, planned)) - min(map(len, planned)) <= 1
@@ -148,6 +147,6 @@ def test_moves_the_fewest_slots(shards: int, previous: Layout) -> None:
     assert planned_layout(shards, previous) == planned
 
 
-@given(layouts(whole=True), layouts())
-def test_takes_a_declared_layout_as_it_is(explicit: Layout, previous: Layout) -> None:
+@given(layouts(complete=True), layouts())
+def test_explicit_layout_is_used_unchanged(explicit: Layout, previous: Layout) -> None:
     assert planned_layout(len(explicit), previous, explicit) == explicit

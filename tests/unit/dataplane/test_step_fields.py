@@ -34,24 +34,24 @@ def wait_reasons(planned: object) -> dict[Member, WaitReason]:
         (Demote(S01, S00, Address("host", 6379), discarded_bytes=10), {0}, True),
     ],
 )
-def test_a_completed_step_does_not_depend_on_its_description(
+def test_completed_step_does_not_depend_on_description(
     step: steps.BaseStep, shards: set[int], monkeypatch: pytest.MonkeyPatch, *, discards_writes: bool
 ) -> None:
     monkeypatch.setattr(type(step), "describe", lambda _: "any text")
     assert step.completed() == steps.CompletedStep("any text", frozenset(shards), type(step), discards_writes)
 
 
-def test_a_summary_of_many_steps_keeps_their_fields() -> None:
+def test_summary_of_many_steps_keeps_their_fields() -> None:
     (summary,) = steps.summarize_steps(steps.TakeOver(Member(shard, 1)) for shard in range(1, 7))
     assert (summary.step_type, summary.discards_writes, summary.shards) == (steps.TakeOver, True, set(range(1, 7)))
 
 
-def test_the_cluster_planner_sets_wait_reasons() -> None:
+def test_cluster_planner_sets_wait_reasons() -> None:
     view = views.change(views.absent(views.formed().view(), S01), S11, link=views.DOWN)
     assert wait_reasons(plan(views.SPEC, view)) == {S01: WaitReason.POD_MISSING, S11: WaitReason.REPLICA_SYNC}
 
 
-def test_the_replication_planner_sets_wait_reasons() -> None:
+def test_replication_planner_sets_wait_reasons() -> None:
     world = group.formed()
     world.remove(group.B)
     view = world.view()

@@ -1,4 +1,4 @@
-"""Whether slots fit where they are to go: the rule, with what servers tell made up."""
+"""Tests for the capacity check before a slot migration, using synthetic memory statistics."""
 
 from __future__ import annotations
 
@@ -31,28 +31,28 @@ THREE = replace(FOUR, shards=3, layout=planned_layout(3, FOUR.layout), leaving=(
 EVENLY = dict.fromkeys(range(16384), 1)
 
 
-def view(part: float, policy: str = "noeviction", *, limit: int = LIMIT, expiring: float = 0.0) -> View:
-    """Four shards that use so much of 100 MB, all of it for keys: one in each slot."""
-    seen = formed(FOUR).view()
+def view_with_usage(usage: float, policy: str = "noeviction", *, limit: int = LIMIT, expiring: float = 0.0) -> View:
+    """Return a view of four shards that each use the fraction `usage` of 100 MB, with one key per slot."""
+    observed = formed(FOUR).view()
     for member in FOUR.members:
-        used, keys = int(part * LIMIT), len(FOUR.layout[member.shard])
+        used, keys = int(usage * LIMIT), len(FOUR.layout[member.shard])
         memory = Memory(limit, policy, used=used, data=used, keys=keys, expiring=int(expiring * keys))
-        seen = change(seen, member, memory=memory)
-    return seen
+        observed = change(observed, member, memory=memory)
+    return observed
 
 
-def found(
-    spec: Spec, seen: View, keys: Mapping[int, int] = EVENLY, settings: Mapping[str, str] | None = None
+def overfull(
+    spec: Spec, observed: View, keys: Mapping[int, int] = EVENLY, settings: Mapping[str, str] | None = None
 ) -> tuple[OverfullShard, ...]:
-    return overfull_shards(ClusterState(spec, seen), keys, settings or {})
+    return overfull_shards(ClusterState(spec, observed), keys, settings or {})
 
 
 def explicit(layout: Layout) -> Spec:
     return replace(FOUR, layout=layout, explicit=True)
 
 
-def test_three_shards_do_not_hold_what_four_did() -> None:
-    full = found(THREE, view(0.8))
+def test_scale_in_is_blocked_when_data_does_not_fit() -> None:
+    full = overfull(THREE, view_with_usage(0.8))
     assert [one.shard for one in full] == [0, 1, 2]
     assert all(106 * MB < one.needed < 107 * MB for one in full)
     blocked = capacity_blocked(full)
@@ -63,41 +63,39 @@ def test_three_shards_do_not_hold_what_four_did() -> None:
 
 
 @pytest.mark.parametrize(
-    ("seen", "settings"),
+    ("observed", "settings"),
     [
-        (view(0.7), {}),
-        (view(0.8, limit=0), {}),
-        (view(0.8), {"maxmemory": "120000000"}),
-        (view(0.8), {"maxmemory": "0"}),
+        (view_with_usage(0.7), {}),
+        (view_with_usage(0.8, limit=0), {}),
+        (view_with_usage(0.8), {"maxmemory": "120000000"}),
+        (view_with_usage(0.8), {"maxmemory": "0"}),
         (formed(FOUR).view(), {}),
     ],
-    ids=["it fits", "no limit", "more is declared", "none is declared", "no server tells"],
+    ids=["fits", "no limit", "maxmemory raised", "maxmemory removed", "usage unknown"],
 )
-def test_nothing_is_said_where_it_fits_or_nobody_knows(seen: View, settings: Mapping[str, str]) -> None:
-    assert found(THREE, seen, settings=settings) == ()
+def test_no_shard_is_overfull_when_data_fits_or_usage_is_unknown(observed: View, settings: Mapping[str, str]) -> None:
+    assert overfull(THREE, observed, settings=settings) == ()
 
 
 @pytest.mark.parametrize(
-    ("part", "settings", "fits"),
+    ("usage", "settings", "fits"),
     [(0.49, {}, True), (0.51, {}, False), (0.49, {"maxmemory": str(90 * MB)}, False), (0.9, {"maxmemory": "0"}, True)],
 )
-def test_keys_need_no_counting_where_all_of_a_giver_would_fit(
-    part: float, settings: Mapping[str, str], *, fits: bool
-) -> None:
-    """The worst case: all keys of the shard that goes are in one slot."""
-    seen = view(part)
-    assert fits_without_counting(ClusterState(THREE, seen), settings) is fits
+def test_key_count_is_skipped_when_entire_source_fits(usage: float, settings: Mapping[str, str], *, fits: bool) -> None:
+    """The worst case is that all keys of the leaving shard are in one slot."""
+    observed = view_with_usage(usage)
+    assert fits_without_counting(ClusterState(THREE, observed), settings) is fits
     in_one_slot = {next(iter(FOUR.layout[3])): len(FOUR.layout[3])}
-    assert (found(THREE, seen, in_one_slot, settings) == ()) is fits
+    assert (overfull(THREE, observed, in_one_slot, settings) == ()) is fits
 
 
-def test_less_memory_that_is_declared_counts() -> None:
-    assert capacity_blocked(found(THREE, view(0.6))) is None
-    assert capacity_blocked(found(THREE, view(0.6), settings={"maxmemory": str(70 * MB)})) is not None
+def test_lower_maxmemory_in_spec_is_used() -> None:
+    assert capacity_blocked(overfull(THREE, view_with_usage(0.6))) is None
+    assert capacity_blocked(overfull(THREE, view_with_usage(0.6), settings={"maxmemory": str(70 * MB)})) is not None
 
 
-def test_what_is_not_sure_is_told_and_not_refused() -> None:
-    full = found(THREE, view(0.765))
+def test_marginal_overflow_warns_without_blocking() -> None:
+    full = overfull(THREE, view_with_usage(0.765))
     assert len(full) == 3
     assert capacity_blocked(full) is None
     assert capacity_warning(full).startswith(
@@ -106,7 +104,7 @@ def test_what_is_not_sure_is_told_and_not_refused() -> None:
 
 
 @pytest.mark.parametrize(
-    ("policy", "expiring", "refuses"),
+    ("policy", "expiring", "rejects_writes"),
     [
         ("allkeys-lru", 0.0, False),
         ("volatile-lru", 0.0, True),
@@ -115,57 +113,61 @@ def test_what_is_not_sure_is_told_and_not_refused() -> None:
         ("noeviction", 1.0, True),
     ],
 )
-def test_the_policy_says_what_comes_of_it(policy: str, expiring: float, *, refuses: bool) -> None:
-    full = found(THREE, view(0.8, policy, expiring=expiring))
-    assert (capacity_blocked(full) is not None) is refuses
-    if not refuses:
+def test_eviction_policy_decides_between_blocking_and_warning(
+    policy: str, expiring: float, *, rejects_writes: bool
+) -> None:
+    full = overfull(THREE, view_with_usage(0.8, policy, expiring=expiring))
+    assert (capacity_blocked(full) is not None) is rejects_writes
+    if not rejects_writes:
         assert capacity_warning(full).startswith(f"`{policy}` will evict about 20 MB of keys: shard 0")
 
 
-def test_a_declared_policy_counts() -> None:
-    assert capacity_blocked(found(THREE, view(0.8), settings={"maxmemory-policy": "allkeys-lfu"})) is None
+def test_eviction_policy_in_spec_is_used() -> None:
+    assert capacity_blocked(overfull(THREE, view_with_usage(0.8), settings={"maxmemory-policy": "allkeys-lfu"})) is None
 
 
-def test_where_keys_are_counts_and_not_how_many_slots_there_are() -> None:
-    """One slot has nearly all of shard 0: the others may go anywhere."""
+def test_estimate_uses_key_counts_not_slot_counts() -> None:
+    """If one slot holds nearly all keys of shard 0, its other slots fit anywhere."""
     layout = (SlotSet.span(0, 0), FOUR.layout[1] | SlotSet.span(1, 4095), *FOUR.layout[2:])
-    assert found(explicit(layout), view(0.8), dict.fromkeys(range(1, 4096), 0)) == ()
-    (one,) = found(explicit(layout), view(0.8))
+    assert overfull(explicit(layout), view_with_usage(0.8), dict.fromkeys(range(1, 4096), 0)) == ()
+    (one,) = overfull(explicit(layout), view_with_usage(0.8))
     assert one.shard == 1
     assert capacity_blocked([one]) is not None
 
 
-def test_a_shard_that_gives_more_than_it_gets_is_never_in_the_way() -> None:
-    """Full as it is, it gets better."""
+def test_shard_with_net_outflow_is_never_overfull() -> None:
+    """The migration reduces its memory usage, however high that is."""
     layout = (
         SlotSet.span(0, 2000) | SlotSet.span(4096, 4100),
         SlotSet.span(2001, 4095) | SlotSet.span(4101, 8191),
         *FOUR.layout[2:],
     )
-    seen = view(0.2)
+    observed = view_with_usage(0.2)
     full = Memory(LIMIT, "noeviction", used=2 * LIMIT, data=2 * LIMIT, keys=4096)
-    assert [one.shard for one in found(explicit(layout), change(seen, Member(0, 0), memory=full))] == [1]
+    assert [one.shard for one in overfull(explicit(layout), change(observed, Member(0, 0), memory=full))] == [1]
 
 
-def test_new_shards_are_judged_by_what_is_declared() -> None:
-    """They have no servers yet at a preview."""
+def test_new_shard_is_checked_against_spec_settings() -> None:
+    """During a preview, a new shard has no servers to query."""
     five = replace(
         FOUR, shards=5, layout=(*(SlotSet.span(n, n) for n in range(4)), SlotSet.span(4, 16383)), explicit=True
     )
-    seen = absent(View({**view(0.8).outcomes, Member(4, 0): view(0.8).outcomes[Member(0, 0)]}), Member(4, 0))
-    assert found(five, seen) == ()
-    (one,) = found(five, seen, settings={"maxmemory": str(LIMIT), "maxmemory-policy": "noeviction"})
+    observed = absent(
+        View({**view_with_usage(0.8).outcomes, Member(4, 0): view_with_usage(0.8).outcomes[Member(0, 0)]}), Member(4, 0)
+    )
+    assert overfull(five, observed) == ()
+    (one,) = overfull(five, observed, settings={"maxmemory": str(LIMIT), "maxmemory-policy": "noeviction"})
     assert one.shard == 4
 
 
-def test_slots_that_stay_for_now_are_nothing_that_is_wrong() -> None:
-    seen = view(0.8)
+def test_misplaced_slots_are_accepted_with_keep_slots() -> None:
+    observed = view_with_usage(0.8)
     for spec in (THREE, explicit((FOUR.layout[1], FOUR.layout[0], *FOUR.layout[2:]))):
-        assert isinstance(plan(replace(spec, allow_migration=False), seen), Blocked)
-        assert isinstance(plan(replace(spec, keep_slots=True), seen), Done)
+        assert isinstance(plan(replace(spec, allow_migration=False), observed), Blocked)
+        assert isinstance(plan(replace(spec, keep_slots=True), observed), Done)
 
 
-def test_a_new_shard_without_slots_is_right_until_they_move() -> None:
+def test_new_shard_stays_empty_while_keep_slots_is_set() -> None:
     five = replace(FOUR, shards=5, replicas=1, layout=planned_layout(5, FOUR.layout))
     world = formed(replace(FOUR, replicas=1))
     for member in five.members[8:]:
@@ -178,8 +180,8 @@ def test_a_new_shard_without_slots_is_right_until_they_move() -> None:
     assert world.at(Member(4, 0)).slots == five.layout[4]
 
 
-def test_reads_what_lasts_of_a_server_s_memory() -> None:
-    told = {
+def test_parse_memory_excludes_transient_usage() -> None:
+    info = {
         "used_memory": "50000000",
         "used_memory_startup": "2000000",
         "mem_clients_normal": "3000000",
@@ -187,5 +189,5 @@ def test_reads_what_lasts_of_a_server_s_memory() -> None:
         "maxmemory": "100000000",
         "maxmemory_policy": "volatile-lru",
     }
-    assert parse_memory({**told, "db0": "keys=9,expires=3"}) == Memory(LIMIT, "volatile-lru", 47 * MB, 34_750_000, 9, 3)
+    assert parse_memory({**info, "db0": "keys=9,expires=3"}) == Memory(LIMIT, "volatile-lru", 47 * MB, 34_750_000, 9, 3)
     assert parse_memory({"db0": "keys=9,expires=3"}) is None

@@ -1,4 +1,4 @@
-"""A cluster's report: its phase, and conditions with their reasons."""
+"""Tests for the phase and conditions in a cluster's report."""
 
 from __future__ import annotations
 
@@ -16,37 +16,39 @@ from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import Phase, Status
 
 
-def test_at_the_goal_there_is_nothing_to_do() -> None:
+def test_converged_cluster_is_ready() -> None:
     view = formed().view()
     assert plan(SPEC, view) == Done()
-    found = report_of(SPEC, view)
-    assert found.phase is Phase.READY
-    assert all(condition.status == "True" and not condition.message for condition in found.conditions)
-    assert found.primaries == {"s0": "t-s0-0", "s1": "t-s1-0", "s2": "t-s2-0"}
-    assert found.layout == SPEC.layout
-    assert found.server_version == "9.1.2"
-    assert all(member.in_sync for member in found.members)
+    report = report_of(SPEC, view)
+    assert report.phase is Phase.READY
+    assert all(condition.status == "True" and not condition.message for condition in report.conditions)
+    assert report.primaries == {"s0": "t-s0-0", "s1": "t-s1-0", "s2": "t-s2-0"}
+    assert report.layout == SPEC.layout
+    assert report.server_version == "9.1.2"
+    assert all(member.in_sync for member in report.members)
 
 
-def test_a_full_disk_is_not_ready_with_the_reason() -> None:
+def test_disk_write_failure_degrades_persistent_cluster() -> None:
     full = change(formed().view(), S01, disk_problem="the last AOF write failed")
-    found = report_of(replace(SPEC, persistent=True, formed=True), full)
-    assert found.phase is Phase.DEGRADED
-    assert found.condition("PersistenceHealthy").reason == found.condition("Ready").reason == "WriteFailed"
-    assert "s0-1: the last AOF write failed" in found.condition("Ready").message
-    assert report_of(SPEC, full).phase is Phase.READY, "there is no volume"
+    report = report_of(replace(SPEC, persistent=True, formed=True), full)
+    assert report.phase is Phase.DEGRADED
+    assert report.condition("PersistenceHealthy").reason == report.condition("Ready").reason == "WriteFailed"
+    assert "s0-1: the last AOF write failed" in report.condition("Ready").message
+    assert report_of(SPEC, full).phase is Phase.READY, "disk errors are ignored without persistence"
 
 
-@pytest.mark.parametrize(("tellers", "told"), [([S01], "s0-1 still lists "), ([S01, S10], "s0-1, s1-0 still list ")])
-def test_who_remembers_a_node_that_is_gone_is_told_in_good_english(tellers: list[Member], told: str) -> None:
+@pytest.mark.parametrize(
+    ("listed_by", "prefix"), [([S01], "s0-1 still lists "), ([S01, S10], "s0-1, s1-0 still list ")]
+)
+def test_stale_node_message_has_correct_singular_and_plural(listed_by: list[Member], prefix: str) -> None:
     gone = views.foreign_peer(5, host="t-s9-0.headless.test.svc", slots=SlotSet(), failed=True, linked=False)
-    condition = report_of(SPEC, views.add_peer(formed().view(), gone, tellers)).condition("MembersKnown")
-    assert condition.message.startswith(told)
+    condition = report_of(SPEC, views.add_peer(formed().view(), gone, listed_by)).condition("MembersKnown")
+    assert condition.message.startswith(prefix)
 
 
-def test_a_member_that_is_away_is_rightly_remembered() -> None:
+def test_missing_member_is_not_reported_as_stale() -> None:
     world = formed()
     world.remove(S01)
-    world._notice_the_dead()
+    world.mark_failed_nodes()
     condition = report_of(SPEC, world.view()).condition("MembersKnown")
     assert (condition.status, condition.reason) == (Status.UNKNOWN, "MembersMissing")

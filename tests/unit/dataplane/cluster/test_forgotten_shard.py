@@ -1,4 +1,4 @@
-"""A shard whose every copy is gone, and that the others were told to forget, isn't written off in silence."""
+"""Tests for a shard that lost all its copies and that the other nodes have already forgotten."""
 
 from dataclasses import replace
 
@@ -26,32 +26,32 @@ def lost_and_forgotten(writes: int, shard: int = 2, *, persistent: bool = True) 
 
 
 @pytest.mark.parametrize("shard", range(3))
-def test_it_takes_consent(shard: int) -> None:
+def test_reassigning_lost_slots_requires_consent(shard: int) -> None:
     world = lost_and_forgotten(2, shard)
-    ended = finish(world)
-    assert isinstance(ended, Blocked)
-    assert f"slots {THREE.layout[shard]} have no owner, and shard {shard} restarted without data" in ended.reason
-    assert "`allowDataLoss: true`" in ended.remedy
-    assert set(ended.members) == set(THREE.shard_members(shard))
+    result = finish(world)
+    assert isinstance(result, Blocked)
+    assert f"slots {THREE.layout[shard]} have no owner, and shard {shard} restarted without data" in result.reason
+    assert "`allowDataLoss: true`" in result.remedy
+    assert set(result.members) == set(THREE.shard_members(shard))
     world.spec = replace(world.spec, accept_data_loss=True)
     assert finish(world) == Done()
 
 
-def test_an_instance_without_any_key_has_nothing_to_lose() -> None:
+def test_instance_without_keys_needs_no_consent() -> None:
     assert finish(lost_and_forgotten(0)) == Done()
 
 
-def test_without_volumes_a_shard_that_starts_after_the_others_gets_its_slots() -> None:
-    """All Pods were lost, and the others were formed anew without it: it never had what they have by now."""
+def test_ephemeral_shard_that_starts_late_gets_its_slots() -> None:
+    """All Pods were lost and the other shards formed a new cluster first, so this shard had no data to lose."""
     world = lost_and_forgotten(2, persistent=False)
     assert finish(world) == Done()
     world.check_served()
 
 
-def test_slots_that_were_taken_from_a_shard_that_still_has_its_data_go_back_to_it() -> None:
+def test_deleted_slots_return_to_shard_that_holds_their_keys() -> None:
     world = formed(THREE)
     slots = world.at(world.primary_of(1)).slots
-    for node in world.nodes.values():  # by hand: CLUSTER DELSLOTS, at everybody
+    for node in world.nodes.values():  # manual CLUSTER DELSLOTS on every node
         node.slots -= slots
         node.known = {key: replace(peer, slots=peer.slots - slots) for key, peer in node.known.items()}
     assert finish(world) == Done()

@@ -1,4 +1,4 @@
-"""How members become a cluster: epochs, slots, then introductions, again for who has a new address."""
+"""Tests for cluster formation: epochs, slot assignment and `CLUSTER MEET`, also after an address change."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.steps import Announce, AssignSlots, Meet, SetEpoch
 
 
-def test_epochs_and_slots_come_before_anybody_is_introduced() -> None:
+def test_epochs_and_slots_are_assigned_before_meet() -> None:
     steps = views.actions(SPEC, views.World(SPEC).view())
     assert steps == (
         SetEpoch(S00, 1),
@@ -23,7 +23,7 @@ def test_epochs_and_slots_come_before_anybody_is_introduced() -> None:
     )
 
 
-def test_members_without_slots_call_on_primaries_and_each_pair_meets_once() -> None:
+def test_each_pair_meets_once_and_slotless_member_initiates() -> None:
     world = views.World(SPEC)
     for step in views.actions(SPEC, world.view()):
         world.apply(step)
@@ -33,14 +33,14 @@ def test_members_without_slots_call_on_primaries_and_each_pair_meets_once() -> N
     assert all(step.to.ordinal == 0 for step in mixed)
 
 
-def test_a_primary_tells_its_slots_to_who_knows_it_without_them() -> None:
+def test_primary_announces_slots_to_outdated_peer() -> None:
     world = formed()
     owner = world.at(S10)
     view = change_peers(world.view(), owner.node_id, [S21], lambda p: replace(p, slots=SlotSet(), config_epoch=0))
     assert views.actions(SPEC, view) == (Announce(S10, S21),)
 
 
-def test_a_member_with_a_new_address_is_introduced_again_at_that_address() -> None:
+def test_member_with_new_address_meets_all_peers_again() -> None:
     world = formed()
     world.at(S10).address = "10.0.7.7"
     steps = views.actions(SPEC, world.view())
@@ -50,8 +50,8 @@ def test_a_member_with_a_new_address_is_introduced_again_at_that_address() -> No
     assert all(isinstance(step, Meet) for step in steps)
 
 
-def test_many_members_are_all_introduced_again_when_each_has_a_new_address() -> None:
-    """Of strangers gossip tells soon; a new address of somebody known isn't believed before the node timeout."""
+def test_all_pairs_meet_in_large_cluster_after_address_change() -> None:
+    """Gossip spreads new nodes quickly, but a known node's new address is accepted only after the node timeout."""
     spec = Spec("t", 17, 1, planned_layout(17))
     world = formed(spec, keys=False)
     for member in spec.members:
@@ -60,16 +60,16 @@ def test_many_members_are_all_introduced_again_when_each_has_a_new_address() -> 
     assert len({frozenset((step.member, step.to)) for step in steps if isinstance(step, Meet)}) == 34 * 33 // 2
 
 
-def test_a_broken_link_to_the_right_address_is_left_to_the_server() -> None:
+def test_broken_link_to_correct_address_is_awaited() -> None:
     world = formed()
     view = change_peers(world.view(), world.at(S10).node_id, [S21], lambda p: replace(p, linked=False))
     assert "s2-1: wait until it is connected to s1-0" in views.waits(SPEC, view)
 
 
-def test_an_introduction_under_way_is_not_begun_again() -> None:
+def test_meet_is_not_repeated_during_handshake() -> None:
     world = formed()
     world.at(S10).address = "10.0.7.7"
     temporary = views.foreign_peer(3, handshake=True, host="", slots=SlotSet())
-    under_way = replace(temporary, address="10.0.7.7", port=6379)
-    view = views.add_peer(world.view(), under_way, [m for m in SPEC.members if m != S10])
+    in_progress = replace(temporary, address="10.0.7.7", port=6379)
+    view = views.add_peer(world.view(), in_progress, [m for m in SPEC.members if m != S10])
     assert "it is connected to" in views.waits(SPEC, view)

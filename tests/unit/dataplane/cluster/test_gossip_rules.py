@@ -1,4 +1,4 @@
-"""Slots change hands when who takes them knows of the giver what there is to know, and nobody's epoch is in dispute."""
+"""Tests that a migration starts only when the target's gossip state is current and no epochs collide."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from valkeyctl.dataplane.steps import Action, Announce, MigrateKeys, MigrateSlot
 from valkeyctl.dataplane.view import Peer, View
 
 THREE = Spec("t", 3, 0, planned_layout(3), formed=True)
-GIVER, OTHER, TAKER = Member(0, 0), Member(1, 0), Member(3, 0)
+SOURCE, OTHER, TARGET = Member(0, 0), Member(1, 0), Member(3, 0)
 Move = MigrateSlots | MigrateKeys
 
 
-def ready(*, since_9: bool) -> tuple[Spec, View]:
-    """A scale-out whose new member is ready to take slots from all others."""
-    world = formed(THREE, since_9=since_9)
+def ready(*, atomic: bool) -> tuple[Spec, View]:
+    """Return a scale-out in which the new member is ready to receive slots from all other shards."""
+    world = formed(THREE, atomic=atomic)
     world.change_spec(target(4, 0, THREE.layout))
     while not any(isinstance(step, Move) for step in actions(world.spec, world.view())):
         for step in actions(world.spec, world.view()):
@@ -32,39 +32,39 @@ def ready(*, since_9: bool) -> tuple[Spec, View]:
 
 
 def actions(spec: Spec, view: View) -> tuple[Action, ...]:
-    what = plan(spec, view)
-    assert isinstance(what, Steps)
-    return what.actions
+    next_plan = plan(spec, view)
+    assert isinstance(next_plan, Steps)
+    return next_plan.actions
 
 
-def sources(done: tuple[Action, ...]) -> set[Member]:
-    return {step.member for step in done if isinstance(step, Move)}
+def sources(planned: tuple[Action, ...]) -> set[Member]:
+    return {step.member for step in planned if isinstance(step, Move)}
 
 
-@pytest.mark.parametrize("since_9", [False, True], ids=["by keys", "atomic"])
-@pytest.mark.parametrize("lacks", ["the slots", "some slots", "the epoch"])
-def test_nobody_takes_slots_of_a_giver_that_it_has_not_heard(lacks: str, since_9: bool) -> None:  # noqa: FBT001
-    """To such a server nobody owns the slot, and it turns keys and clients away; or its own claim may be the older."""
-    spec, view = ready(since_9=since_9)
-    assert sources(actions(spec, view)) == {GIVER, OTHER, Member(2, 0)}
+@pytest.mark.parametrize("atomic", [False, True], ids=["key by key", "atomic"])
+@pytest.mark.parametrize("missing", ["the slots", "some slots", "the epoch"])
+def test_migration_waits_until_target_knows_source_state(missing: str, atomic: bool) -> None:  # noqa: FBT001
+    """An outdated target rejects keys and clients for an unowned slot, or claims the slot with too low an epoch."""
+    spec, view = ready(atomic=atomic)
+    assert sources(actions(spec, view)) == {SOURCE, OTHER, Member(2, 0)}
 
-    def unheard(peer: Peer) -> Peer:
-        if lacks == "the epoch":
+    def outdated(peer: Peer) -> Peer:
+        if missing == "the epoch":
             return replace(peer, config_epoch=peer.config_epoch - 1)
-        return replace(peer, slots=SlotSet() if lacks == "the slots" else peer.slots - SlotSet.span(4096, 4100))
+        return replace(peer, slots=SlotSet() if missing == "the slots" else peer.slots - SlotSet.span(4096, 4100))
 
-    late = change_peers(view, view.nodes[GIVER].node_id, [TAKER], unheard)
-    done = actions(spec, late)
-    assert sources(done) == {OTHER, Member(2, 0)}, "others give what it knows to be theirs"
-    assert Announce(GIVER, TAKER) in done
+    outdated_view = change_peers(view, view.nodes[SOURCE].node_id, [TARGET], outdated)
+    planned = actions(spec, outdated_view)
+    assert sources(planned) == {OTHER, Member(2, 0)}, "the other sources are not held up"
+    assert Announce(SOURCE, TARGET) in planned
 
 
-def test_nobody_gives_slots_away_whose_epoch_another_one_has() -> None:
-    """One of the two raises its own when it hears of that, and its claim may then outweigh the taker's."""
-    spec, view = ready(since_9=True)
-    one, other = view.nodes[GIVER], view.nodes[OTHER]
+def test_migration_waits_for_epoch_collision_to_resolve() -> None:
+    """Resolving the collision raises one node's epoch, so its claim could override the target's."""
+    spec, view = ready(atomic=True)
+    one, other = view.nodes[SOURCE], view.nodes[OTHER]
     newest = max(one, other, key=lambda node: node.node_id)
-    gives_way = min(one, other, key=lambda node: node.node_id)
-    done = actions(spec, change(view, OTHER, config_epoch=one.config_epoch))
-    assert sources(done) == {Member(2, 0)}
-    assert [step for step in done if isinstance(step, Announce)] == [Announce(newest.member, gives_way.member)]
+    yielding = min(one, other, key=lambda node: node.node_id)
+    planned = actions(spec, change(view, OTHER, config_epoch=one.config_epoch))
+    assert sources(planned) == {Member(2, 0)}
+    assert [step for step in planned if isinstance(step, Announce)] == [Announce(newest.member, yielding.member)]

@@ -1,4 +1,4 @@
-"""Keys that go one by one: over a long way to the server, and where a few elements of a key are large."""
+"""Tests for key-by-key migration: batch sizes on slow connections, and the check for oversized keys."""
 
 from __future__ import annotations
 
@@ -15,41 +15,41 @@ from valkeyctl.dataplane.cluster.migrate import FAST_BATCH_S, SLOW_BATCH_S, _Sen
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.slots import SlotSet
 
-GIVER = Endpoint(Member(0, 0), "t-s0-0", "t-s0-0.t", "10.0.0.1", 6379)
+SOURCE = Endpoint(Member(0, 0), "t-s0-0", "t-s0-0.t", "10.0.0.1", 6379)
 MB = 1_000_000
 
 
 @dataclass
-class Far:
-    """A server at the end of a way that takes `way_s`, there and back."""
+class RemoteServer:
+    """A fake session whose round trip takes `round_trip_s` seconds."""
 
     answer: Callable[[Command], Reply]
-    way_s: float = 0.0
-    asked: list[Sequence[Command]] = field(default_factory=list[Sequence[Command]])
-    endpoint: Endpoint = GIVER
+    round_trip_s: float = 0.0
+    batches: list[Sequence[Command]] = field(default_factory=list[Sequence[Command]])
+    endpoint: Endpoint = SOURCE
 
     def execute(self, commands: Sequence[Command]) -> list[Reply]:
-        self.asked.append(commands)
-        time.sleep(self.way_s)
+        self.batches.append(commands)
+        time.sleep(self.round_trip_s)
         return [self.answer(command) for command in commands]
 
 
-def test_a_long_way_to_the_server_does_not_keep_batches_small() -> None:
-    left = [b"%d" % number for number in range(500)]
+def test_high_latency_does_not_keep_batches_small() -> None:
+    remaining = [b"%d" % number for number in range(500)]
 
     def answer(command: Command) -> Reply:
         if command[0] != "MIGRATE":
-            return list(left)
-        del left[: len(command) - command.index("KEYS") - 1]
+            return list(remaining)
+        del remaining[: len(command) - command.index("KEYS") - 1]
         return b"OK"
 
-    far: Any = Far(answer, way_s=(FAST_BATCH_S + SLOW_BATCH_S) / 2)
-    assert _Sender(far, ("MIGRATE",), 1000).send(SlotSet.of([7]), time.monotonic() + 60) == SlotSet.of([7])
-    assert len(far.asked) < 15
+    server: Any = RemoteServer(answer, round_trip_s=(FAST_BATCH_S + SLOW_BATCH_S) / 2)
+    assert _Sender(server, ("MIGRATE",), 1000).send(SlotSet.of([7]), time.monotonic() + 60) == SlotSet.of([7])
+    assert len(server.batches) < 15
 
 
-@pytest.mark.parametrize("surely", [1 * MB, 200 * MB])
-def test_a_key_is_large_by_more_than_a_few_of_its_elements(surely: int) -> None:
+@pytest.mark.parametrize("exact_size", [1 * MB, 200 * MB])
+def test_sampled_key_size_is_confirmed_before_key_is_rejected(exact_size: int) -> None:
     def answer(command: Command) -> Reply:
         match command:
             case ("INFO", *_):
@@ -63,12 +63,12 @@ def test_a_key_is_large_by_more_than_a_few_of_its_elements(surely: int) -> None:
             case ("MEMORY", _, _):
                 return 100
             case _:
-                return surely
+                return exact_size
 
-    far: Any = Far(answer)
-    if surely > 100 * MB:
+    server: Any = RemoteServer(answer)
+    if exact_size > 100 * MB:
         with pytest.raises(errors.ReplyError, match="slot 3 has a key of about 200 MB"):
-            check_key_sizes(far, range(1000))
+            check_key_sizes(server, range(1000))
     else:
-        check_key_sizes(far, range(1000))
-    assert len(far.asked) == 4, "each question crosses the way to the server"
+        check_key_sizes(server, range(1000))
+    assert len(server.batches) == 4, "commands are pipelined to limit round trips"

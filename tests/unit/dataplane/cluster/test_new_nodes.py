@@ -1,4 +1,4 @@
-"""What a run remembers of whom others knew: who was seen to be lacked isn't trusted at once when it is known again."""
+"""Tests for `NewNodeTracker`: a node that a peer had forgotten is not trusted as soon as it reappears."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Done, Steps
 from valkeyctl.dataplane.view import View
 
-TAKE_S = ping_cycle_s(SPEC)
+PING_CYCLE_S = ping_cycle_s(SPEC)
 
 
 @pytest.fixture
@@ -27,32 +27,32 @@ def recently_unknown(view: View) -> set[Member]:
 
 
 @pytest.mark.parametrize("member", [S00, S01])
-def test_who_was_lacked_has_to_stay_known(clock: list[float], member: Member) -> None:
-    right = formed().view()
-    wrong = change_peers(right, right.nodes[member].node_id, [S10], lambda _peer: None)
-    run = NewNodeTracker(TAKE_S)
-    assert recently_unknown(View(run.mark(wrong.outcomes))) == {member}
-    clock[0] += TAKE_S - 0.1
-    known_again = View(run.mark(right.outcomes))
+def test_forgotten_node_must_stay_known_for_one_ping_cycle(clock: list[float], member: Member) -> None:
+    healthy = formed().view()
+    forgotten = change_peers(healthy, healthy.nodes[member].node_id, [S10], lambda _peer: None)
+    tracker = NewNodeTracker(PING_CYCLE_S)
+    assert recently_unknown(View(tracker.mark(forgotten.outcomes))) == {member}
+    clock[0] += PING_CYCLE_S - 0.1
+    known_again = View(tracker.mark(healthy.outcomes))
     assert recently_unknown(known_again) == {member}
     assert isinstance(plan(SPEC, known_again), Steps)
-    assert recently_unknown(View(run.mark(wrong.outcomes))) == {member}
-    clock[0] += TAKE_S - 0.1
-    assert recently_unknown(View(run.mark(right.outcomes))) == {member}
+    assert recently_unknown(View(tracker.mark(forgotten.outcomes))) == {member}
+    clock[0] += PING_CYCLE_S - 0.1
+    assert recently_unknown(View(tracker.mark(healthy.outcomes))) == {member}
     clock[0] += 0.2
-    assert plan(SPEC, View(run.mark(right.outcomes))) == Done()
+    assert plan(SPEC, View(tracker.mark(healthy.outcomes))) == Done()
 
 
-def test_what_is_right_at_the_first_look_is_done(clock: list[float]) -> None:
+def test_healthy_first_observation_is_done_immediately(clock: list[float]) -> None:
     assert clock
-    assert plan(SPEC, View(NewNodeTracker(TAKE_S).mark(formed().view().outcomes))) == Done()
+    assert plan(SPEC, View(NewNodeTracker(PING_CYCLE_S).mark(formed().view().outcomes))) == Done()
 
 
-def test_who_is_being_introduced_is_lacked_by_nobody(clock: list[float]) -> None:
-    """Be it a new server, or one that was reset and knows only some of the others yet."""
+def test_joining_node_does_not_mark_its_peers_as_unknown(clock: list[float]) -> None:
+    """A new or reset node knows only some of its peers at first."""
     assert clock
-    right = formed().view()
-    run = NewNodeTracker(TAKE_S)
-    run.mark(change(right, S01, peers={}).outcomes)
-    some = dict(list(right.nodes[S01].peers.items())[:2])
-    assert not recently_unknown(View(run.mark(change(right, S01, peers=some).outcomes)))
+    healthy = formed().view()
+    tracker = NewNodeTracker(PING_CYCLE_S)
+    tracker.mark(change(healthy, S01, peers={}).outcomes)
+    some = dict(list(healthy.nodes[S01].peers.items())[:2])
+    assert not recently_unknown(View(tracker.mark(change(healthy, S01, peers=some).outcomes)))

@@ -1,4 +1,4 @@
-"""Members that some may have forgotten take slots under a new id only; slots that change hands aren't free."""
+"""Tests that a possibly banned node is reset before it receives slots, and that migrating slots are not reassigned."""
 
 from __future__ import annotations
 
@@ -31,41 +31,41 @@ LEAVING = Member(3, 0)
 
 
 def drained(spec: Spec = FOUR) -> World:
-    """A scale-in in which who leaves has given all its slots, and nothing else has been done."""
+    """Return a scale-in in which the leaving shard is drained but has not left yet."""
     world = formed(spec)
     world.change_spec(target(spec.shards - 1, spec.replicas, spec.layout))
     while any(world.at(member).slots for member in world.spec.leaving):
-        what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
-        for step in what.actions:
+        next_plan = plan(world.spec, world.view())
+        assert isinstance(next_plan, Steps)
+        for step in next_plan.actions:
             world.apply(step)
         world.settle()
     return world
 
 
-def banned_by_one(world: World, member: Member) -> None:
-    """By hand: one of the others is told to forget a member."""
+def forget_on_one_node(world: World, member: Member) -> None:
+    """Simulate a manual `CLUSTER FORGET` of `member` on one node."""
     one = world.at(Member(0, 0))
     del one.known[world.at(member).node_id]
     one.banned.add(world.at(member).node_id)
 
 
 def actions(world: World) -> tuple[Action, ...]:
-    what = plan(world.spec, world.view())
-    assert isinstance(what, Steps)
-    return what.actions
+    next_plan = plan(world.spec, world.view())
+    assert isinstance(next_plan, Steps)
+    return next_plan.actions
 
 
-def test_who_leaves_gets_a_new_id_before_anybody_forgets_the_former_one() -> None:
-    """However few steps of it were taken: back at once, nobody bans it (the model sees to that)."""
-    for taken in range(8):
+def test_leaving_node_gets_new_id_before_it_is_forgotten() -> None:
+    """A scale-in reverted after any number of steps must not migrate to a banned ID. The model checks this."""
+    for applied in range(8):
         world = drained()
         before = world.at(LEAVING).node_id
-        for _ in range(taken):
+        for _ in range(applied):
             left = actions(world) if plan(world.spec, world.view()) != Done() else ()
             if left:
                 world.apply(left[0])
-        if taken:
+        if applied:
             assert world.at(LEAVING).node_id != before
         world.change_spec(FOUR)
         assert finish(world) == Done()
@@ -73,24 +73,24 @@ def test_who_leaves_gets_a_new_id_before_anybody_forgets_the_former_one() -> Non
 
 
 @pytest.mark.parametrize("settled", range(4))
-def test_an_empty_member_that_one_bans_takes_slots_under_a_new_id(settled: int) -> None:
-    """Whether it is known to all at the moment, since it has introduced itself again, or not."""
+def test_banned_empty_node_is_reset_before_it_receives_slots(settled: int) -> None:
+    """This holds whether or not the node has rejoined through gossip in the meantime."""
     world = drained()
     before = world.at(LEAVING).node_id
-    banned_by_one(world, LEAVING)
+    forget_on_one_node(world, LEAVING)
     for _ in range(settled):
         world.settle()
     world.new_run()
     world.change_spec(FOUR)
-    todo = actions(world)
-    assert ResetNode(LEAVING) in todo
-    assert not [step for step in todo if isinstance(step, Meet) and LEAVING in (step.member, step.to)]
+    planned = actions(world)
+    assert ResetNode(LEAVING) in planned
+    assert not [step for step in planned if isinstance(step, Meet) and LEAVING in (step.member, step.to)]
     assert finish(world) == Done()
     assert world.at(LEAVING).node_id != before
     world.check_served()
 
 
-def test_one_that_is_banned_while_it_is_introduced_starts_anew_too() -> None:
+def test_node_banned_while_joining_is_reset() -> None:
     three = Spec("t", 3, 0, planned_layout(3), formed=True)
     world = formed(three)
     world.change_spec(target(4, 0, three.layout))
@@ -98,7 +98,7 @@ def test_one_that_is_banned_while_it_is_introduced_starts_anew_too() -> None:
         world.apply(step)
     first = world.view().nodes[LEAVING]
     assert first.fresh
-    banned_by_one(world, LEAVING)
+    forget_on_one_node(world, LEAVING)
     world.settle()
     assert not world.view().nodes[LEAVING].fresh
     assert ResetNode(LEAVING) in actions(world)
@@ -111,30 +111,30 @@ def test_one_that_is_banned_while_it_is_introduced_starts_anew_too() -> None:
 
 
 @pytest.mark.parametrize("replicas", [0, 1])
-def test_a_new_member_keeps_its_id_in_one_run_and_gets_another_in_the_next(replicas: int) -> None:
+def test_new_node_is_reset_only_by_a_later_run(replicas: int) -> None:
     three = Spec("t", 3, replicas, planned_layout(3), formed=True)
     four = target(4, replicas, three.layout)
     world = formed(three)
     world.change_spec(four)
     before = world.at(LEAVING).node_id
-    taken: list[Action] = []
+    applied: list[Action] = []
     while not any(isinstance(step, MigrateSlots) for step in actions(world)):
         for step in actions(world):
-            taken.append(step)
+            applied.append(step)
             world.apply(step)
         world.settle()
-    assert not any(isinstance(step, ResetNode) for step in taken)
+    assert not any(isinstance(step, ResetNode) for step in applied)
     world.new_run()
-    todo = actions(world)
-    assert ResetNode(LEAVING) in todo
-    assert not any(isinstance(step, MigrateSlots) for step in todo)
+    planned = actions(world)
+    assert ResetNode(LEAVING) in planned
+    assert not any(isinstance(step, MigrateSlots) for step in planned)
     assert finish(world) == Done()
     assert world.at(LEAVING).node_id != before
     world.check_served()
 
 
-def test_who_is_given_nothing_keeps_its_id() -> None:
-    """What an agent may not move it makes nobody ready for."""
+def test_node_is_not_reset_when_migration_is_not_allowed() -> None:
+    """An agent may not migrate slots, so it does not prepare a target either."""
     three = Spec("t", 3, 0, planned_layout(3), formed=True)
     world = formed(three)
     world.change_spec(replace(target(4, 0, three.layout), allow_migration=False))
@@ -144,9 +144,9 @@ def test_who_is_given_nothing_keeps_its_id() -> None:
     assert world.at(LEAVING).node_id == before
 
 
-def test_slots_that_were_begun_go_on_to_where_their_keys_are() -> None:
+def test_target_of_partial_migration_is_not_reset() -> None:
     three = Spec("t", 3, 0, planned_layout(3), formed=True)
-    world = formed(three, since_9=False)
+    world = formed(three, atomic=False)
     world.change_spec(target(4, 0, three.layout))
     world.phases = lambda: 3
     while not any(isinstance(step, MigrateKeys) for step in actions(world)):
@@ -162,58 +162,60 @@ def test_slots_that_were_begun_go_on_to_where_their_keys_are() -> None:
     world.check_served()
 
 
-def test_slots_that_change_hands_while_all_are_asked_are_nobody_elses() -> None:
+def test_slots_migrated_during_observation_are_not_reassigned() -> None:
     world = formed(FOUR)
     world.change_spec(target(3, 0, FOUR.layout))
-    what = plan(world.spec, world.view())
-    assert isinstance(what, Steps)
-    moves = [step for step in what.actions if isinstance(step, MigrateSlots)]
+    next_plan = plan(world.spec, world.view())
+    assert isinstance(next_plan, Steps)
+    moves = [step for step in next_plan.actions if isinstance(step, MigrateSlots)]
     for step in moves:
         world.apply(step)
     early = world.view()
     world.settle()
     late = world.view()
-    taker = moves[0].to
-    torn = View({**late.outcomes, taker: replace(early.nodes[taker])})
-    what = plan(world.spec, torn)
-    assert isinstance(what, Steps)
-    assert not [step for step in what.actions if isinstance(step, AssignSlots | DropSlots)]
+    receiver = moves[0].to
+    inconsistent = View({**late.outcomes, receiver: replace(early.nodes[receiver])})
+    next_plan = plan(world.spec, inconsistent)
+    assert isinstance(next_plan, Steps)
+    assert not [step for step in next_plan.actions if isinstance(step, AssignSlots | DropSlots)]
 
 
-def test_slots_that_came_back_long_ago_arent_on_their_way() -> None:
-    """Servers remember ended moves: one that was undone since must not keep slots from whom lost them later."""
+def test_old_completed_jobs_do_not_prevent_slot_assignment() -> None:
+    """Servers list completed migrations. One that was later reversed must not count as still in flight."""
     world = formed(FOUR)
     owner, other = Member(0, 0), Member(1, 0)
     gone = SlotSet.span(0, 9)
     world.at(owner).slots -= gone
-    there = Job("1", is_source=True, other_id=world.at(other).node_id, slots=gone, state=JobState.DONE)
-    back = Job("2", is_source=False, other_id=world.at(other).node_id, slots=gone, state=JobState.DONE)
-    view = change(world.view(), owner, jobs=(back, there))
-    there_there = replace(there, is_source=False, other_id=world.at(owner).node_id)
-    view = change(view, other, jobs=(replace(back, is_source=True, other_id=world.at(owner).node_id), there_there))
-    what = plan(world.spec, view)
-    assert isinstance(what, Steps)
-    assert [step.slots for step in what.actions if isinstance(step, AssignSlots)] == [gone]
+    outbound = Job("1", is_source=True, other_id=world.at(other).node_id, slots=gone, state=JobState.DONE)
+    inbound = Job("2", is_source=False, other_id=world.at(other).node_id, slots=gone, state=JobState.DONE)
+    view = change(world.view(), owner, jobs=(inbound, outbound))
+    outbound_at_target = replace(outbound, is_source=False, other_id=world.at(owner).node_id)
+    view = change(
+        view, other, jobs=(replace(inbound, is_source=True, other_id=world.at(owner).node_id), outbound_at_target)
+    )
+    next_plan = plan(world.spec, view)
+    assert isinstance(next_plan, Steps)
+    assert [step.slots for step in next_plan.actions if isinstance(step, AssignSlots)] == [gone]
 
 
-def test_who_is_being_introduced_isnt_let_go_before_that_has_ended() -> None:
-    """A scale-out that was killed while members met, and reverted: MEET goes on, whoever is reset meanwhile."""
+def test_leave_waits_for_pending_handshake() -> None:
+    """A pending `CLUSTER MEET` continues even if its target is reset in the meantime."""
     world = drained()
     view = world.view()
     assert actions(world) == (Leave(LEAVING),)
     one = Member(1, 0)
-    met = replace(next(iter(view.nodes[one].peers.values())), node_id="f" * 40, handshake=True)
-    there = view.nodes[LEAVING].endpoint
-    met = replace(met, address=there.address, port=there.port, slots=SlotSet())
-    still = change(view, one, peers={**view.nodes[one].peers, met.node_id: met})
-    what = plan(world.spec, still)
-    assert isinstance(what, Steps)
-    assert not what.actions
-    assert "its CLUSTER MEET handshakes finish" in "; ".join(what.describe())
+    handshake = replace(next(iter(view.nodes[one].peers.values())), node_id="f" * 40, handshake=True)
+    endpoint = view.nodes[LEAVING].endpoint
+    handshake = replace(handshake, address=endpoint.address, port=endpoint.port, slots=SlotSet())
+    during_handshake = change(view, one, peers={**view.nodes[one].peers, handshake.node_id: handshake})
+    next_plan = plan(world.spec, during_handshake)
+    assert isinstance(next_plan, Steps)
+    assert not next_plan.actions
+    assert "its CLUSTER MEET handshakes finish" in "; ".join(next_plan.describe())
 
 
-def test_a_shard_that_is_empty_for_a_moment_while_it_exchanges_slots_keeps_its_id() -> None:
-    """The run has seen it own slots: nobody bans it. Started anew, it would tell clients that the cluster is down."""
+def test_shard_briefly_empty_during_slot_swap_is_not_reset() -> None:
+    """It owned slots in this run, so it is not banned. A reset would return CLUSTERDOWN to its clients."""
     first, second, third = planned_layout(3, None)
     three = Spec("t", 3, 0, (first, second, third), formed=True)
     world = formed(three)

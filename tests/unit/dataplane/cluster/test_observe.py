@@ -1,4 +1,4 @@
-"""One look at a server is made of several answers, and things happen in between."""
+"""Tests for observing a node whose state changes between commands."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from valkeyctl.dataplane.cluster.observe import _check_identity, _query_node
 from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import JobState, NodeView
 
-GIVEN = SlotSet.parse("0-99")
+MIGRATED = SlotSet.parse("0-99")
 
 
-class Giver:
-    """A server of 9.1 that is giving slots away, and has done so when it has answered some questions."""
+class MigrationSource:
+    """A fake Valkey 9.1 session whose slot migration completes after `ends_after` commands."""
 
     def __init__(self, ends_after: int) -> None:
         self.endpoint = endpoint(S00, "10.0.0.1")
@@ -32,14 +32,14 @@ class Giver:
         return [self._answer(command) for command in commands]
 
     def _answer(self, command: Command) -> Reply:
-        ended, self._left = self._left <= 0, self._left - 1
+        finished, self._left = self._left <= 0, self._left - 1
         if command == parse.CLUSTER_NODES:
-            slots = "100-199" if ended else "0-199"
+            slots = "100-199" if finished else "0-199"
             return f"{A} 10.0.0.1:6379@16379 myself,master - 0 0 3 connected {slots}\n".encode()
         if command == parse.JOBS:
-            facts = {"name": "j", "operation": "EXPORT", "source_node": A, "target_node": B, "slot_ranges": "0-99"}
-            facts |= {"state": "success" if ended else "snapshotting", "message": ""}
-            return [[part.encode() for fact in facts.items() for part in fact]]
+            fields = {"name": "j", "operation": "EXPORT", "source_node": A, "target_node": B, "slot_ranges": "0-99"}
+            fields |= {"state": "success" if finished else "snapshotting", "message": ""}
+            return [[part.encode() for fact in fields.items() for part in fact]]
         return CLUSTER if command[0] == "CLUSTER" else PRIMARY
 
 
@@ -47,7 +47,7 @@ class Giver:
     ("host", "is_other"),
     [("t-s1-0.t-headless.test.svc", True), ("t-s0-0.t-headless.test.svc", False), ("", False), ("elsewhere", False)],
 )
-def test_another_member_that_has_the_address_now_is_not_taken_for_this_one(host: str, *, is_other: bool) -> None:
+def test_address_reused_by_another_member_is_detected(host: str, *, is_other: bool) -> None:
     own = f"10.0.0.1:6379@16379{f',{host}' if host else ''}"
     nodes = f"{B} 10.0.0.2:6379@16379,t-s0-1.x master - 0 0 1 connected\n{A} {own} myself,master - 0 0 3 connected\n"
     assert parse.own_host(nodes.encode()) == host
@@ -56,9 +56,9 @@ def test_another_member_that_has_the_address_now_is_not_taken_for_this_one(host:
 
 
 @pytest.mark.parametrize("ends_after", range(9))
-def test_slots_whose_move_has_ended_are_not_with_the_giver_any_more(ends_after: int) -> None:
-    """They would be asked to be moved again, which the server refuses."""
-    seen = _query_node(cast("Session", Giver(ends_after)), with_timeout=False)
-    assert isinstance(seen, NodeView)
-    (job,) = seen.jobs
-    assert job.state is JobState.RUNNING or not seen.slots & GIVEN
+def test_completed_migration_never_shows_slots_on_source(ends_after: int) -> None:
+    """Otherwise the planner would migrate the slots again, which the server rejects."""
+    observed = _query_node(cast("Session", MigrationSource(ends_after)), with_timeout=False)
+    assert isinstance(observed, NodeView)
+    (job,) = observed.jobs
+    assert job.state is JobState.RUNNING or not observed.slots & MIGRATED

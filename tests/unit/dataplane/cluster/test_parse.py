@@ -1,4 +1,4 @@
-"""What servers answer, read into views; what they can't mean, refused."""
+"""Tests for parsing `CLUSTER NODES`, `CLUSTER INFO` and `INFO` replies into node views."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ REPLICA = (
 )
 
 
-def seen(nodes: str, info: bytes = PRIMARY) -> NodeView:
+def parse_view(nodes: str, info: bytes = PRIMARY) -> NodeView:
     return node_view(endpoint(S00, "10.0.0.1"), [nodes.encode(), CLUSTER, info])
 
 
-def test_reads_a_primary_and_whom_it_knows() -> None:
-    view = seen(
+def test_primary_and_its_peers_are_parsed() -> None:
+    view = parse_view(
         f"{A} 10.0.0.1:6379@16379,t-s0-0.x myself,master - 0 0 3 connected 0-99 200 [77->-{B}] [300-<-{C}]\n"
         f"{B} 10.0.0.2:6380@16380,t-s0-1.x,shard-id=e slave {A} 0 1 3 connected\n"
         f"{C} fd00::3:0@16379,,tls-port=6379 master,fail? - 1 1 2 disconnected 100-199 201-16383\n"
@@ -51,38 +51,38 @@ def test_reads_a_primary_and_whom_it_knows() -> None:
     assert view.importing == {300: C}
     assert (view.keys, view.offset, view.version, view.link) == (7, 42, "9.1.2", None)
     assert view.other_databases
-    assert not seen(
+    assert not parse_view(
         f"{A} 10.0.0.1:6379@16379 myself,master - 0 0 3 connected\n", PRIMARY.replace(b"db3", b"db0")
     ).other_databases
-    replica, suspect, gone, met = (view.peers[node_id] for node_id in (B, C, D, "e" * 40))
+    replica, suspect, gone, handshake = (view.peers[node_id] for node_id in (B, C, D, "e" * 40))
     assert (replica.role, replica.primary_id, replica.host, replica.linked) == (Role.REPLICA, A, "t-s0-1.x", True)
     assert (replica.address, replica.port, replica.bus_port) == ("10.0.0.2", 6380, 16380)
     assert (suspect.address, suspect.suspect, suspect.failed, suspect.linked) == ("fd00::3", True, False, False)
-    assert (suspect.port, suspect.host) == (6379, ""), "as the file of a server has it that speaks TLS"
+    assert (suspect.port, suspect.host) == (6379, ""), "the nodes.conf format of a TLS server"
     assert suspect.slots == SlotSet.parse("100-199,201-16383")
     assert (gone.address, gone.failed, gone.suspect) == ("", True, False)
-    assert met.handshake
+    assert handshake.handshake
 
 
-def test_reads_a_replica_and_its_link() -> None:
+def test_replica_and_its_link_are_parsed() -> None:
     nodes = (
         f"{B} 10.0.0.2:6379@16379 myself,slave {A} 0 0 3 connected\n"
         f"{A} 10.0.0.1:6379@16379 master - 0 0 3 connected 0\n"
     )
-    view = seen(nodes, REPLICA)
+    view = parse_view(nodes, REPLICA)
     assert (view.role, view.primary_id, view.offset, view.keys) == (Role.REPLICA, A, 40, 0)
     assert view.link is not None
     assert (view.link.up, view.link.syncing, view.link.was_up) == (False, True, True)
     never = REPLICA.replace(b"seconds:3", b"seconds:-1")
-    assert seen(nodes, never).link == replace(view.link, was_up=False)
+    assert parse_view(nodes, never).link == replace(view.link, was_up=False)
     assert is_replica(nodes.encode())
 
 
 @pytest.mark.parametrize("flag", [b"loading:1", b"loading:0\r\nasync_loading:1"])
-def test_a_loading_server_tells_its_id(flag: bytes) -> None:
+def test_loading_error_carries_node_id(flag: bytes) -> None:
     info = PRIMARY.replace(b"async_loading:0\r\n", b"").replace(b"loading:0", flag)
     with pytest.raises(StillLoadingError) as caught:
-        seen(f"{A} 10.0.0.1:6379@16379 myself,master - 0 0 3 connected\n", info)
+        parse_view(f"{A} 10.0.0.1:6379@16379 myself,master - 0 0 3 connected\n", info)
     assert caught.value.node_id == A
 
 
@@ -100,19 +100,19 @@ def test_a_loading_server_tells_its_id(flag: bytes) -> None:
         f"{A} 10.0.0.1:6379@16379 myself,master - 0 0 3 connected [7->-]x\n",
     ],
 )
-def test_nonsense_is_refused(nodes: str) -> None:
+def test_malformed_cluster_nodes_is_rejected(nodes: str) -> None:
     with pytest.raises((ValueError, LookupError)):
-        seen(nodes)
+        parse_view(nodes)
 
 
 @pytest.mark.parametrize("info", [b"", b"role:master\r\n", PRIMARY.replace(b"keys=5", b"keys=many")])
-def test_incomplete_facts_are_refused(info: bytes) -> None:
+def test_incomplete_info_is_rejected(info: bytes) -> None:
     with pytest.raises((ValueError, LookupError)):
-        seen(f"{A} 10.0.0.1:6379@16379 myself,master - 0 0 3 connected\n", info)
+        parse_view(f"{A} 10.0.0.1:6379@16379 myself,master - 0 0 3 connected\n", info)
 
 
 @pytest.mark.parametrize(
-    ("who", "databases", "empty"),
+    ("node_line", "databases", "empty"),
     [
         ("master - 0 0 1 connected", "# Keyspace\r\n", True),
         ("master - 0 0 1 connected 5-9", "# Keyspace\r\n", False),
@@ -121,15 +121,15 @@ def test_incomplete_facts_are_refused(info: bytes) -> None:
         (f"slave {'b' * 40} 0 0 1 connected", "# Keyspace\r\n", False),
     ],
 )
-def test_only_a_primary_without_slots_and_keys_is_empty(who: str, databases: str, empty: bool) -> None:  # noqa: FBT001
-    told = f"{'a' * 40} 10.0.0.1:6379@16379,h myself,{who}\n".encode()
-    assert is_empty_primary(told, databases.encode()) is empty
-    assert not is_empty_primary(told, errors.ReplyTimeoutError("late"))
+def test_only_primary_without_slots_and_keys_is_empty(node_line: str, databases: str, empty: bool) -> None:  # noqa: FBT001
+    nodes = f"{'a' * 40} 10.0.0.1:6379@16379,h myself,{node_line}\n".encode()
+    assert is_empty_primary(nodes, databases.encode()) is empty
+    assert not is_empty_primary(nodes, errors.ReplyTimeoutError("late"))
     assert not is_empty_primary(errors.ReplyTimeoutError("late"), databases.encode())
 
 
-def test_what_is_kept_of_nodes_lines_fits_into_an_agent() -> None:
-    # While slots move in a large cluster, each look finds dozens of lines that were never seen before.
+def test_node_line_cache_is_bounded() -> None:
+    # During a migration in a large cluster, each observation yields dozens of new lines.
     def lines(first: int, last: int) -> str:
         me = f"{A} 10.0.0.1:6379@16379 myself,master - 0 0 3 connected\n"
         slots = "12000-12099 12200 16300-16383"
@@ -139,9 +139,9 @@ def test_what_is_kept_of_nodes_lines_fits_into_an_agent() -> None:
 
     tracemalloc.start()
     try:
-        for turn in range(40):
-            node_table(lines(300 * turn, 300 * (turn + 1)))
-        kept, _most = tracemalloc.get_traced_memory()
+        for batch in range(40):
+            node_table(lines(300 * batch, 300 * (batch + 1)))
+        kept, _peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert kept < 16 << 20, "an agent has 96 MiB for everything"
+    assert kept < 16 << 20, "the agent's total memory limit is 96 MiB"

@@ -1,4 +1,4 @@
-"""What is waited for before all members stop, and what is none of a pause's business."""
+"""Tests for the conditions that a cluster must meet before it is paused."""
 
 from __future__ import annotations
 
@@ -31,42 +31,42 @@ from valkeyctl.dataplane.view import Peer, View
 ALL = frozenset(SPEC.members)
 
 
-def decided(view: View, members: frozenset[Member] = ALL, *, exactly: bool = False) -> ClusterPlan:
+def pause_plan(view: View, members: frozenset[Member] = ALL, *, exactly: bool = False) -> ClusterPlan:
     return plan_pause(SPEC, view, members=members, exactly=exactly)
 
 
 def waits(view: View, members: frozenset[Member] = ALL, *, exactly: bool = False) -> tuple[str, ...]:
-    what = decided(view, members, exactly=exactly)
-    assert isinstance(what, Steps), what
-    assert what.actions == (), "nothing is done"
-    return what.describe()
+    next_plan = pause_plan(view, members, exactly=exactly)
+    assert isinstance(next_plan, Steps), next_plan
+    assert next_plan.actions == (), "a pause plan only waits"
+    return next_plan.describe()
 
 
-def test_one_that_is_whole_may_stop() -> None:
+def test_healthy_cluster_can_pause() -> None:
     view = formed().view()
-    assert decided(view) == Done()
+    assert pause_plan(view) == Done()
     assert serving_primaries(SPEC, view) == (S00, S10, S20)
     assert in_sync_with_primary(SPEC, view) == ALL
 
 
-@pytest.mark.parametrize("gone", [False, True], ids=["its link is down", "it doesn't answer"])
-def test_a_replica_that_lacks_something_is_waited_for(gone: bool) -> None:  # noqa: FBT001
+@pytest.mark.parametrize("gone", [False, True], ids=["link down", "Pod absent"])
+def test_pause_waits_for_out_of_sync_replica(gone: bool) -> None:  # noqa: FBT001
     view = formed().view()
     view = absent(view, S11) if gone else change(view, S11, link=DOWN)
     assert waits(view) == ("s1-1: wait until it has caught up with its primary s1-0",)
     assert in_sync_with_primary(SPEC, view) == ALL - {S11}
-    assert decided(view, ALL - {S11}) == Done(), "unless it was given up"
+    assert pause_plan(view, ALL - {S11}) == Done(), "an excluded member is not awaited"
 
 
-def test_under_writes_a_little_may_be_under_way_and_in_the_end_nothing() -> None:
+def test_small_lag_is_tolerated_unless_exact_sync_is_required() -> None:
     view = formed().view()
     view = change(view, S00, offset=view.nodes[S01].offset + 1)
-    assert decided(view) == Done()
+    assert pause_plan(view) == Done()
     assert waits(view, exactly=True) == ("s0-1: wait until it has caught up with its primary s0-0",)
-    assert decided(change(view, S01, offset=view.nodes[S00].offset), exactly=True) == Done()
+    assert pause_plan(change(view, S01, offset=view.nodes[S00].offset), exactly=True) == Done()
 
 
-def test_a_shard_without_its_primary_is_waited_for_once() -> None:
+def test_shard_without_primary_yields_single_wait() -> None:
     world = formed()
 
     def failed(peer: Peer) -> Peer:
@@ -78,13 +78,13 @@ def test_a_shard_without_its_primary_is_waited_for_once() -> None:
     assert serving_primaries(SPEC, view) == (S00, S10)
 
 
-def test_shards_that_have_stopped_before_are_not_missed() -> None:
+def test_already_stopped_shards_are_ignored() -> None:
     view = absent(formed().view(), S00, S01, S10, S11)
-    assert decided(view, frozenset({S20, S21}), exactly=True) == Done()
+    assert pause_plan(view, frozenset({S20, S21}), exactly=True) == Done()
 
 
 @pytest.mark.parametrize("exactly", [False, True])
-def test_of_a_shard_without_slots_nothing_is_waited_for(exactly: bool) -> None:  # noqa: FBT001
+def test_shard_without_slots_is_not_awaited(exactly: bool) -> None:  # noqa: FBT001
     spec = replace(SPEC, layout=(*planned_layout(2), SlotSet()), explicit=True)
     view = formed(spec).view()
     assert plan_pause(spec, view, members=ALL, exactly=exactly) == Done()
@@ -92,7 +92,7 @@ def test_of_a_shard_without_slots_nothing_is_waited_for(exactly: bool) -> None: 
 
 
 @pytest.mark.parametrize(
-    ("info", "told"),
+    ("info", "expected"),
     [
         ("aof_enabled:1 aof_last_write_status:ok rdb_last_bgsave_status:err", "the last RDB save failed"),
         (
@@ -105,26 +105,26 @@ def test_of_a_shard_without_slots_nothing_is_waited_for(exactly: bool) -> None: 
         ("", ""),
     ],
 )
-def test_a_disk_that_takes_nothing_is_told_of(info: str, told: str) -> None:
-    facts = dict(word.split(":") for word in info.split())
-    assert disk_problem(facts) == told
-    assert disk_problem(facts, include_rdb=False) == ("" if "RDB" in told else told)
-    assert persistence_problem(facts) == ("" if "RDB" in told and "aof_enabled:1" in info else told)
+def test_disk_write_failures_are_reported(info: str, expected: str) -> None:
+    fields = dict(pair.split(":") for pair in info.split())
+    assert disk_problem(fields) == expected
+    assert disk_problem(fields, include_rdb=False) == ("" if "RDB" in expected else expected)
+    assert persistence_problem(fields) == ("" if "RDB" in expected and "aof_enabled:1" in info else expected)
 
 
-STILL = "an AOF rewrite is in progress"
+REWRITING = "an AOF rewrite is in progress"
 
 
 @pytest.mark.parametrize(
-    ("info", "told"),
+    ("info", "expected"),
     [
         ("aof_enabled:0", "AOF is not enabled yet"),
-        ("aof_enabled:1 aof_rewrite_in_progress:1 aof_base_size:0", STILL),
-        ("aof_enabled:1 aof_rewrite_scheduled:1 aof_base_size:0", STILL),
-        # Switched off and on again: the size is that of the file before.
-        ("aof_enabled:1 aof_rewrite_in_progress:1 aof_rewrite_scheduled:0 aof_base_size:88", STILL),
+        ("aof_enabled:1 aof_rewrite_in_progress:1 aof_base_size:0", REWRITING),
+        ("aof_enabled:1 aof_rewrite_scheduled:1 aof_base_size:0", REWRITING),
+        # After AOF is disabled and enabled again, the size is that of the previous file.
+        ("aof_enabled:1 aof_rewrite_in_progress:1 aof_rewrite_scheduled:0 aof_base_size:88", REWRITING),
         ("aof_enabled:1 aof_rewrite_in_progress:0 aof_rewrite_scheduled:0 aof_base_size:0", ""),
     ],
 )
-def test_a_log_that_has_not_all_yet_is_told_of(info: str, told: str) -> None:
-    assert aof_problem(dict(word.split(":") for word in info.split())) == told
+def test_incomplete_aof_is_reported(info: str, expected: str) -> None:
+    assert aof_problem(dict(pair.split(":") for pair in info.split())) == expected

@@ -1,7 +1,8 @@
-"""Whatever state a cluster is in, the planner brings it to its goal by steps each of which is safe.
+"""Property tests: the cluster planner converges from any state, using only safe steps.
 
-The model (`world.py`) raises for every unsafe step: two owners of a slot, a primary with data demoted, the only copy
-given up, a node forgotten that somebody may still take over from, strangers with data for the same slots introduced.
+The model (`world.py`) raises on an unsafe step, such as giving a slot two owners, demoting a primary with data,
+dropping the last copy, forgetting a node whose replica can still take over, or joining nodes that hold data for the
+same slots.
 """
 
 from __future__ import annotations
@@ -22,20 +23,20 @@ from valkeyctl.dataplane.slots import Layout, SlotSet, planned_layout
 from valkeyctl.dataplane.steps import Action
 from valkeyctl.dataplane.view import Phase, Role
 
-MOST_ROUNDS = 60
+MAX_PASSES = 60
 MAJORITY_LOST = "primaries are permanently gone"
 
 
 @st.composite
 def layouts(draw: st.DrawFn, shards: int) -> Layout:
-    """Any layout that covers all slots: ranges dealt to shards, some of which may get none."""
+    """Generate a layout that covers all slots. Some shards may own none."""
     owning = sorted(draw(st.sets(st.integers(0, shards - 1), min_size=1)))
     cuts = sorted(draw(st.sets(st.integers(1, 16383), min_size=len(owning) - 1, max_size=len(owning) + 4)))
     bounds = list(zip([0, *cuts], [*cuts, 16384], strict=True))
     owners = [*owning, *(draw(st.sampled_from(owning)) for _ in bounds[len(owning) :])]
     layout = [SlotSet()] * shards
-    for (first, end), owner in zip(bounds, owners, strict=True):
-        layout[owner] |= SlotSet.span(first, end - 1)
+    for (first, result), owner in zip(bounds, owners, strict=True):
+        layout[owner] |= SlotSet.span(first, result - 1)
     return tuple(layout)
 
 
@@ -47,32 +48,32 @@ def specs(draw: st.DrawFn) -> Spec:
     return Spec("t", shards, replicas, planned_layout(shards))
 
 
-def random_subset(data: st.DataObject, what: Steps[Action]) -> Steps[Action]:
-    """Any part of a plan, in its order: what a run that died left done."""
-    picked = data.draw(st.lists(st.booleans(), min_size=len(what.actions), max_size=len(what.actions)))
-    return Steps(tuple(step for step, take in zip(what.actions, picked, strict=True) if take))
+def random_subset(data: st.DataObject, next_plan: Steps[Action]) -> Steps[Action]:
+    """Return a random, ordered subset of the steps, as an interrupted run would have applied."""
+    picked = data.draw(st.lists(st.booleans(), min_size=len(next_plan.actions), max_size=len(next_plan.actions)))
+    return Steps(tuple(step for step, keep in zip(next_plan.actions, picked, strict=True) if keep))
 
 
-def advance(world: World, what: Steps[Action]) -> None:
-    for step in what.actions:
+def advance(world: World, next_plan: Steps[Action]) -> None:
+    for step in next_plan.actions:
         world.apply(step)
         world.check()
 
 
 def finish(world: World) -> Done | Blocked:
-    """Another run: plan and carry out until nothing is left to do."""
+    """Start a new run, and reconcile until the plan is done or blocked."""
     world.new_run()
-    for _ in range(MOST_ROUNDS):
-        what = plan(world.spec, world.view())
-        if not isinstance(what, Steps):
-            return what
-        advance(world, what)
+    for _ in range(MAX_PASSES):
+        next_plan = plan(world.spec, world.view())
+        if not isinstance(next_plan, Steps):
+            return next_plan
+        advance(world, next_plan)
         world.settle()
         world.check()
-    raise AssertionError(f"no end after {MOST_ROUNDS} rounds: {plan(world.spec, world.view())}")
+    raise AssertionError(f"not converged after {MAX_PASSES} passes: {plan(world.spec, world.view())}")
 
 
-def assert_at_the_goal(world: World) -> None:
+def assert_converged(world: World) -> None:
     view = world.view()
     assert plan(world.spec, view) == Done()
     assert report(world.spec, view).phase is Phase.READY
@@ -86,14 +87,14 @@ def assert_at_the_goal(world: World) -> None:
     world.check()
 
 
-def interfere(world: World, data: st.DataObject) -> None:
-    """One thing that happens beside or in the middle of a run."""
+def random_event(world: World, data: st.DataObject) -> None:
+    """Apply one random event: a partial plan, gossip, a write or a fault."""
     member = data.draw(st.sampled_from(world.spec.members))
-    match data.draw(st.sampled_from(["part of a plan", "settle", "write", "replace", "remove", "wrong primary"])):
-        case "part of a plan":
-            what = plan(world.spec, world.view(for_s=data.draw(st.sampled_from([0.0, 60.0]))))
-            if isinstance(what, Steps):
-                advance(world, random_subset(data, what))
+    match data.draw(st.sampled_from(["partial plan", "settle", "write", "replace", "remove", "wrong primary"])):
+        case "partial plan":
+            next_plan = plan(world.spec, world.view(for_s=data.draw(st.sampled_from([0.0, 60.0]))))
+            if isinstance(next_plan, Steps):
+                advance(world, random_subset(data, next_plan))
         case "remove":
             world.remove(member)
         case "settle":
@@ -105,11 +106,11 @@ def interfere(world: World, data: st.DataObject) -> None:
         case "replace":
             world.recreate(member)
         case "wrong primary":
-            mislead(world, member, data)
+            replicate_wrong_primary(world, member, data)
 
 
-def mislead(world: World, member: Member, data: st.DataObject) -> None:
-    """By hand: a replica in sync is made to follow a primary of another shard."""
+def replicate_wrong_primary(world: World, member: Member, data: st.DataObject) -> None:
+    """Simulate manually pointing an in-sync replica at another shard's primary."""
     node = world.at(member)
     others = [m for m in world.current if m.shard != member.shard and world.at(m).slots]
     known = [m for m in others if world.at(m).node_id in node.known and node.known[world.at(m).node_id].slots]
@@ -122,43 +123,43 @@ def mislead(world: World, member: Member, data: st.DataObject) -> None:
     max_examples=examples(quick=40, full=100), suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large]
 )
 @given(data=st.data())
-def test_reaches_the_goal_from_anywhere_by_safe_steps(data: st.DataObject) -> None:
+def test_planner_converges_safely_from_any_state(data: st.DataObject) -> None:
     world = World(data.draw(specs()))
     for _ in range(data.draw(st.integers(0, 12))):
-        interfere(world, data)
+        random_event(world, data)
         world.check()
     for member in world.spec.members:
         if member not in world.current:
             world.recreate(member)
-    end = finish(world)
-    if isinstance(end, Blocked):
-        assert MAJORITY_LOST in end.reason
+    result = finish(world)
+    if isinstance(result, Blocked):
+        assert MAJORITY_LOST in result.reason
         return
-    assert_at_the_goal(world)
+    assert_converged(world)
 
 
 @settings(max_examples=examples(quick=40, full=100))
 @given(data=st.data())
-def test_reaches_the_goal_through_any_parts_of_plans(data: st.DataObject) -> None:
-    """Every round may die anywhere; as long as some round gets something done, the goal comes nearer."""
+def test_planner_converges_when_plans_are_partly_applied(data: st.DataObject) -> None:
+    """Any pass may be interrupted, as long as some steps are applied."""
     world = World(data.draw(specs()))
-    for _ in range(MOST_ROUNDS):
-        what = plan(world.spec, world.view())
-        if not isinstance(what, Steps):
+    for _ in range(MAX_PASSES):
+        next_plan = plan(world.spec, world.view())
+        if not isinstance(next_plan, Steps):
             break
-        assert plan(world.spec, world.view()) == what, "the same view gives the same plan"
-        part = random_subset(data, what)
-        advance(world, part if part.steps else what)
+        assert plan(world.spec, world.view()) == next_plan, "planning is deterministic"
+        part = random_subset(data, next_plan)
+        advance(world, part if part.steps else next_plan)
         if data.draw(st.booleans()):
             world.settle()
     finish(world)
-    assert_at_the_goal(world)
+    assert_converged(world)
 
 
 @settings(max_examples=30)
 @given(data=st.data())
-def test_a_formed_instance_gives_no_lost_slot_away(data: st.DataObject) -> None:
-    """Without consent, slots whose every copy is gone stay without an owner, and keys elsewhere stay where they are."""
+def test_lost_slots_are_not_reassigned_without_consent(data: st.DataObject) -> None:
+    """Slots whose copies are all gone stay unowned, and the other shards keep their keys."""
     spec = data.draw(specs())
     world = World(Spec("t", spec.shards, spec.replicas, spec.layout, explicit=spec.explicit, formed=True))
     finish(world)
@@ -170,24 +171,24 @@ def test_a_formed_instance_gives_no_lost_slot_away(data: st.DataObject) -> None:
     for member in spec.shard_members(shard):
         world.recreate(member)
     world.settle()
-    end = finish(world)
+    result = finish(world)
     if spec.shards == 1:
-        assert end == Done(), "nothing is left that consent could protect"
+        assert result == Done(), "no data remains to protect"
         return
-    assert isinstance(end, Blocked)
-    assert f"shard {shard}" in end.reason
+    assert isinstance(result, Blocked)
+    assert f"shard {shard}" in result.reason
     assert not world.layout()[shard]
     world.check()
     world.spec = Spec(
         "t", spec.shards, spec.replicas, spec.layout, explicit=spec.explicit, formed=True, accept_data_loss=True
     )
     assert finish(world) == Done()
-    assert_at_the_goal(world)
+    assert_converged(world)
 
 
 @settings(max_examples=20)
 @given(data=st.data())
-def test_keeps_every_copy_when_the_majority_is_lost_for_good(data: st.DataObject) -> None:
+def test_all_copies_are_kept_when_majority_is_permanently_lost(data: st.DataObject) -> None:
     shards = data.draw(st.integers(2, 4))
     spec = Spec("t", shards, data.draw(st.integers(1, 2)), planned_layout(shards), formed=data.draw(st.booleans()))
     world = World(spec)
@@ -200,16 +201,16 @@ def test_keeps_every_copy_when_the_majority_is_lost_for_good(data: st.DataObject
     for shard in lost:
         world.recreate(Member(shard, 0))
     world.settle()
-    end = finish(world)
-    assert isinstance(end, Blocked)
-    assert f"{len(lost)} of {shards} {MAJORITY_LOST}" in end.reason
+    result = finish(world)
+    assert isinstance(result, Blocked)
+    assert f"{len(lost)} of {shards} {MAJORITY_LOST}" in result.reason
     world.check()
 
 
 @settings(max_examples=30)
 @given(data=st.data())
-def test_the_best_copies_take_over_where_that_was_declared(data: st.DataObject) -> None:
-    """Whether the lost primaries' Pods stay away or come back empty: every copy is kept, and the goal is reached."""
+def test_takeover_recovers_from_lost_majority_without_data_loss(data: st.DataObject) -> None:
+    """The Pods of the lost primaries may stay absent or return empty."""
     shards = data.draw(st.integers(1, 4))
     world = World(Spec("t", shards, data.draw(st.integers(1, 2)), planned_layout(shards), formed=True))
     finish(world)
@@ -217,9 +218,10 @@ def test_the_best_copies_take_over_where_that_was_declared(data: st.DataObject) 
     for member in world.spec.members:
         world.write(member)
     world.settle()
-    least = shards // 2 + (shards % 2)
+    minimum = shards // 2 + (shards % 2)
     lost = [
-        world.primary_of(s) for s in data.draw(st.permutations(range(shards)))[: data.draw(st.integers(least, shards))]
+        world.primary_of(s)
+        for s in data.draw(st.permutations(range(shards)))[: data.draw(st.integers(minimum, shards))]
     ]
     for member in lost:
         if data.draw(st.booleans()):
@@ -228,24 +230,24 @@ def test_the_best_copies_take_over_where_that_was_declared(data: st.DataObject) 
             world.remove(member)
     world.settle()
     for _ in range(data.draw(st.integers(0, 8))):
-        what = plan(world.spec, world.view(for_s=60.0))
-        if isinstance(what, Steps):
-            advance(world, random_subset(data, what))
+        next_plan = plan(world.spec, world.view(for_s=60.0))
+        if isinstance(next_plan, Steps):
+            advance(world, random_subset(data, next_plan))
         world.settle()
     for member in lost:
         if member not in world.current:
             world.recreate(member)
     assert finish(world) == Done()
-    assert_at_the_goal(world)
+    assert_converged(world)
 
 
 @pytest.mark.parametrize(("shards", "replicas"), [(1, 0), (3, 1), (6, 2), (8, 1)])
-def test_forms_in_few_rounds(shards: int, replicas: int) -> None:
+def test_new_cluster_forms_within_four_passes(shards: int, replicas: int) -> None:
     world = World(Spec("t", shards, replicas, planned_layout(shards)))
-    rounds = 0
-    while isinstance(what := plan(world.spec, world.view()), Steps):
-        advance(world, what)
+    passes = 0
+    while isinstance(next_plan := plan(world.spec, world.view()), Steps):
+        advance(world, next_plan)
         world.settle()
-        rounds += 1
-    assert rounds <= 4
-    assert_at_the_goal(world)
+        passes += 1
+    assert passes <= 4
+    assert_converged(world)

@@ -1,7 +1,7 @@
-"""Slots move between living shards: the fewest, by steps each of which is safe, whatever interrupts them.
+"""Tests that rebalancing migrates the fewest slots and stays safe when interrupted.
 
-The model raises for every unsafe step: a key that nobody serves, an open slot closed over keys, a node forgotten or
-reset that still has something, two owners of a slot.
+The model raises on an unsafe step, such as leaving a key unserved, closing an open slot whose keys are split,
+forgetting or resetting a node with data, or giving a slot two owners.
 """
 
 from __future__ import annotations
@@ -27,27 +27,27 @@ from valkeyctl.dataplane.view import Job, JobState, Phase, Role, View
 
 
 @pytest.fixture(scope="module", autouse=True)
-def few_pieces() -> Iterator[None]:
-    """The model's clusters have few keys: pieces by keys are small here, those by slots large."""
+def batch_limits() -> Iterator[None]:
+    """Scale the batch limits to the model, which has few keys and all 16,384 slots."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(rebalance, "MAX_OPEN_SLOTS", 1000)
         patch.setattr(rebalance, "MAX_KEYS_PER_JOB", 3)
         yield
 
 
-OFTEN = settings(max_examples=15)
+EXAMPLES = settings(max_examples=15)
 
 
-def part_of(data: st.DataObject, what: Steps[Action]) -> Steps[Action]:
-    """As `random_subset`; of very many steps the first ones."""
-    if len(what.actions) < 50:
-        return random_subset(data, what)
-    return Steps(what.actions[: data.draw(st.integers(0, len(what.actions)))])
+def partial_plan(data: st.DataObject, next_plan: Steps[Action]) -> Steps[Action]:
+    """Return a random subset of the steps, or a random prefix if the plan is long."""
+    if len(next_plan.actions) < 50:
+        return random_subset(data, next_plan)
+    return Steps(next_plan.actions[: data.draw(st.integers(0, len(next_plan.actions)))])
 
 
-def formed(spec: Spec, *, writes: int = 2, since_9: bool = True) -> World:
-    """A world at its goal, with some keys in every shard."""
-    world = World(spec, "9.1.2" if since_9 else "8.1.8")
+def formed(spec: Spec, *, writes: int = 2, atomic: bool = True) -> World:
+    """Return a converged model with keys in every shard. `atomic` selects Valkey 9.1 instead of 8.1."""
+    world = World(spec, "9.1.2" if atomic else "8.1.8")
     assert finish(world) == Done()
     for member in spec.members * writes:
         world.write(member)
@@ -55,13 +55,13 @@ def formed(spec: Spec, *, writes: int = 2, since_9: bool = True) -> World:
     return world
 
 
-def target(shards: int, replicas: int, before: Layout, **more: object) -> Spec:
-    """What `up` declares: the layout planned from the one before."""
-    return Spec("t", shards, replicas, planned_layout(shards, before), formed=True, **more)  # type: ignore[arg-type]
+def target(shards: int, replicas: int, before: Layout, **fields: object) -> Spec:
+    """Return the spec that `pulumi up` would derive from the layout `before`."""
+    return Spec("t", shards, replicas, planned_layout(shards, before), formed=True, **fields)  # type: ignore[arg-type]
 
 
-def assert_there(world: World) -> None:
-    """All is as declared, every key where its slot is, and who leaves is gone."""
+def assert_converged(world: World) -> None:
+    """Assert that the cluster matches its spec, all keys are served, and leaving members have left."""
     spec, view = world.spec, world.view()
     assert plan(spec, view) == Done()
     assert report(spec, view).phase is Phase.READY
@@ -83,12 +83,12 @@ def assert_there(world: World) -> None:
 
 @st.composite
 def scalings(draw: st.DrawFn) -> tuple[World, Spec]:
-    """A cluster, and another number of shards or layout for it."""
+    """Generate a cluster and a spec with a different shard count or layout."""
     shards, replicas = draw(st.integers(1, 5)), draw(st.integers(0, 1))
     before = draw(layouts(shards))
     explicit = draw(st.booleans())
-    since_9 = draw(st.booleans())
-    world = formed(Spec("t", shards, replicas, before, explicit=True, formed=True), since_9=since_9)
+    atomic = draw(st.booleans())
+    world = formed(Spec("t", shards, replicas, before, explicit=True, formed=True), atomic=atomic)
     method = draw(st.sampled_from(["auto", "keys"]))
     migration = Migration(max_parallel=draw(st.integers(1, 4)), method=method)  # type: ignore[arg-type]
     others = draw(st.integers(1, 5))
@@ -98,42 +98,40 @@ def scalings(draw: st.DrawFn) -> tuple[World, Spec]:
     return world, target(others, replicas, before, migration=migration)
 
 
-@OFTEN
+@EXAMPLES
 @given(scaling=scalings())
-def test_moves_the_fewest_slots_and_each_once(scaling: tuple[World, Spec]) -> None:
+def test_fewest_slots_are_migrated_once_each(scaling: tuple[World, Spec]) -> None:
     world, spec = scaling
     before = tuple(world.layout().values())
     world.change_spec(spec)
     assert finish(world) == Done()
-    assert_there(world)
+    assert_converged(world)
     assert world.moved == slots_moved(before, spec.layout)
     world.delete_leaving_pods()
     world.settle()
     assert finish(world) == Done()
 
 
-@OFTEN
+@EXAMPLES
 @given(data=st.data(), scaling=scalings())
-def test_ends_where_it_should_however_it_was_interrupted(data: st.DataObject, scaling: tuple[World, Spec]) -> None:
-    """Parts of plans, sending that broke off in the middle, moves that failed; writes beside it, empty members that
-    somebody has forgotten, and now and then another run, or another declaration: the former, or one more.
-    """
+def test_rebalance_converges_after_any_interruption(data: st.DataObject, scaling: tuple[World, Spec]) -> None:
+    """Mix partial plans, failed migrations, writes, manual `CLUSTER FORGET`, new runs and spec reverts."""
     world, spec = scaling
     former = world.spec
     world.phases = lambda: data.draw(st.integers(0, PHASES))
     world.fails = lambda: data.draw(st.booleans())
     world.change_spec(spec)
     for _ in range(data.draw(st.integers(0, 14))):
-        match data.draw(st.sampled_from(["plan", "plan", "settle", "write", "revert", "another run", "ban"])):
+        match data.draw(st.sampled_from(["plan", "plan", "settle", "write", "revert", "new run", "ban"])):
             case "plan":
-                what = plan(world.spec, world.view())
-                if isinstance(what, Steps):
-                    advance(world, part_of(data, what))
-            case "another run":
+                next_plan = plan(world.spec, world.view())
+                if isinstance(next_plan, Steps):
+                    advance(world, partial_plan(data, next_plan))
+            case "new run":
                 world.new_run()
             case "ban":
-                # Between two runs: one that has seen a member come takes nobody to have forgotten it since.
-                world.ban_an_empty_one()
+                # Only between runs: a run assumes that a node it saw join has not been forgotten since.
+                world.forget_empty_node()
                 world.new_run()
             case "settle":
                 world.settle()
@@ -146,182 +144,182 @@ def test_ends_where_it_should_however_it_was_interrupted(data: st.DataObject, sc
     world.phases = lambda: PHASES
     world.fails = lambda: False
     assert finish(world) == Done()
-    assert_there(world)
+    assert_converged(world)
 
 
-@OFTEN
+@EXAMPLES
 @given(data=st.data(), scaling=scalings())
-def test_an_agent_ends_what_was_begun_and_begins_nothing(data: st.DataObject, scaling: tuple[World, Spec]) -> None:
-    """Without leave to move: every open slot is closed or finished, and no other changes its owner."""
+def test_agent_resolves_open_slots_and_starts_no_migration(data: st.DataObject, scaling: tuple[World, Spec]) -> None:
+    """With `allow_migration=False`, every open slot is closed or completed, and no other slot changes owner."""
     world, spec = scaling
     world.phases = lambda: data.draw(st.integers(0, PHASES))
     world.change_spec(spec)
     for _ in range(data.draw(st.integers(0, 6))):
-        what = plan(world.spec, world.view())
-        if isinstance(what, Steps):
-            advance(world, part_of(data, what))
+        next_plan = plan(world.spec, world.view())
+        if isinstance(next_plan, Steps):
+            advance(world, partial_plan(data, next_plan))
         if data.draw(st.booleans()):
             world.settle()
     world.settle()
     world.phases = lambda: PHASES
-    opened = {slot for node in world._alive() for slot in (*node.migrating, *node.importing)}
+    open_slots = {slot for node in world._alive() for slot in (*node.migrating, *node.importing)}
     before = world.layout()
-    declared, world.spec = world.spec, replace(world.spec, allow_migration=False)
+    desired, world.spec = world.spec, replace(world.spec, allow_migration=False)
     finish(world)
     after = world.layout()
     changed = {slot for shard, slots in before.items() for slot in slots - after[shard]}
-    assert changed <= opened
+    assert changed <= open_slots
     assert not [node for node in world._alive() if node.migrating or node.importing]
     world.check()
     world.check_served()
-    world.change_spec(declared)
+    world.change_spec(desired)
     assert finish(world) == Done()
-    assert_there(world)
+    assert_converged(world)
 
 
-def test_a_scale_out_that_was_stopped_and_reverted_goes_back_to_where_it_was() -> None:
+def test_reverted_scale_out_restores_original_layout() -> None:
     before = planned_layout(3)
     world = formed(target(3, 1, before))
     world.change_spec(target(4, 1, before))
     while not world.moved:
-        what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
-        advance(world, Steps(what.actions[:1]))
+        next_plan = plan(world.spec, world.view())
+        assert isinstance(next_plan, Steps)
+        advance(world, Steps(next_plan.actions[:1]))
         world.settle()
     half = world.moved
     world.change_spec(target(3, 1, before))
     assert finish(world) == Done()
-    assert_there(world)
+    assert_converged(world)
     assert describe_layout(tuple(world.layout().values())[:3]) == describe_layout(before)
     assert world.moved == 2 * half
 
 
-def test_slots_that_are_still_on_their_way_to_a_lost_server_are_not_begun_again() -> None:
-    """Their giver would refuse it until it gives that move up."""
+def test_slots_in_running_job_to_lost_target_are_not_migrated_again() -> None:
+    """The source rejects a second migration until it cancels the first."""
     before = planned_layout(3)
     world = formed(target(3, 0, before))
     world.change_spec(target(4, 0, before))
-    while not (moves := begun(world.spec, world.view())):
-        what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
-        advance(world, what)
+    while not (moves := planned_migrations(world.spec, world.view())):
+        next_plan = plan(world.spec, world.view())
+        assert isinstance(next_plan, Steps)
+        advance(world, next_plan)
         world.settle()
-    giver, slots = moves[0].member, moves[0].slots
+    source, slots = moves[0].member, moves[0].slots
     for lost in (slots.lowest(9), slots):
         job = Job("1", is_source=True, other_id="lost", slots=lost, state=JobState.RUNNING)
-        seen = begun(world.spec, change(world.view(), giver, jobs=(job,)))
-        assert union(step.slots for step in seen if step.member == giver) == slots - lost
+        observed = planned_migrations(world.spec, change(world.view(), source, jobs=(job,)))
+        assert union(step.slots for step in observed if step.member == source) == slots - lost
 
 
-def begun(spec: Spec, view: View) -> list[MigrateSlots]:
-    """The moves that servers are to begin now."""
+def planned_migrations(spec: Spec, view: View) -> list[MigrateSlots]:
+    """Return the atomic migrations in the current plan."""
     return [step for step in actions(spec, view) if isinstance(step, MigrateSlots)]
 
 
 @pytest.mark.parametrize("lost", [False, True], ids=["alive", "lost"])
-def test_agents_leave_slots_open_whose_keys_are_at_a_shard_that_isnt_declared_any_more(*, lost: bool) -> None:
-    """They can't see it, and `up`, which took the scale-out back, was stopped."""
+def test_agent_leaves_slots_open_when_target_is_not_in_spec(*, lost: bool) -> None:
+    """The `pulumi up` that reverted the scale-out was interrupted, and agents cannot observe the target shard."""
     before = planned_layout(3)
-    world = formed(target(3, 0, before), since_9=False)
+    world = formed(target(3, 0, before), atomic=False)
     world.change_spec(target(4, 0, before))
-    world.phases = lambda: 4  # all but that the slot changes hands
+    world.phases = lambda: 4  # all keys are sent, but ownership has not changed
     while not world.at(Member(3, 0)).importing:
-        what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
-        advance(world, what)
+        next_plan = plan(world.spec, world.view())
+        assert isinstance(next_plan, Steps)
+        advance(world, next_plan)
         world.settle()
     world.spec = replace(target(3, 0, before), allow_migration=False)
     if lost:
         world.remove(Member(3, 0))
         world.settle()
-    what = plan(world.spec, world.view())
-    assert isinstance(what, Steps)
-    assert not what.actions
-    assert "t-s3-0" in what.describe()[0]
+    next_plan = plan(world.spec, world.view())
+    assert isinstance(next_plan, Steps)
+    assert not next_plan.actions
+    assert "t-s3-0" in next_plan.describe()[0]
 
 
-@pytest.mark.parametrize("since_9", [True, False], ids=["atomic", "by keys"])
-def test_shards_that_swap_their_slots_never_hold_what_two_have(*, since_9: bool) -> None:
-    """One would run out of memory."""
+@pytest.mark.parametrize("atomic", [True, False], ids=["atomic", "key by key"])
+def test_slot_swap_keeps_shard_sizes_bounded(*, atomic: bool) -> None:
+    """A shard that held both shards' slots could run out of memory."""
     before = planned_layout(3)
-    world = formed(Spec("t", 3, 0, before, explicit=True, formed=True), since_9=since_9)
+    world = formed(Spec("t", 3, 0, before, explicit=True, formed=True), atomic=atomic)
     world.change_spec(Spec("t", 3, 0, (before[1], before[0], before[2]), explicit=True, formed=True))
-    most = 0
-    while isinstance(what := plan(world.spec, world.view()), Steps):
-        advance(world, what)
+    peak = 0
+    while isinstance(next_plan := plan(world.spec, world.view()), Steps):
+        advance(world, next_plan)
         world.settle()
-        most = max(most, *map(len, world.layout().values()))
-    assert_there(world)
-    assert most <= len(before[0]) * 1.2
+        peak = max(peak, *map(len, world.layout().values()))
+    assert_converged(world)
+    assert peak <= len(before[0]) * 1.2
 
 
-@pytest.mark.parametrize("since_9", [True, False], ids=["atomic", "by keys"])
-def test_no_more_shards_give_at_a_time_than_declared(*, since_9: bool) -> None:
+@pytest.mark.parametrize("atomic", [True, False], ids=["atomic", "key by key"])
+def test_max_parallel_limits_concurrent_sources(*, atomic: bool) -> None:
     before = planned_layout(3)
-    world = formed(target(3, 0, before), since_9=since_9)
+    world = formed(target(3, 0, before), atomic=atomic)
     world.change_spec(target(4, 0, before, migration=Migration(max_parallel=1)))
     sources: list[set[Member]] = []
-    while isinstance(what := plan(world.spec, world.view()), Steps):
-        sources.append({step.member for step in what.actions if isinstance(step, MigrateKeys | MigrateSlots)})
-        advance(world, what)
+    while isinstance(next_plan := plan(world.spec, world.view()), Steps):
+        sources.append({step.member for step in next_plan.actions if isinstance(step, MigrateKeys | MigrateSlots)})
+        advance(world, next_plan)
         world.settle()
-    assert_there(world)
+    assert_converged(world)
     assert max(map(len, sources)) == 1
-    assert len(set[Member]().union(*sources)) == 3, "each in its turn"
+    assert len(set[Member]().union(*sources)) == 3, "every shard is a source eventually"
 
 
-def test_a_large_cluster_grows_by_the_fewest_moves() -> None:
-    """To more members than one introduces at a time. The most there may be would take this model ten seconds."""
+def test_large_scale_out_migrates_fewest_slots() -> None:
+    """64 shards need several `CLUSTER MEET` batches. The maximum shard count would take the model ten seconds."""
     before = planned_layout(16)
     world = formed(target(16, 0, before), writes=0)
     world.change_spec(target(64, 0, before))
     assert finish(world) == Done()
-    assert_there(world)
+    assert_converged(world)
     assert world.moved == slots_moved(before, world.spec.layout) == 16384 * 3 // 4
 
 
-def test_a_shard_that_owns_nothing_gets_the_keys_of_one_slot_first() -> None:
-    """A loss of its primary before it owns any concerns only these."""
+def test_empty_shard_first_receives_single_slot() -> None:
+    """This limits the keys at risk if its primary is lost before it owns a slot."""
     before = planned_layout(3)
-    world = formed(target(3, 1, before), since_9=False)
+    world = formed(target(3, 1, before), atomic=False)
     world.change_spec(target(4, 1, before))
     sent: list[int] = []
-    while isinstance(what := plan(world.spec, world.view()), Steps):
-        sent += [len(step.slots) for step in what.actions if isinstance(step, MigrateKeys)]
-        advance(world, what)
+    while isinstance(next_plan := plan(world.spec, world.view()), Steps):
+        sent += [len(step.slots) for step in next_plan.actions if isinstance(step, MigrateKeys)]
+        advance(world, next_plan)
         world.settle()
-    assert sent[:3] == [1, 1, 1], "of each that gives"
+    assert sent[:3] == [1, 1, 1], "one slot from each source"
     assert max(sent) > 1
 
 
-@pytest.mark.parametrize("taken_back", [False, True], ids=["scale-out", "taken back"])
-def test_a_primary_that_is_lost_with_the_keys_of_its_first_slot_is_succeeded(*, taken_back: bool) -> None:
-    """Its shard owns nothing yet, and its replica alone has them."""
+@pytest.mark.parametrize("reverted", [False, True], ids=["scale-out", "reverted"])
+def test_replica_takes_over_when_primary_is_lost_importing_first_slot(*, reverted: bool) -> None:
+    """The shard owns no slots yet, and its replica holds the only copy of the imported keys."""
     before, new = planned_layout(3), Member(3, 0)
-    world = formed(target(3, 1, before), since_9=False)
+    world = formed(target(3, 1, before), atomic=False)
     world.change_spec(target(4, 1, before))
-    world.phases = lambda: 4  # all but that the slot changes hands
+    world.phases = lambda: 4  # all keys are sent, but ownership has not changed
     for _ in range(20):
-        what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
-        moves = [step for step in what.actions if isinstance(step, MigrateKeys)]
+        next_plan = plan(world.spec, world.view())
+        assert isinstance(next_plan, Steps)
+        moves = [step for step in next_plan.actions if isinstance(step, MigrateKeys)]
         for move in moves:
-            key = (min(move.slots), "of its first slot")
+            key = (min(move.slots), "key in the first slot")
             world.at(move.member).data |= {key}
             world.data.add(key)
-        advance(world, what)
+        advance(world, next_plan)
         world.settle()
         if moves:
             break
     assert world.at(new).data
     assert not world.at(new).slots
     world.phases = lambda: PHASES
-    if taken_back:
+    if reverted:
         world.change_spec(target(3, 1, before))
     world.recreate(new)
-    what = plan(world.spec, world.view())
-    assert isinstance(what, Steps)
-    assert any("s3-1 takes over from" in line for line in what.describe())
-    advance(world, what)
+    next_plan = plan(world.spec, world.view())
+    assert isinstance(next_plan, Steps)
+    assert any("s3-1 takes over from" in line for line in next_plan.describe())
+    advance(world, next_plan)
     assert finish(world) == Done()
-    assert_there(world)
+    assert_converged(world)

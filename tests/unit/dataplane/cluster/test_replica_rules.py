@@ -1,4 +1,4 @@
-"""Whom replicas follow, and when they are in sync."""
+"""Tests for assigning replicas to primaries and for the in-sync check."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from valkeyctl.dataplane.steps import ClusterReplicate, Detach
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
 
-def test_a_primary_without_slots_that_holds_keys_is_left_to_a_person() -> None:
+def test_slotless_primary_with_keys_blocks() -> None:
     view = formed().view()
     node = view.nodes[S01]
     view = change(view, S01, role=Role.PRIMARY, primary_id="", link=None, keys=9)
@@ -25,8 +25,8 @@ def test_a_primary_without_slots_that_holds_keys_is_left_to_a_person() -> None:
     assert views.actions(SPEC, change(view, S01, keys=0)) == (ClusterReplicate(S01, S00, view.nodes[S00].node_id),)
 
 
-def test_a_replica_with_keys_never_follows_an_empty_primary() -> None:
-    """Its own primary is gone, and what owns the slots now holds nothing."""
+def test_replica_with_keys_is_not_attached_to_empty_primary() -> None:
+    """The replica's primary is gone, and the new slot owner holds no keys."""
     view = formed().view()
     gone = views.foreign_peer(5, host="t-s0-0.headless.test.svc", slots=SlotSet(), failed=True, linked=False)
     view = change(view, S00, keys=0)
@@ -39,18 +39,18 @@ def test_a_replica_with_keys_never_follows_an_empty_primary() -> None:
 @pytest.mark.parametrize(
     ("offsets", "synced"), [((100, 100), True), ((100, 50), True), ((3 << 20, 1 << 20), False), ((50, 100), True)]
 )
-def test_in_sync_means_that_the_offset_is_caught_up(offsets: tuple[int, int], synced: bool) -> None:  # noqa: FBT001
+def test_replica_is_in_sync_when_offset_lag_is_small(offsets: tuple[int, int], synced: bool) -> None:  # noqa: FBT001
     view = change(change(formed().view(), S00, offset=offsets[0]), S01, offset=offsets[1])
     assert isinstance(plan(SPEC, view), Done) is synced
     assert report_of(SPEC, view).condition("ReplicasInSync").status == ("True" if synced else "False")
 
 
 @pytest.mark.parametrize("link", [DOWN, replace(DOWN, up=True, syncing=True)])
-def test_a_replica_that_is_not_linked_is_waited_for(link: ReplicaLink) -> None:
+def test_disconnected_or_syncing_replica_is_awaited(link: ReplicaLink) -> None:
     assert "s0-1: wait until it is in sync with s0-0" in views.waits(SPEC, change(formed().view(), S01, link=link))
 
 
-def test_where_all_members_of_a_shard_replicate_others_one_is_freed() -> None:
+def test_one_member_detaches_when_whole_shard_replicates_another() -> None:
     world = formed(replace(SPEC, layout=parse_layout({0: "0-8000", 1: "8001-16383", 2: ""}), explicit=True))
     spec = world.spec
     for member in (S20, S21):

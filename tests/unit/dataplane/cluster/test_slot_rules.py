@@ -1,4 +1,4 @@
-"""Who is given slots, who drops them, and how they are moved and closed."""
+"""Tests for assigning, dropping, migrating and closing slots."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from valkeyctl.dataplane.view import Role
 FORMED = replace(SPEC, formed=True)
 
 
-def test_deleted_slots_go_back_to_whom_the_others_believe_to_own_them() -> None:
-    """Also those outside the planned layout: what others remember counts as the shard's."""
-    made_as = parse_layout({0: "0-5461", 1: "5462-10922", 2: "10923-16383"})
-    world = formed(replace(SPEC, layout=made_as, explicit=True))
+def test_deleted_slots_return_to_owner_known_by_peers() -> None:
+    """The peers' node tables take precedence over the planned layout."""
+    initial = parse_layout({0: "0-5461", 1: "5462-10922", 2: "10923-16383"})
+    world = formed(replace(SPEC, layout=initial, explicit=True))
     world.at(S00).slots -= SlotSet.span(5000, 5461)
     steps = views.actions(SPEC, world.view())
     assert [step for step in steps if isinstance(step, AssignSlots)] == [
@@ -31,26 +31,26 @@ def test_deleted_slots_go_back_to_whom_the_others_believe_to_own_them() -> None:
     ]
 
 
-def test_what_a_primary_wrongly_believes_is_dropped_before_it_is_given_the_slots() -> None:
-    declared = replace(SPEC, layout=parse_layout({0: "0-5400", 1: "5401-10921", 2: "10922-16383"}), explicit=True)
+def test_stale_ownership_is_dropped_before_slots_are_assigned() -> None:
+    desired = replace(SPEC, layout=parse_layout({0: "0-5400", 1: "5401-10921", 2: "10922-16383"}), explicit=True)
     world = formed()
     world.at(S00).slots -= SlotSet.span(5401, 5460)
-    steps = views.actions(declared, world.view())
+    steps = views.actions(desired, world.view())
     assert DropSlots(S10, SlotSet.span(5401, 5460)) in steps
     assert not [step for step in steps if isinstance(step, AssignSlots)]
 
 
-def test_slots_of_living_shards_are_moved_as_declared() -> None:
-    declared = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
+def test_misplaced_slots_are_migrated_to_match_layout() -> None:
+    desired = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     world = formed()
     to_id = world.at(S10).node_id
-    assert views.actions(declared, world.view()) == (MigrateSlots(S00, S10, to_id, SlotSet.span(100, 5460)),)
-    unseen = replace(declared, allow_migration=False)
-    assert "5361 slots are not on their desired shard" in views.blocked(unseen, world.view()).reason
-    assert report_of(declared, formed().view()).condition("SlotsCovered").reason == "SlotsMisplaced"
+    assert views.actions(desired, world.view()) == (MigrateSlots(S00, S10, to_id, SlotSet.span(100, 5460)),)
+    no_migration = replace(desired, allow_migration=False)
+    assert "5361 slots are not on their desired shard" in views.blocked(no_migration, world.view()).reason
+    assert report_of(desired, formed().view()).condition("SlotsCovered").reason == "SlotsMisplaced"
 
 
-def test_of_two_owners_in_a_shard_the_empty_one_gives_way() -> None:
+def test_empty_one_of_two_owners_in_shard_drops_its_slots() -> None:
     world = formed()
     world.at(S00).slots -= SlotSet.span(0, 9)
     view = change(world.view(), S01, role=Role.PRIMARY, primary_id="", link=None, slots=SlotSet.span(0, 9), keys=0)
@@ -59,38 +59,38 @@ def test_of_two_owners_in_a_shard_the_empty_one_gives_way() -> None:
     assert DropSlots(S01, SlotSet.span(0, 9)) not in views.actions(SPEC, both)
 
 
-def test_strangers_that_claim_the_same_slots_are_kept_apart() -> None:
+def test_nodes_with_conflicting_slots_and_data_do_not_meet() -> None:
     world = views.World(SPEC)
     for member in (S00, S10):
         world.at(member).slots = SlotSet.span(0, 5460)
         world.at(member).data = frozenset({(0, str(member))})
-    what = plan(SPEC, world.view())
-    assert "are not connected, both claim slots 0-5460, and both hold keys" in repr(what)
+    next_plan = plan(SPEC, world.view())
+    assert "are not connected, both claim slots 0-5460, and both hold keys" in repr(next_plan)
     world.at(S20).slots, world.at(S20).epoch = SPEC.layout[2], 3
     assert not [step for step in views.actions(SPEC, world.view()) if isinstance(step, Meet)]
     world.at(S10).data = frozenset()
     assert DropSlots(S10, SlotSet.span(0, 5460)) in views.actions(SPEC, world.view())
 
 
-def test_who_leaves_and_owns_nothing_is_neither_waited_for_nor_missed() -> None:
-    """A scale-out that is taken back before its Pods fitted anywhere."""
+def test_absent_leaving_member_without_slots_is_ignored() -> None:
+    """A scale-out was reverted before its Pods were scheduled."""
     spec = replace(FORMED, leaving=(Member(3, 0), Member(3, 1)))
     view = absent(formed().view(), *spec.leaving)
     assert plan(spec, view) == Done()
-    told = report_of(spec, view)
-    assert [one.type for one in told.conditions if one.status != "True"] == []
+    report = report_of(spec, view)
+    assert [one.type for one in report.conditions if one.status != "True"] == []
 
 
-def test_open_slots_are_closed_on_every_node_a_replicas_through_its_primary() -> None:
+def test_open_slots_are_closed_or_completed() -> None:
     world = formed()
     one, other = world.at(S00).node_id, world.at(S10).node_id
     view = change(world.view(), S00, migrating={77: other})
     view = change(view, S11, importing={77: one})
-    assert views.actions(SPEC, view) == (CloseSlot(S00, 77),), "the owner first"
+    assert views.actions(SPEC, view) == (CloseSlot(S00, 77),), "the owner closes the slot first"
     assert views.actions(SPEC, change(view, S00, migrating={})) == (CloseSlot(S10, 77),)
     assert report_of(SPEC, view).condition("NoOpenSlots").reason == "OpenSlots"
-    half_moved = change(view, S10, open_slot_keys={77: 2})
-    assert [(type(step), step.member) for step in views.actions(SPEC, half_moved)] == [(MigrateKeys, S00)]
+    partial = change(view, S10, open_slot_keys={77: 2})
+    assert [(type(step), step.member) for step in views.actions(SPEC, partial)] == [(MigrateKeys, S00)]
     elsewhere = change(view, S20, open_slot_keys={77: 2})
     assert (
         "slot 77 is partially migrated: s0-0 owns it, but s2-0 holds some of its keys"
@@ -98,73 +98,75 @@ def test_open_slots_are_closed_on_every_node_a_replicas_through_its_primary() ->
     )
 
 
-def test_an_open_slot_whose_other_end_is_away_is_left_open() -> None:
+def test_open_slot_with_unreachable_target_stays_open() -> None:
     world = formed()
     view = change(world.view(), S00, migrating={77: world.at(S10).node_id})
     assert not [s for s in views.actions(SPEC, views.unreachable(view, S10)) if isinstance(s, CloseSlot)]
 
 
-def test_keys_in_other_databases_are_never_taken_for_moved() -> None:
-    """Servers count and send the keys of a slot in one database; the slot changes hands in all of them."""
+def test_keys_outside_database_0_block_key_by_key_migration() -> None:
+    """Keys are counted and sent for one database, but slot ownership changes for all databases."""
     world = formed()
     other = world.at(S10).node_id
     begun = change(world.view(), S00, migrating={77: other})
-    by_name = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
-    by_keys = replace(by_name, migration=Migration(method="keys"))
-    assert [type(step) for step in views.actions(by_keys, world.view())] == [MigrateKeys]
-    several = change(world.view(), S00, other_databases=True)
-    assert "s0-0 holds keys outside database 0" in views.blocked(by_keys, several).reason
-    assert [type(step) for step in views.actions(by_name, several)] == [MigrateSlots], "servers move them all"
-    # What is open: closed where the other end can't hold a key of it, and else left to a person.
+    atomic = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
+    key_by_key = replace(atomic, migration=Migration(method="keys"))
+    assert [type(step) for step in views.actions(key_by_key, world.view())] == [MigrateKeys]
+    multi_db = change(world.view(), S00, other_databases=True)
+    assert "s0-0 holds keys outside database 0" in views.blocked(key_by_key, multi_db).reason
+    assert [type(step) for step in views.actions(atomic, multi_db)] == [MigrateSlots], (
+        "atomic migration covers all databases"
+    )
+    # An open slot is closed if the target cannot hold any of its keys. Otherwise the plan is blocked.
     assert views.actions(SPEC, change(begun, S00, other_databases=True)) == (CloseSlot(S00, 77),)
-    half_moved = change(change(begun, S00, other_databases=True), S10, open_slot_keys={77: 2})
-    assert "s0-0 holds keys outside database 0" in views.blocked(SPEC, half_moved).reason
+    partial = change(change(begun, S00, other_databases=True), S10, open_slot_keys={77: 2})
+    assert "s0-0 holds keys outside database 0" in views.blocked(SPEC, partial).reason
     assert "s1-0 holds keys outside database 0" in views.blocked(SPEC, change(begun, S10, other_databases=True)).reason
 
 
-def test_slots_never_go_to_a_server_that_cant_read_them() -> None:
-    """An upgrade that stopped half way: what was upgraded may take, and can't give."""
-    declared = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
-    newer_gives = change(formed().view(), S10, version="8.1.8")
-    blocked = views.blocked(declared, newer_gives)
+def test_slots_are_not_migrated_to_older_server() -> None:
+    """During a partial upgrade, an upgraded node can be a target but not a source."""
+    desired = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
+    newer_source = change(formed().view(), S10, version="8.1.8")
+    blocked = views.blocked(desired, newer_source)
     assert "s0-0 runs Valkey 9.1.2 and s1-0 runs 8.1.8, which cannot read the keys of a newer server" in blocked.reason
     assert '`version: "9.1"` and `shards: 3`' in blocked.remedy
-    older_gives = change(formed().view(), S00, version="8.1.8")
-    assert [type(step) for step in views.actions(declared, older_gives)] == [MigrateKeys]
+    older_source = change(formed().view(), S00, version="8.1.8")
+    assert [type(step) for step in views.actions(desired, older_source)] == [MigrateKeys]
 
 
-def test_a_slot_that_was_left_open_doesnt_make_all_others_go_key_by_key() -> None:
-    declared = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
+def test_open_slot_does_not_force_key_by_key_for_other_slots() -> None:
+    desired = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     world = formed()
     begun = change(world.view(), S00, migrating={177: world.at(S10).node_id})
-    [step] = views.actions(declared, begun)
+    [step] = views.actions(desired, begun)
     assert isinstance(step, MigrateKeys)
     assert step.slots == step.begun == SlotSet.span(177, 177)
-    by_keys = replace(declared, migration=Migration(method="keys"))
-    [step] = views.actions(by_keys, begun)
+    key_by_key = replace(desired, migration=Migration(method="keys"))
+    [step] = views.actions(key_by_key, begun)
     assert isinstance(step, MigrateKeys)
     assert len(step.slots) > 1
 
 
-def test_large_values_are_moved_in_pieces_too() -> None:
-    """Else nobody sees for minutes that anything moves."""
-    declared = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
-    whole, pieces = (
-        views.actions(declared, change(formed().view(), S00, keys=1000, dataset_bytes=size))
+def test_large_dataset_is_migrated_in_batches() -> None:
+    """A single job would report no progress for minutes."""
+    desired = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
+    whole, batches = (
+        views.actions(desired, change(formed().view(), S00, keys=1000, dataset_bytes=size))
         for size in (1 << 20, 100 << 30)
     )
-    (all_at_once,), (some,) = whole, pieces
+    (all_at_once,), (some,) = whole, batches
     assert isinstance(all_at_once, MigrateSlots)
     assert isinstance(some, MigrateSlots)
     assert 10 < len(some.slots) < len(all_at_once.slots) / 10
 
 
-def test_the_same_piece_is_asked_for_again_while_clients_write(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What fails is counted by its step."""
+def test_batch_is_stable_under_concurrent_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Failures are counted per step, so a retry must produce an equal step."""
     monkeypatch.setattr(rebalance, "MAX_KEYS_PER_JOB", 1000)
     monkeypatch.setattr(rebalance, "MAX_OPEN_KEYS", 100)
-    declared = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
+    desired = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     view = formed().view()
-    for spec in (declared, replace(declared, migration=Migration(method="keys"))):
-        pieces = {views.actions(spec, change(view, S00, keys=40_000 + written)) for written in (0, 7, 300, 1000)}
-        assert len(pieces) == 1
+    for spec in (desired, replace(desired, migration=Migration(method="keys"))):
+        batches = {views.actions(spec, change(view, S00, keys=40_000 + written)) for written in (0, 7, 300, 1000)}
+        assert len(batches) == 1

@@ -1,4 +1,4 @@
-"""When nothing is left to elect with, or nothing to elect: what a person declared, and what nobody may decide alone."""
+"""Tests for recovery after losing the majority of primaries or all data, and for the consent that it requires."""
 
 from __future__ import annotations
 
@@ -25,128 +25,130 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.steps import AssignSlots, ForceFailover, TakeOver
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, UnreachableReason, View
 
-# --- without a majority ---------------------------------------------------------------------------------------------
+# --- Majority lost ---------------------------------------------------------------------------------------------------
 
 TAKEOVER = replace(SPEC, formed=True, takeover_after_s=30.0)
 
 
-def cut_off(*members: Member, for_s: float = 60.0) -> View:
-    """A formed cluster in which these members' Pods are gone, as the others see it."""
+def view_without(*members: Member, for_s: float = 60.0) -> View:
+    """Return the view of a formed cluster in which the Pods of `members` are absent and marked failed."""
     world = formed()
     for member in members:
         world.nodes[world.current.pop(member)].alive = False
-    world._notice_the_dead()
+    world.mark_failed_nodes()
     return world.view(for_s=for_s)
 
 
-def test_nobody_takes_over_without_a_vote_unless_that_was_declared() -> None:
-    told = views.waits(SPEC, cut_off(S00, S10, for_s=1e6))
-    assert "a majority of the primaries returns and elects s0-1 to replace t-s0-0" in told
-    assert "as `takeover` allows" not in told
-    assert "set `takeover: {afterSeconds: …}`" in told
+def test_no_takeover_unless_spec_allows_it() -> None:
+    reasons = views.waits(SPEC, view_without(S00, S10, for_s=1e6))
+    assert "a majority of the primaries returns and elects s0-1 to replace t-s0-0" in reasons
+    assert "as `takeover` allows" not in reasons
+    assert "set `takeover: {afterSeconds: …}`" in reasons
 
 
-def test_the_best_copies_take_over_once_the_majority_has_been_silent_for_long_enough() -> None:
-    assert views.actions(TAKEOVER, cut_off(S00, S10)) == (TakeOver(S01), TakeOver(S11))
-    told = views.waits(TAKEOVER, cut_off(S00, S10, for_s=29.0))
-    assert "after 30 s it takes over without a majority" in told
+def test_replicas_take_over_after_configured_delay() -> None:
+    assert views.actions(TAKEOVER, view_without(S00, S10)) == (TakeOver(S01), TakeOver(S11))
+    reasons = views.waits(TAKEOVER, view_without(S00, S10, for_s=29.0))
+    assert "after 30 s it takes over without a majority" in reasons
 
 
-def test_where_the_majority_answers_nobody_takes_over_without_its_vote() -> None:
-    told = views.waits(TAKEOVER, cut_off(S00, for_s=29.0))
-    assert "s0-1 takes over from t-s0-0" in told
-    assert views.actions(TAKEOVER, cut_off(S00)) == (ForceFailover(S01),), "the server may call its copy too old to ask"
-    assert views.actions(SPEC, cut_off(S00)) == ()
+def test_election_is_used_while_majority_is_available() -> None:
+    reasons = views.waits(TAKEOVER, view_without(S00, for_s=29.0))
+    assert "s0-1 takes over from t-s0-0" in reasons
+    assert views.actions(TAKEOVER, view_without(S00)) == (ForceFailover(S01),), "the replica may not start an election"
+    assert views.actions(SPEC, view_without(S00)) == ()
 
 
-@pytest.mark.parametrize("link", [replace(DOWN, was_up=False), replace(DOWN, down_s=300)], ids=["restarted", "cut off"])
-def test_a_copy_that_its_server_calls_too_old_waits_for_a_person_who_is_told_so(link: ReplicaLink) -> None:
-    """The majority was away with its primary, and is back."""
-    view = change(cut_off(S00, for_s=29.0), S01, link=link)
-    told = views.waits(SPEC, view)
-    assert "s0-1 has been disconnected too long to start an election" in told
-    assert "to let it take over, set `takeover: {afterSeconds: …}`" in told
+@pytest.mark.parametrize(
+    "link", [replace(DOWN, was_up=False), replace(DOWN, down_s=300)], ids=["restarted", "long disconnected"]
+)
+def test_stale_replica_is_promoted_only_if_takeover_is_allowed(link: ReplicaLink) -> None:
+    """The majority was down together with the primary, and has returned."""
+    view = change(view_without(S00, for_s=29.0), S01, link=link)
+    reasons = views.waits(SPEC, view)
+    assert "s0-1 has been disconnected too long to start an election" in reasons
+    assert "to let it take over, set `takeover: {afterSeconds: …}`" in reasons
     assert "after 30 s it takes over, as `takeover` allows" in views.waits(TAKEOVER, view)
-    assert views.actions(TAKEOVER, change(cut_off(S00), S01, link=link)) == (ForceFailover(S01),)
+    assert views.actions(TAKEOVER, change(view_without(S00), S01, link=link)) == (ForceFailover(S01),)
 
 
-def test_voters_that_came_back_empty_are_gone_and_not_waited_for() -> None:
+def test_voters_recreated_empty_are_not_awaited() -> None:
     world = formed()
     for member in (S00, S10):
         world.recreate(member)
-    world._notice_the_dead()
+    world.mark_failed_nodes()
     view = world.view(for_s=0.0)
     assert TakeOver(S01) in views.actions(TAKEOVER, view)
     assert TakeOver(S11) in views.actions(TAKEOVER, view)
     for step in views.actions(SPEC, view):
         world.apply(step)
-    reason = views.blocked(replace(SPEC, formed=True), world.view())
-    assert "2 of 3 primaries are permanently gone" in reason.reason
-    assert "takeover: {afterSeconds: " in reason.remedy
+    blocked = views.blocked(replace(SPEC, formed=True), world.view())
+    assert "2 of 3 primaries are permanently gone" in blocked.reason
+    assert "takeover: {afterSeconds: " in blocked.remedy
 
 
-def test_one_voter_that_was_silent_only_now_holds_it_up() -> None:
-    view = cut_off(S00, S10)
+def test_recently_lost_voter_delays_takeover() -> None:
+    view = view_without(S00, S10)
     view = View({**view.outcomes, S10: Absent(S10, 5.0)})
     assert views.actions(TAKEOVER, view) == ()
 
 
 def loading(view: View, member: Member) -> View:
-    """The same view in which a member has read its dataset for a quarter of an hour."""
+    """Return `view` with `member` loading its dataset for 15 minutes."""
     endpoint = formed(replace(SPEC, replicas=2)).view().nodes[member].endpoint
-    return View({**view.outcomes, member: Unreachable(endpoint, UnreachableReason.LOADING, "it loads", for_s=900.0)})
+    return View({**view.outcomes, member: Unreachable(endpoint, UnreachableReason.LOADING, "loading", for_s=900.0)})
 
 
-def test_who_still_loads_its_dataset_is_not_silent() -> None:
-    """A replica with old data may be done with its own long before."""
-    assert views.actions(TAKEOVER, loading(cut_off(S00, S10), S10)) == ()
+def test_loading_member_delays_takeover() -> None:
+    """A replica with older data may finish loading much earlier."""
+    assert views.actions(TAKEOVER, loading(view_without(S00, S10), S10)) == ()
     spec = replace(TAKEOVER, replicas=2)
     world = formed(spec)
     for member in (S00, S10, Member(0, 2)):
         world.nodes[world.current.pop(member)].alive = False
-    world._notice_the_dead()
+    world.mark_failed_nodes()
     assert views.actions(spec, loading(world.view(), Member(0, 2))) == (TakeOver(S11),)
 
 
-def test_a_member_that_may_have_a_better_copy_is_waited_for() -> None:
+def test_takeover_waits_for_recently_lost_replica() -> None:
     spec = replace(TAKEOVER, replicas=2)
     world = formed(spec)
     for member in (S00, S10, Member(0, 2)):
         world.nodes[world.current.pop(member)].alive = False
-    world._notice_the_dead()
+    world.mark_failed_nodes()
     view = world.view()
     assert views.actions(spec, view) == (TakeOver(S01), TakeOver(S11))
     late = View({**view.outcomes, Member(0, 2): Absent(Member(0, 2), 5.0)})
     assert views.actions(spec, late) == (TakeOver(S11),)
 
 
-def test_the_best_copy_has_the_highest_offset() -> None:
+def test_replica_with_highest_offset_takes_over() -> None:
     spec = replace(TAKEOVER, replicas=2)
     world = formed(spec)
     for member in (S00, S10):
         world.nodes[world.current.pop(member)].alive = False
-    world._notice_the_dead()
+    world.mark_failed_nodes()
     view = change(change(world.view(), S01, offset=100, keys=9), Member(0, 2), offset=101, keys=1)
     assert TakeOver(Member(0, 2)) in views.actions(spec, view)
     assert TakeOver(S01) not in views.actions(spec, view)
 
 
-def test_a_lost_primary_that_somebody_still_hears_is_not_taken_over_from() -> None:
-    view = cut_off(S00, S10)
+def test_no_takeover_while_any_node_reaches_the_primary() -> None:
+    view = view_without(S00, S10)
     gone = next(node_id for node_id, peer in view.nodes[S20].peers.items() if peer.host.startswith("t-s0-0"))
     view = change_peers(view, gone, [S21], lambda p: replace(p, failed=False, suspect=False, linked=True))
     assert not [step for step in views.actions(TAKEOVER, view) if isinstance(step, TakeOver)]
 
 
-# --- everything gone ------------------------------------------------------------------------------------------------
+# --- All data lost ---------------------------------------------------------------------------------------------------
 
 
-def test_without_volumes_it_is_formed_anew_when_all_pods_are_gone() -> None:
+def test_ephemeral_cluster_is_recreated_after_losing_all_pods() -> None:
     spec = replace(SPEC, formed=True)
     assert len([s for s in views.actions(spec, views.World(spec).view()) if isinstance(s, AssignSlots)]) == 3
 
 
-def test_on_volumes_that_all_came_back_empty_it_is_formed_anew_with_consent_only() -> None:
+def test_persistent_cluster_with_empty_volumes_requires_consent() -> None:
     spec = replace(SPEC, formed=True, persistent=True)
     world = views.World(spec)
     while steps := views.actions(spec, world.view()):
@@ -154,20 +156,20 @@ def test_on_volumes_that_all_came_back_empty_it_is_formed_anew_with_consent_only
         for step in steps:
             world.apply(step)
         world.settle()
-    what = views.blocked(spec, world.view())
-    assert "all its volumes are empty" in what.reason
-    assert "allowDataLoss" in what.remedy
+    blocked = views.blocked(spec, world.view())
+    assert "all its volumes are empty" in blocked.reason
+    assert "allowDataLoss" in blocked.remedy
     consented = replace(spec, accept_data_loss=True)
     assert len([s for s in views.actions(consented, world.view()) if isinstance(s, AssignSlots)]) == 3
     first = replace(spec, formed=False)
     assert len([s for s in views.actions(first, views.World(first).view()) if isinstance(s, AssignSlots)]) == 3
 
 
-def test_on_volumes_a_member_that_has_not_answered_may_still_have_its_disk() -> None:
+def test_absent_member_is_awaited_when_other_volumes_are_empty() -> None:
     spec = replace(SPEC, formed=True, persistent=True)
     world = views.World(spec)
     for step in views.actions(spec, world.view()):
         world.apply(step)
     world.settle()
-    told = views.waits(spec, absent(world.view(), S21))
-    assert "s2-1: wait until it responds: the volumes of all other members are empty" in told
+    reasons = views.waits(spec, absent(world.view(), S21))
+    assert "s2-1: wait until it responds: the volumes of all other members are empty" in reasons

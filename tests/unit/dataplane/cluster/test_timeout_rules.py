@@ -1,4 +1,4 @@
-"""The node timeout: short for a moment where primaries only wait for it, and then as declared."""
+"""Tests for temporarily lowering `cluster-node-timeout` on primaries that are only waiting for it to expire."""
 
 from __future__ import annotations
 
@@ -13,24 +13,24 @@ from valkeyctl.dataplane.steps import SetNodeTimeout
 TIMED = replace(SPEC, node_timeout_ms=15000)
 
 
-def test_primaries_that_only_wait_for_the_timeout_get_a_short_one_for_a_moment() -> None:
+def test_node_timeout_is_lowered_until_primary_reports_ok() -> None:
     view = views.change_all(formed().view(), node_timeout_ms=15000)
     assert plan(TIMED, view) == Done()
     waiting = change(change(view, S00, state_ok=False), S01, state_ok=False)
     assert views.actions(TIMED, waiting) == (SetNodeTimeout(S00, 500),)
     short = change(waiting, S00, node_timeout_ms=500)
     assert "s0-0: wait until it reports cluster_state:ok" in views.waits(TIMED, short)
-    served = change(view, S00, node_timeout_ms=500)
-    assert views.actions(TIMED, served) == (SetNodeTimeout(S00, 15000),)
+    recovered = change(view, S00, node_timeout_ms=500)
+    assert views.actions(TIMED, recovered) == (SetNodeTimeout(S00, 15000),)
 
 
-def test_a_short_timeout_is_put_back_as_soon_as_anything_else_is_the_matter() -> None:
+def test_node_timeout_is_restored_when_another_problem_appears() -> None:
     view = views.change_all(formed().view(), node_timeout_ms=15000, state_ok=False)
     view = change(view, S00, node_timeout_ms=500)
     assert SetNodeTimeout(S00, 15000) in views.actions(TIMED, absent(view, S21))
     assert SetNodeTimeout(S00, 15000) in views.actions(TIMED, change(view, S21, link=DOWN))
 
 
-def test_the_timeout_is_left_alone_where_nobody_said_what_it_is_to_be() -> None:
+def test_node_timeout_is_unchanged_when_spec_omits_it() -> None:
     view = views.change_all(formed().view(), state_ok=False)
     assert "reports cluster_state:ok" in views.waits(SPEC, view)

@@ -1,4 +1,4 @@
-"""Members that don't answer: for whom the planner waits, for how long, and what a person has to mend."""
+"""Tests for unreachable members: which are awaited, for how long, and which block the plan."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from valkeyctl.dataplane.view import UnreachableReason
 
 
 @pytest.mark.parametrize("formed_before", [False, True])
-def test_an_unheard_member_is_waited_for_before_slots_are_given_away(formed_before: bool) -> None:  # noqa: FBT001
-    """It may own them: a while in a new instance, as long as it takes in one that was Ready."""
+def test_absent_member_is_awaited_before_slots_are_assigned(formed_before: bool) -> None:  # noqa: FBT001
+    """It may own the slots. A new instance waits until a timeout; one that was Ready waits indefinitely."""
     spec = replace(SPEC, formed=formed_before)
     fresh = views.World(spec).view()
     consenting = replace(spec, accept_data_loss=True)
@@ -29,20 +29,22 @@ def test_an_unheard_member_is_waited_for_before_slots_are_given_away(formed_befo
     assert "allowDataLoss" not in repr(plan(spec, at_first))
 
 
-def test_a_member_that_cant_have_anything_is_waited_for_a_while_only() -> None:
-    """All Pods were replaced, there are no volumes, and one has no room."""
+def test_member_without_data_is_awaited_only_until_timeout() -> None:
+    """All Pods of an instance without volumes were replaced, and one cannot be scheduled."""
     spec = replace(SPEC, formed=True)
     fresh = views.World(spec).view()
     at_first, later = absent(fresh, S21, for_s=1.0), absent(fresh, S21, for_s=60.0)
-    blank = frozenset({S21})
+    without_data = frozenset({S21})
     assert not [
-        step for step in views.actions(spec, replace(at_first, without_data=blank)) if isinstance(step, AssignSlots)
+        step
+        for step in views.actions(spec, replace(at_first, without_data=without_data))
+        if isinstance(step, AssignSlots)
     ]
-    assert AssignSlots(S00, SPEC.layout[0], lost=True) in views.actions(spec, replace(later, without_data=blank))
+    assert AssignSlots(S00, SPEC.layout[0], lost=True) in views.actions(spec, replace(later, without_data=without_data))
 
 
-def test_nobody_is_attached_to_a_primary_before_it_owns_slots() -> None:
-    """Until then a member that has the data may still turn up."""
+def test_replicas_are_not_attached_before_primary_owns_slots() -> None:
+    """Until then, a member that has the data may still appear."""
     world = views.World(SPEC)
     for member in SPEC.members:
         world._meet(world.at(S00), world.at(member))
@@ -53,13 +55,13 @@ def test_nobody_is_attached_to_a_primary_before_it_owns_slots() -> None:
     assert views.actions(SPEC, view) == ()
 
 
-def test_another_ordinal_is_primary_where_the_first_never_comes() -> None:
+def test_next_ordinal_becomes_primary_when_first_stays_absent() -> None:
     steps = views.actions(SPEC, absent(views.World(SPEC).view(), S00, for_s=60.0))
     assert AssignSlots(S01, SPEC.layout[0]) in steps
 
 
 @pytest.mark.parametrize(
-    "why",
+    "reason",
     [
         UnreachableReason.TIMEOUT,
         UnreachableReason.CONNECT_FAILED,
@@ -68,28 +70,31 @@ def test_another_ordinal_is_primary_where_the_first_never_comes() -> None:
         UnreachableReason.ERROR_REPLY,
     ],
 )
-def test_an_unreachable_member_is_waited_for_and_neither_forgotten_nor_replaced(why: UnreachableReason) -> None:
+def test_unreachable_member_is_awaited_not_replaced(reason: UnreachableReason) -> None:
     for member in (S00, S01):
-        told = views.waits(SPEC, views.unreachable(formed().view(), member, why))
-        assert f"{member}: wait until it responds (t-{member}: {why.value})" in told
+        reasons = views.waits(SPEC, views.unreachable(formed().view(), member, reason))
+        assert f"{member}: wait until it responds (t-{member}: {reason.value})" in reasons
 
 
-@pytest.mark.parametrize("why", [UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION])
-def test_a_refused_login_or_right_needs_a_person(why: UnreachableReason) -> None:
-    view = views.unreachable(formed().view(), S21, why)
-    assert why.value in views.blocked(SPEC, view).reason
+@pytest.mark.parametrize("reason", [UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION])
+def test_auth_or_acl_failure_blocks(reason: UnreachableReason) -> None:
+    view = views.unreachable(formed().view(), S21, reason)
+    assert reason.value in views.blocked(SPEC, view).reason
     assert views.blocked(SPEC, view).members == (S21,)
 
 
-def test_a_loading_member_keeps_its_entry_and_a_former_one_of_its_place_goes() -> None:
+def test_loading_member_is_kept_and_its_old_id_is_forgotten() -> None:
     world = formed()
-    now, former = world.at(S21).node_id, views.foreign_peer(7, host=world.endpoint(world.at(S21)).host, slots=SlotSet())
+    current_id, former = (
+        world.at(S21).node_id,
+        views.foreign_peer(7, host=world.endpoint(world.at(S21)).host, slots=SlotSet()),
+    )
     view = views.add_peer(world.view(), former, [S00])
-    view = views.unreachable(view, S21, UnreachableReason.LOADING, node_id=now)
+    view = views.unreachable(view, S21, UnreachableReason.LOADING, node_id=current_id)
     assert views.actions(SPEC, view) == (Forget(S00, former.node_id, "s2-1"),)
 
 
-def test_a_cut_off_primary_that_the_others_reach_is_waited_for() -> None:
-    told = views.waits(SPEC, views.unreachable(formed().view(), S00))
-    assert "t-s0-0.headless.test.svc" in told
-    assert "the other nodes can reach it" in told
+def test_primary_reachable_only_by_peers_is_awaited() -> None:
+    reasons = views.waits(SPEC, views.unreachable(formed().view(), S00))
+    assert "t-s0-0.headless.test.svc" in reasons
+    assert "the other nodes can reach it" in reasons

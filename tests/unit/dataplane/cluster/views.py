@@ -31,25 +31,25 @@ def formed(spec: Spec = SPEC, *, keys: bool = True, version: str = "9.1.2") -> W
     return world
 
 
-def change(view: View, member: Member, **facts: object) -> View:
+def change(view: View, member: Member, **fields: object) -> View:
     """Return `view` with fields of one member replaced."""
     node = view.nodes[member]
-    return View({**view.outcomes, member: replace(node, **facts)})  # type: ignore[arg-type]
+    return View({**view.outcomes, member: replace(node, **fields)})  # type: ignore[arg-type]
 
 
-def change_all(view: View, **facts: object) -> View:
+def change_all(view: View, **fields: object) -> View:
     """Return `view` with fields of every reachable member replaced."""
     for member in view.nodes:
-        view = change(view, member, **facts)
+        view = change(view, member, **fields)
     return view
 
 
-def change_peers(view: View, about: str, at: Iterable[Member], fact: Callable[[Peer], Peer | None]) -> View:
-    """Return `view` with `fact` applied to the entry of node `about` on the members `at`. None removes the entry."""
+def change_peers(view: View, about: str, at: Iterable[Member], update: Callable[[Peer], Peer | None]) -> View:
+    """Return `view` with `update` applied to the entry of node `about` on the members `at`. None removes it."""
     for member in at:
         peers = dict(view.nodes[member].peers)
         if about in peers:
-            changed = fact(peers.pop(about))
+            changed = update(peers.pop(about))
             peers |= {about: changed} if changed is not None else {}
         view = change(view, member, peers=peers)
     return view
@@ -70,7 +70,7 @@ def absent(view: View, *members: Member, for_s: float = 60.0) -> View:
 def unreachable(
     view: View,
     member: Member,
-    why: UnreachableReason = UnreachableReason.TIMEOUT,
+    reason: UnreachableReason = UnreachableReason.TIMEOUT,
     *,
     node_id: str = "",
     for_s: float = 60.0,
@@ -78,16 +78,16 @@ def unreachable(
     """Return `view` with `member` unreachable."""
     outcome = view.outcomes[member]
     assert isinstance(outcome, NodeView)
-    detail = f"{outcome.endpoint.pod}: {why.value}"
-    return View({**view.outcomes, member: Unreachable(outcome.endpoint, why, detail, node_id, for_s)})
+    detail = f"{outcome.endpoint.pod}: {reason.value}"
+    return View({**view.outcomes, member: Unreachable(outcome.endpoint, reason, detail, node_id, for_s)})
 
 
-def foreign_peer(number: int, **facts: object) -> Peer:
+def foreign_peer(number: int, **fields: object) -> Peer:
     """Return a node table entry for a foreign node, i.e. one that belongs to no member."""
     other_cluster = formed(Spec("u", 1, 0, planned_layout(1)), keys=False)
     node = other_cluster.at(Member(0, 0))
     peer = other_cluster._peer(node)
-    return replace(peer, node_id=f"{number + 0xFF00:040x}", address=f"10.9.9.{number % 250}", **facts)  # type: ignore[arg-type]
+    return replace(peer, node_id=f"{number + 0xFF00:040x}", address=f"10.9.9.{number % 250}", **fields)  # type: ignore[arg-type]
 
 
 def actions(spec: Spec, view: View) -> tuple[Action, ...]:

@@ -117,7 +117,7 @@ class World:
             (target if target is not None and target.alive else node).data |= {item}
             self.data.add(item)
 
-    def ban_an_empty_one(self) -> None:
+    def forget_empty_node(self) -> None:
         """Simulate a manual `CLUSTER FORGET` on the first node, of a node with no slots and no role in replication."""
         first_node, *others = (self.at(member) for member in sorted(self.current))
         for node in others:
@@ -138,7 +138,10 @@ class World:
     def delete_leaving_pods(self) -> None:
         """Delete the Pods of the leaving members. Raises `Unsafe` if one has not left the cluster yet."""
         for member in self.spec.leaving:
-            _ensure(not self.at(member).slots and not self.at(member).known, "only who has left is deleted")
+            _ensure(
+                not self.at(member).slots and not self.at(member).known,
+                "a Pod may be deleted only after its node has left the cluster",
+            )
             self.remove(member)
         self.spec = replace(self.spec, leaving=())
 
@@ -163,8 +166,8 @@ class World:
     def _observe(self, node: Node) -> NodeView:
         replica = node.role is Role.REPLICA
         peers = dict(node.known)
-        opened = {slot for one in self._alive() for slot in (*one.migrating, *one.importing)}
-        held = [slot for slot, _ in node.data if slot in opened]
+        open_slots = {slot for one in self._alive() for slot in (*one.migrating, *one.importing)}
+        held = [slot for slot, _ in node.data if slot in open_slots]
         covered = self._covered(node)
         return NodeView(
             endpoint=self.endpoint(node),
@@ -205,12 +208,14 @@ class World:
         node = self.at(step.member)
         match step:
             case steps.SetEpoch(epoch=epoch):
-                _ensure(not node.known and node.epoch == 0, "an epoch is set on a stranger without one only")
+                _ensure(
+                    not node.known and node.epoch == 0, "SET-CONFIG-EPOCH requires a node with no peers and no epoch"
+                )
                 node.epoch = epoch
             case steps.AssignSlots(slots=slots, raise_epoch=raise_epoch):
                 self._assign(node, slots, raise_epoch=raise_epoch)
             case steps.DropSlots(slots=slots):
-                _ensure(not (node.data and slots.bits & node.slots.bits), "slots are dropped by an empty node only")
+                _ensure(not (node.data and slots.bits & node.slots.bits), "only an empty node may drop slots")
                 node.slots -= slots
                 node.known = {i: replace(peer, slots=peer.slots - slots) for i, peer in node.known.items()}
             case steps.Meet(to=to) | steps.Announce(to=to):
@@ -218,12 +223,12 @@ class World:
             case steps.ClusterReplicate(primary_id=primary_id):
                 self._replicate(node, primary_id)
             case steps.Detach():
-                _ensure(self.data <= self._held(without=node), "a detached node drops its data")
+                _ensure(self.data <= self._held(without=node), "detaching would drop the last copy of a key")
                 node.role, node.primary_id, node.data, node.linked = Role.PRIMARY, "", frozenset(), False
             case steps.Forget(node_id=node_id):
                 self._forget(node, node_id)
             case steps.ForceFailover():
-                _ensure(node.role is Role.REPLICA and bool(node.data), "only a replica with data is promoted")
+                _ensure(node.role is Role.REPLICA and bool(node.data), "only a replica with data may be promoted")
                 self._elect(node)
             case steps.TakeOver():
                 self._take_over(node)
@@ -234,63 +239,72 @@ class World:
             case steps.MigrateKeys():
                 self._move_keys(node, step)
             case steps.CloseSlot(slot=slot):
-                strays = [n for n in self._alive() if n.role is Role.PRIMARY and slot not in n.slots]
-                stray = any(item[0] == slot for n in strays for item in n.data)
-                _ensure(slot in node.migrating or not stray, "no slot is closed while keys are at its other end")
+                non_owners = [n for n in self._alive() if n.role is Role.PRIMARY and slot not in n.slots]
+                has_stray_keys = any(item[0] == slot for n in non_owners for item in n.data)
+                _ensure(
+                    slot in node.migrating or not has_stray_keys,
+                    "a slot must stay open while the target holds its keys",
+                )
                 node.migrating.pop(slot, None)
                 node.importing.pop(slot, None)
             case steps.Leave():
                 # A replica may still hold copies of keys that its primary migrated away. A primary must be empty.
                 copied = node.role is Role.REPLICA and node.data <= self._held(without=node)
-                _ensure(not node.slots and (not node.data or copied), "only an empty node leaves")
+                _ensure(not node.slots and (not node.data or copied), "only an empty node may leave")
                 peers = [n for n in self._alive() if node.node_id in n.known and n.member not in self.spec.leaving]
-                _ensure(not any(n.known[node.node_id].slots for n in peers), "nobody sends clients to who leaves")
-                _ensure(not any(n.primary_id == node.node_id for n in peers), "nobody follows who leaves")
+                _ensure(
+                    not any(n.known[node.node_id].slots for n in peers),
+                    "no node may redirect clients to a leaving node",
+                )
+                _ensure(not any(n.primary_id == node.node_id for n in peers), "a leaving node must have no replicas")
                 self.recreate(node.member, node.version)
             case steps.ResetNode() | steps.LeaveForeignCluster():
-                _ensure(not node.slots and not node.data, "only an empty node starts anew")
+                _ensure(not node.slots and not node.data, "only an empty node may be reset")
                 self.recreate(node.member, node.version)
             case steps.SetNodeTimeout():
-                raise Unsafe(f"nothing here calls for {step.describe()}")
+                raise Unsafe(f"unexpected step: {step.describe()}")
 
     def _assign(self, node: Node, slots: SlotSet, *, raise_epoch: bool) -> None:
-        _ensure(node.role is Role.PRIMARY, "slots go to primaries")
+        _ensure(node.role is Role.PRIMARY, "only a primary may be assigned slots")
         for other in self.nodes.values():
-            _ensure(not other.alive or other is node or not other.slots.bits & slots.bits, "one owner a slot")
+            _ensure(not other.alive or other is node or not other.slots.bits & slots.bits, "a slot has one owner")
         busy = any(peer.slots.bits & slots.bits for peer in node.known.values())
-        _ensure(not busy and not node.slots.bits & slots.bits, "the server calls a slot busy that it believes owned")
+        _ensure(not busy and not node.slots.bits & slots.bits, "ADDSLOTS rejects a slot that has a known owner")
         for replica in self._alive():
             former = self.nodes.get(replica.primary_id)
-            waits = former is not None and not former.alive and former.slots.bits & slots.bits and replica.data
-            _ensure(not waits, "slots aren't given away while somebody can take over")
+            can_take_over = former is not None and not former.alive and former.slots.bits & slots.bits and replica.data
+            _ensure(not can_take_over, "slots must not be reassigned while a replica can take over")
         node.slots |= slots
         if raise_epoch:
             node.epoch = 1 + max([node.epoch, *(peer.config_epoch for peer in node.known.values())])
 
     def _meet(self, one: Node, other: Node) -> None:
-        clash = one.slots.bits & other.slots.bits
-        unacquainted = one.node_id not in other.known and other.node_id not in one.known
-        _ensure(not (clash and unacquainted and one.data and other.data), "who both have data for a slot never meet")
+        overlap = one.slots.bits & other.slots.bits
+        never_met = one.node_id not in other.known and other.node_id not in one.known
+        _ensure(
+            not (overlap and never_met and one.data and other.data),
+            "nodes that both hold data for a slot must not meet",
+        )
         self._receive_gossip(one, other)
         self._receive_gossip(other, one)
 
     def _replicate(self, node: Node, primary_id: str) -> None:
         target = node.known.get(primary_id)
-        _ensure(target is not None and target.role is Role.PRIMARY, "only a known primary is replicated")
+        _ensure(target is not None and target.role is Role.PRIMARY, "CLUSTER REPLICATE needs a known primary")
         empty = not node.slots and not node.data
-        _ensure(node.role is Role.REPLICA or empty, "a primary with slots or data is never demoted")
+        _ensure(node.role is Role.REPLICA or empty, "a primary with slots or data must not be demoted")
         copies = self._held(without=node)
-        _ensure(self.data <= copies, "the only copy is never given up")
+        _ensure(self.data <= copies, "the last copy of a key must be kept")
         node.role, node.primary_id, node.linked, node.slots = Role.REPLICA, primary_id, False, EMPTY
 
     def _forget(self, node: Node, node_id: str) -> None:
-        _ensure(node.primary_id != node_id, "a server doesn't forget its primary")
+        _ensure(node.primary_id != node_id, "a replica cannot forget its primary")
         gone = self.nodes[node_id]
-        _ensure(not gone.alive, "nobody forgets a node that lives")
+        _ensure(not gone.alive, "a running node must not be forgotten")
         for replica in self._alive():
             owner_elsewhere = not gone.slots.bits & ~self._owned().bits
-            awaits = replica.primary_id == node_id and replica.data and not owner_elsewhere
-            _ensure(not awaits, "no forgetting while a replica awaits promotion")
+            awaits_promotion = replica.primary_id == node_id and replica.data and not owner_elsewhere
+            _ensure(not awaits_promotion, "a node must not be forgotten while its replica awaits promotion")
         node.known.pop(node_id, None)
         node.banned.add(node_id)
 
@@ -309,7 +323,7 @@ class World:
         before = None
         while before != (before := self._signature()):
             self._gossip()
-            self._notice_the_dead()
+            self.mark_failed_nodes()
             for node in self._alive():
                 former = self.nodes.get(node.primary_id)
                 if node.role is Role.REPLICA and former is not None and not former.alive and node.data:
@@ -375,67 +389,73 @@ class World:
     def _lose(self, node: Node, slots: SlotSet) -> None:
         """Take `slots` away from `node` and delete their keys, as a server does when it loses slots."""
         keys = {item for item in node.data if item[0] in (node.slots & slots)}
-        _ensure(keys <= self._held(without=node), "who loses slots to a newer epoch loses their keys")
+        _ensure(keys <= self._held(without=node), "losing the slots would drop the last copy of a key")
         node.slots -= slots
         node.data -= keys
         node.migrating = {slot: to for slot, to in node.migrating.items() if slot not in slots}
 
     def _ensure_not_banned(self, node: Node) -> None:
-        _ensure(not any(node.node_id in other.banned for other in self._alive()), "nobody bans who takes slots")
+        _ensure(not any(node.node_id in other.banned for other in self._alive()), "the target must not be banned")
 
-    def _start_migration(self, giver: Node, taker: Node, slots: SlotSet) -> None:
-        self._ensure_not_banned(taker)
-        _ensure(giver.version >= "9" and taker.version >= "9", "the servers know the command")
-        _ensure(slots.issubset(giver.slots) and taker.node_id in giver.known, "it gives what it owns to whom it knows")
-        _ensure(taker.alive and taker.role is Role.PRIMARY, "slots go to a primary that lives")
-        _ensure(not giver.migrating and not taker.importing, "the server refuses while slots are open")
-        _ensure(not any(job.slots & slots for job in giver.jobs if job.state is JobState.RUNNING), "not twice")
-        giver.jobs.append(
-            Job(str(next(self._ids)), is_source=True, other_id=taker.node_id, slots=slots, state=JobState.RUNNING)
+    def _start_migration(self, source: Node, target: Node, slots: SlotSet) -> None:
+        self._ensure_not_banned(target)
+        _ensure(source.version >= "9" and target.version >= "9", "atomic migration requires Valkey 9")
+        _ensure(
+            slots.issubset(source.slots) and target.node_id in source.known,
+            "the source must own the slots and know the target",
+        )
+        _ensure(target.alive and target.role is Role.PRIMARY, "the target must be a running primary")
+        _ensure(not source.migrating and not target.importing, "atomic migration is rejected while slots are open")
+        _ensure(not any(job.slots & slots for job in source.jobs if job.state is JobState.RUNNING), "already migrating")
+        source.jobs.append(
+            Job(str(next(self._ids)), is_source=True, other_id=target.node_id, slots=slots, state=JobState.RUNNING)
         )
 
-    def _end_jobs(self, giver: Node, state: JobState) -> None:
-        for number, job in enumerate(giver.jobs):
+    def _end_jobs(self, source: Node, state: JobState) -> None:
+        for number, job in enumerate(source.jobs):
             if job.state is not JobState.RUNNING:
                 continue
             target = self.nodes[job.other_id]
-            possible = target.alive and target.role is giver.role is Role.PRIMARY and job.slots.issubset(giver.slots)
+            possible = target.alive and target.role is source.role is Role.PRIMARY and job.slots.issubset(source.slots)
             state = state if possible else JobState.FAILED
-            giver.jobs[number] = replace(job, state=state, message="" if state is JobState.DONE else "it broke off")
+            source.jobs[number] = replace(job, state=state, message="" if state is JobState.DONE else "interrupted")
             if state is JobState.DONE:
-                target.data |= {item for item in giver.data if item[0] in job.slots}
-                self._transfer_slots(giver, target, job.slots)
+                target.data |= {item for item in source.data if item[0] in job.slots}
+                self._transfer_slots(source, target, job.slots)
 
-    def _move_keys(self, giver: Node, step: steps.MigrateKeys) -> None:
+    def _move_keys(self, source: Node, step: steps.MigrateKeys) -> None:
         """Migrate keys up to the phase that `phases` returns. A later step continues from there."""
         target, slots, phases = self.nodes[step.to_id], step.slots, self.phases()
         self._ensure_not_banned(target)
-        _ensure(slots.issubset(giver.slots) and target.node_id in giver.known, "it gives what it owns to whom it knows")
-        _ensure(target.alive and target.role is Role.PRIMARY, "slots go to a primary that lives")
+        _ensure(
+            slots.issubset(source.slots) and target.node_id in source.known,
+            "the source must own the slots and know the target",
+        )
+        _ensure(target.alive and target.role is Role.PRIMARY, "the target must be a running primary")
         new = slots - step.begun
-        _ensure(not any(slot in new for slot, _ in target.data), "the taker has nothing of a slot that is new")
-        _ensure(giver.version < "9" or target.version >= "9", "an older server can't read a newer one's keys")
-        keys = sorted(item for item in giver.data if item[0] in slots)
+        _ensure(not any(slot in new for slot, _ in target.data), "the target must hold no keys of a newly opened slot")
+        _ensure(source.version < "9" or target.version >= "9", "an older server cannot read a newer one's keys")
+        keys = sorted(item for item in source.data if item[0] in slots)
         if phases >= 1:
-            target.importing |= dict.fromkeys(slots, giver.node_id)
+            target.importing |= dict.fromkeys(slots, source.node_id)
         if phases >= 2:
-            giver.migrating |= dict.fromkeys(slots, target.node_id)
+            source.migrating |= dict.fromkeys(slots, target.node_id)
         if phases >= 3:
             sent = keys if phases >= 4 else keys[: len(keys) // 2]
             target.data |= set(sent)
-            giver.data -= set(sent)
+            source.data -= set(sent)
         if phases >= 5:
-            self._transfer_slots(giver, target, slots, giver_knows=phases >= 6)
+            self._transfer_slots(source, target, slots, source_updated=phases >= 6)
 
-    def _transfer_slots(self, giver: Node, taker: Node, slots: SlotSet, *, giver_knows: bool = True) -> None:
+    def _transfer_slots(self, source: Node, target: Node, slots: SlotSet, *, source_updated: bool = True) -> None:
         self.moved += len(slots)
-        taker.slots |= slots
-        taker.epoch = 1 + max(node.epoch for node in self.nodes.values())
-        taker.importing = {slot: who for slot, who in taker.importing.items() if slot not in slots}
-        taker.known = {i: replace(peer, slots=peer.slots - slots) for i, peer in taker.known.items()}
-        if giver_knows:
-            self._lose(giver, slots)
-            self._receive_gossip(giver, taker)
+        target.slots |= slots
+        target.epoch = 1 + max(node.epoch for node in self.nodes.values())
+        target.importing = {slot: source_id for slot, source_id in target.importing.items() if slot not in slots}
+        target.known = {i: replace(peer, slots=peer.slots - slots) for i, peer in target.known.items()}
+        if source_updated:
+            self._lose(source, slots)
+            self._receive_gossip(source, target)
 
     def _peer(self, node: Node) -> Peer:
         endpoint = self.endpoint(node)
@@ -452,61 +472,64 @@ class World:
             linked=True,
         )
 
-    def _notice_the_dead(self) -> None:
+    def mark_failed_nodes(self) -> None:
         for node in self._alive():
             for node_id, peer in node.known.items():
                 if not self.nodes[node_id].alive:
                     node.known[node_id] = replace(peer, linked=False, failed=True)
 
-    def _elect(self, heir: Node) -> None:
-        former = self.nodes[heir.primary_id]
+    def _elect(self, candidate: Node) -> None:
+        former = self.nodes[candidate.primary_id]
         owners = [n for n in self._alive() if n.role is Role.PRIMARY and n.slots]
-        dead = [i for i, peer in heir.known.items() if not self.nodes[i].alive and peer.slots]
-        voters = [n for n in owners if heir.node_id in n.known and n.node_id in heir.known]
+        dead = [i for i, peer in candidate.known.items() if not self.nodes[i].alive and peer.slots]
+        voters = [n for n in owners if candidate.node_id in n.known and n.node_id in candidate.known]
         if former.slots and not former.slots - self._owned():
             # Another node owns the slots now, so the replica follows that node.
             target = next(n for n in owners if n.slots.bits & former.slots.bits)
-            heir.primary_id = target.node_id if target.node_id in heir.known else heir.primary_id
+            candidate.primary_id = target.node_id if target.node_id in candidate.known else candidate.primary_id
             return
-        if not (former.slots or heir.importing) or len(voters) <= (len(owners) + len(dead)) // 2:
+        if not (former.slots or candidate.importing) or len(voters) <= (len(owners) + len(dead)) // 2:
             return
-        heir.slots, heir.role, heir.primary_id = former.slots - self._owned(), Role.PRIMARY, ""
-        heir.epoch = 1 + max(node.epoch for node in self.nodes.values())
-        self._inherit(heir, former)
+        candidate.slots, candidate.role, candidate.primary_id = former.slots - self._owned(), Role.PRIMARY, ""
+        candidate.epoch = 1 + max(node.epoch for node in self.nodes.values())
+        self._inherit(candidate, former)
         for node in voters:
-            self._receive_gossip(node, heir)
+            self._receive_gossip(node, candidate)
 
-    def _inherit(self, heir: Node, former: Node) -> None:
+    def _inherit(self, candidate: Node, former: Node) -> None:
         """Keep migrations open across a failover: the replica inherits them, and the other ends are updated."""
-        heir.migrating, heir.importing = dict(former.migrating), dict(former.importing)
+        candidate.migrating, candidate.importing = dict(former.migrating), dict(former.importing)
         for node in self._alive():
-            node.importing = {s: heir.node_id if i == former.node_id else i for s, i in node.importing.items()}
-            node.migrating = {s: heir.node_id if i == former.node_id else i for s, i in node.migrating.items()}
+            node.importing = {s: candidate.node_id if i == former.node_id else i for s, i in node.importing.items()}
+            node.migrating = {s: candidate.node_id if i == former.node_id else i for s, i in node.migrating.items()}
 
-    def _take_over(self, heir: Node) -> None:
-        """Promote without a vote. The spec must allow it, the primary must be gone, and `heir` must be most current."""
-        _ensure(self.spec.takeover_after_s is not None, "nobody takes over without a vote unless that is declared")
-        former = self.nodes[heir.primary_id]
-        _ensure(heir.role is Role.REPLICA and not former.alive, "nobody takes over from a primary that lives")
-        others = [n for n in self._alive() if n.primary_id == heir.primary_id]
-        _ensure(all(n.data <= heir.data for n in others), "the best copy takes over")
-        heir.slots, heir.role, heir.primary_id = former.slots - self._owned(), Role.PRIMARY, ""
-        heir.epoch = 1 + max(node.epoch for node in self.nodes.values())
+    def _take_over(self, candidate: Node) -> None:
+        """Promote `candidate` without a vote. The spec must allow it, and the primary must be gone."""
+        _ensure(self.spec.takeover_after_s is not None, "a takeover must be allowed by the spec")
+        former = self.nodes[candidate.primary_id]
+        _ensure(candidate.role is Role.REPLICA and not former.alive, "a takeover requires a dead primary")
+        others = [n for n in self._alive() if n.primary_id == candidate.primary_id]
+        _ensure(all(n.data <= candidate.data for n in others), "the most current replica must take over")
+        candidate.slots, candidate.role, candidate.primary_id = former.slots - self._owned(), Role.PRIMARY, ""
+        candidate.epoch = 1 + max(node.epoch for node in self.nodes.values())
 
-    def _switch_over(self, heir: Node, primary: Node) -> None:
-        """Switch over from `primary` to `heir`, which receives all data before its promotion."""
-        _ensure(heir.role is Role.REPLICA and heir.primary_id == primary.node_id, "the heir replicates the primary")
-        _ensure(heir.linked and primary.alive and primary.slots, "a handover is between two that are in sync")
-        voters = [n for n in self._alive() if n.slots and heir.node_id in n.known and n.node_id in heir.known]
+    def _switch_over(self, candidate: Node, primary: Node) -> None:
+        """Switch over from `primary` to `candidate`, which receives all data before its promotion."""
+        _ensure(
+            candidate.role is Role.REPLICA and candidate.primary_id == primary.node_id,
+            "the candidate must replicate the primary",
+        )
+        _ensure(candidate.linked and primary.alive and primary.slots, "a switchover requires a replica in sync")
+        voters = [n for n in self._alive() if n.slots and candidate.node_id in n.known and n.node_id in candidate.known]
         owners = [n for n in self._alive() if n.slots]
-        _ensure(len(voters) > len(owners) // 2, "a handover takes a majority that knows the heir")
-        heir.data = primary.data
-        heir.slots, heir.role, heir.primary_id, heir.linked = primary.slots, Role.PRIMARY, "", False
-        heir.epoch = 1 + max(node.epoch for node in self.nodes.values())
-        primary.slots, primary.role, primary.primary_id, primary.linked = EMPTY, Role.REPLICA, heir.node_id, True
+        _ensure(len(voters) > len(owners) // 2, "a majority of the primaries must know the candidate")
+        candidate.data = primary.data
+        candidate.slots, candidate.role, candidate.primary_id, candidate.linked = primary.slots, Role.PRIMARY, "", False
+        candidate.epoch = 1 + max(node.epoch for node in self.nodes.values())
+        primary.slots, primary.role, primary.primary_id, primary.linked = EMPTY, Role.REPLICA, candidate.node_id, True
         for node in [primary, *voters]:
-            self._receive_gossip(node, heir)
-            self._receive_gossip(heir, node)
+            self._receive_gossip(node, candidate)
+            self._receive_gossip(candidate, node)
 
     def _sync_replicas(self) -> None:
         for node in self._alive():
@@ -514,7 +537,7 @@ class World:
             if node.role is not Role.REPLICA or primary is None or not primary.alive:
                 node.linked = False
                 continue
-            _ensure(node.data <= self._held(without=node), "a full copy replaces what only this node held")
+            _ensure(node.data <= self._held(without=node), "a full sync would drop the last copy of a key")
             node.data, node.linked = primary.data, True
             node.migrating, node.importing = dict(primary.migrating), dict(primary.importing)
 
@@ -528,7 +551,7 @@ class World:
         """Raise `Unsafe` unless every key is on the only primary that owns its slot."""
         for item in self.data:
             owners = [n for n in self._alive() if n.role is Role.PRIMARY and item[0] in n.slots]
-            _ensure(len(owners) == 1 and item in owners[0].data, "a key isn't where its slot is")
+            _ensure(len(owners) == 1 and item in owners[0].data, "a key is not on the owner of its slot")
 
     def layout(self) -> dict[int, SlotSet]:
         """Return the slots that the nodes of each shard own."""
@@ -559,6 +582,6 @@ def _link(node: Node) -> ReplicaLink:
     return ReplicaLink(up=node.linked, syncing=False, was_up=was_up)
 
 
-def _ensure(good: object, promise: str) -> None:
-    if not good:
-        raise Unsafe(promise)
+def _ensure(holds: object, invariant: str) -> None:
+    if not holds:
+        raise Unsafe(invariant)

@@ -1,4 +1,4 @@
-"""What servers say of their replication, read into our records: the words of 9.1 and 8.1 as they were answered."""
+"""Tests for parsing `INFO` replies of Valkey 9.1 and 8.1 into a `ServerView`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication.model import History, ServerView, SwitchoverState, server_view
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
-HERE = Endpoint(Member(0, 0), "t-s0-0", "t-s0-0.headless.test.svc", "10.0.0.1")
+ENDPOINT = Endpoint(Member(0, 0), "t-s0-0", "t-s0-0.headless.test.svc", "10.0.0.1")
 ID, OTHER, NONE = "a" * 40, "b" * 40, "0" * 40
 PRIMARY = {
     "redis_version": "7.2.4",
@@ -49,10 +49,10 @@ REPLICA = {
 
 def read(fields: dict[str, str], announced: object = None) -> ServerView:
     text = "# Server\r\n" + "\r\n".join(f"{name}:{value}" for name, value in fields.items())
-    return server_view(HERE, text.encode(), announced or [b"replica-announce-ip", b"t-s0-0.headless.test.svc"])
+    return server_view(ENDPOINT, text.encode(), announced or [b"replica-announce-ip", b"t-s0-0.headless.test.svc"])
 
 
-def test_a_primary() -> None:
+def test_primary_is_parsed() -> None:
     node = read(PRIMARY)
     assert (node.role, node.version, node.run_id, node.keys, node.uptime_s) == (Role.PRIMARY, "9.1.2", "r1", 7, 71)
     assert node.history == History(ID, 154)
@@ -61,44 +61,44 @@ def test_a_primary() -> None:
         ListedReplica(Address("t-s0-1.headless.test.svc", 6379), online=True, offset=140, lag_s=0),
         ListedReplica(Address("10.0.0.3", 6380), online=False, offset=0, lag_s=None),
     )
-    assert node.announced_host == HERE.host
+    assert node.announced_host == ENDPOINT.host
     assert node.aof_enabled
     assert node.has_backlog
     assert not node.cluster_mode
 
 
-def test_how_many_replicas_are_in_touch_is_told_where_writes_take_some() -> None:
+def test_good_replica_count_is_parsed_when_present() -> None:
     assert read(PRIMARY).good_replicas is None
     assert read({**PRIMARY, "min_slaves_good_slaves": "0"}).good_replicas == 0
 
 
-def test_memory_is_told_where_it_was_asked_for() -> None:
+def test_memory_is_parsed_when_present() -> None:
     assert read(PRIMARY).memory is None
-    told = read({**PRIMARY, "used_memory": "9", "maxmemory": "9", "maxmemory_policy": "volatile-lru"}).memory
-    assert told is not None
-    assert (told.limit, told.counted, told.keys, told.expiring) == (9, 9, 7, 1)
+    memory = read({**PRIMARY, "used_memory": "9", "maxmemory": "9", "maxmemory_policy": "volatile-lru"}).memory
+    assert memory is not None
+    assert (memory.limit, memory.counted, memory.keys, memory.expiring) == (9, 9, 7, 1)
 
 
-def test_a_replica_and_where_its_stream_comes_from() -> None:
+def test_replica_and_its_history_are_parsed() -> None:
     node = read(REPLICA)
     assert (node.role, node.upstream) == (Role.REPLICA, Address("t-s0-1.headless.test.svc", 6379))
     assert node.link == ReplicaLink(up=True, syncing=False, was_up=True)
-    # The server names the first byte that is not the other stream's any more.
+    # `second_repl_offset` is the first byte after the previous replication stream.
     assert node.history == History(ID, 140, OTHER, 50)
     assert node.link_down_s is None
     assert node.has_offset
 
 
-@pytest.mark.parametrize(("seconds", "was_up", "cut_off_s"), [("-1", False, None), ("0", True, 0), ("7", True, 7)])
-def test_a_link_that_is_down(seconds: str, cut_off_s: int | None, *, was_up: bool) -> None:
+@pytest.mark.parametrize(("seconds", "was_up", "link_down_s"), [("-1", False, None), ("0", True, 0), ("7", True, 7)])
+def test_broken_link_is_parsed(seconds: str, link_down_s: int | None, *, was_up: bool) -> None:
     node = read({**REPLICA, "master_link_status": "down", "master_link_down_since_seconds": seconds})
     assert node.link == ReplicaLink(up=False, syncing=False, was_up=was_up)
-    assert node.link_down_s == cut_off_s
+    assert node.link_down_s == link_down_s
 
 
 @pytest.mark.parametrize("offset", ["0", "1"])
-def test_a_replica_without_a_place_in_the_stream_has_none(offset: str) -> None:
-    """The server then says 1, whatever it once had."""
+def test_replica_offset_0_or_1_means_no_offset(offset: str) -> None:
+    """A replica without a position in the stream reports offset 1, whatever data it holds."""
     node = read({**REPLICA, "slave_repl_offset": offset})
     assert not node.has_offset
     assert node.has_data, "it holds keys"
@@ -106,19 +106,19 @@ def test_a_replica_without_a_place_in_the_stream_has_none(offset: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("word", "handover"),
+    ("reported", "state"),
     [("waiting-for-sync", SwitchoverState.WAITING), ("failover-in-progress", SwitchoverState.RUNNING)],
 )
-def test_a_handover_under_way(word: str, handover: SwitchoverState) -> None:
-    assert read({**PRIMARY, "master_failover_state": word}).switchover is handover
+def test_switchover_state_is_parsed(reported: str, state: SwitchoverState) -> None:
+    assert read({**PRIMARY, "master_failover_state": reported}).switchover is state
 
 
-def test_a_server_in_cluster_mode_is_told_apart() -> None:
+def test_cluster_mode_is_detected() -> None:
     assert read({**PRIMARY, "cluster_enabled": "1"}).cluster_mode
 
 
 @pytest.mark.parametrize("field", ["loading", "async_loading"])
-def test_a_loading_server_is_not_judged(field: str) -> None:
+def test_loading_server_raises_still_loading_error(field: str) -> None:
     with pytest.raises(StillLoadingError):
         read({**PRIMARY, field: "1"})
 
@@ -135,6 +135,6 @@ def test_a_loading_server_is_not_judged(field: str) -> None:
         (PRIMARY, 7),
     ],
 )
-def test_nonsense_is_no_answer(fields: dict[str, str], announced: object) -> None:
+def test_malformed_reply_is_rejected(fields: dict[str, str], announced: object) -> None:
     with pytest.raises((ValueError, LookupError)):
         read(fields, announced)

@@ -1,4 +1,4 @@
-"""Each rule of the planner by itself: what it does in one view, and what it leaves alone."""
+"""Tests for the individual rules of the replication planner."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ NEVER = ReplicaLink(up=False, syncing=False, was_up=False)
 
 
 def formed(spec: ReplicationSpec = SPEC, writes: int = 3) -> World:
-    """A world at its goal, with A as the primary and something written."""
+    """Return a converged model with A as the primary and `writes` replicated writes."""
     world = World(replace(spec, formed=False, primary=None))
     for _ in range(3):
-        what = plan(world.spec, world.view())
-        if isinstance(what, Steps):
-            for step in what.actions:
+        next_plan = plan(world.spec, world.view())
+        if isinstance(next_plan, Steps):
+            for step in next_plan.actions:
                 world.apply(step)
         world.settle()
     for _ in range(writes):
@@ -53,144 +53,144 @@ def formed(spec: ReplicationSpec = SPEC, writes: int = 3) -> World:
     return world
 
 
-def change(view: ReplicationView, member: Member, **facts: object) -> ReplicationView:
-    """The same view with some facts of one member changed."""
-    return instead(view, member, replace(view.nodes[member], **facts))  # type: ignore[arg-type]
+def change(view: ReplicationView, member: Member, **fields: object) -> ReplicationView:
+    """Return `view` with fields of one member replaced."""
+    return with_outcome(view, member, replace(view.nodes[member], **fields))  # type: ignore[arg-type]
 
 
-def instead(view: ReplicationView, member: Member, outcome: Outcome) -> ReplicationView:
-    """The same view with another outcome for one member."""
+def with_outcome(view: ReplicationView, member: Member, outcome: Outcome) -> ReplicationView:
+    """Return `view` with the outcome of one member replaced."""
     return ReplicationView(view.instance, {**view.outcomes, member: outcome})
 
 
 def gone(view: ReplicationView, member: Member, for_s: float = 60.0) -> ReplicationView:
-    """The same view without a member's Pod, and with the links to it down."""
+    """Return `view` with the Pod of `member` absent and the links of its replicas down."""
     for other, node in view.nodes.items():
         if view.member_at(node.upstream) == member:
             view = change(view, other, link=DOWN, link_down_s=int(for_s))
-    return instead(view, member, Absent(member, for_s))
+    return with_outcome(view, member, Absent(member, for_s))
 
 
 def unreachable(
-    view: ReplicationView, member: Member, why: UnreachableReason = UnreachableReason.TIMEOUT, for_s: float = 60.0
+    view: ReplicationView, member: Member, reason: UnreachableReason = UnreachableReason.TIMEOUT, for_s: float = 60.0
 ) -> ReplicationView:
-    """The same view with a member that doesn't answer, and links to it as they were."""
-    return instead(view, member, Unreachable(view.nodes[member].endpoint, why, f"{member}: {why}", for_s=for_s))
+    """Return `view` with `member` unreachable and the links of its replicas unchanged."""
+    return with_outcome(
+        view, member, Unreachable(view.nodes[member].endpoint, reason, f"{member}: {reason}", for_s=for_s)
+    )
 
 
 def actions(view: ReplicationView, spec: ReplicationSpec = SPEC) -> tuple[Action, ...]:
-    """What the planner does."""
-    what = plan(spec, view)
-    assert isinstance(what, Steps), what
-    return what.actions
+    """Return the steps of the plan."""
+    next_plan = plan(spec, view)
+    assert isinstance(next_plan, Steps), next_plan
+    return next_plan.actions
 
 
 def waits(view: ReplicationView, spec: ReplicationSpec = SPEC) -> str:
-    """What the planner waits for, where it does nothing."""
-    what = plan(spec, view)
-    assert isinstance(what, Steps), what
-    assert not what.actions
-    return "; ".join(what.describe())
+    """Assert that the plan only waits, and return its reasons as one string."""
+    next_plan = plan(spec, view)
+    assert isinstance(next_plan, Steps), next_plan
+    assert not next_plan.actions
+    return "; ".join(next_plan.describe())
 
 
 def blocked(view: ReplicationView, spec: ReplicationSpec = SPEC) -> Blocked:
-    """Why a person is needed."""
-    what = plan(spec, view)
-    assert isinstance(what, Blocked), what
-    return what
+    """Assert that the plan is blocked, and return it."""
+    next_plan = plan(spec, view)
+    assert isinstance(next_plan, Blocked), next_plan
+    return next_plan
 
 
 def name(member: Member) -> Address:
     return Address(f"t-{member}.headless.test.svc", PORT)
 
 
-# --- a failover ------------------------------------------------------------------------------------------------------
+# --- Failover --------------------------------------------------------------------------------------------------------
 
 
-def test_the_goal_needs_nothing() -> None:
+def test_converged_group_needs_no_steps() -> None:
     view = formed().view()
     assert plan(SPEC, view) == Done()
-    found = report(SPEC, view)
-    assert (found.phase, found.primary, found.server_version) == (Phase.READY, "t-s0-0", "9.1.2")
-    assert [(each.state, each.in_sync) for each in found.members] == [
+    result = report(SPEC, view)
+    assert (result.phase, result.primary, result.server_version) == (Phase.READY, "t-s0-0", "9.1.2")
+    assert [(each.state, each.in_sync) for each in result.members] == [
         ("primary", True),
         ("replica", True),
         ("replica", True),
     ]
 
 
-def test_the_replica_with_most_of_the_stream_becomes_the_primary() -> None:
+def test_replica_with_highest_offset_is_promoted() -> None:
     view = gone(formed().view(), A)
     history = view.nodes[B].history
     behind = change(view, B, history=replace(history, offset=history.offset - 1), keys=999)
     assert actions(behind) == (Promote(C),)
 
 
-def test_the_former_primary_is_given_a_while_to_come_back() -> None:
+def test_lost_primary_is_awaited_until_timeout() -> None:
     assert "it responds or times out" in waits(gone(formed().view(), A, for_s=1.0))
     assert actions(gone(formed().view(), A, for_s=1.0), replace(SPEC, member_timeout_s=0.0)) == (Promote(B),)
 
 
-def test_a_replica_that_did_not_answer_is_given_a_while_too() -> None:
+def test_unreachable_replica_is_awaited_until_timeout() -> None:
     view = unreachable(gone(formed().view(), A), C, for_s=1.0)
     assert "s0-2: wait until it responds or times out" in waits(view)
     assert actions(unreachable(gone(formed().view(), A), C)) == (Promote(B),)
 
 
-def test_nobody_is_promoted_while_others_reach_who_does_not_answer_us() -> None:
+def test_no_promotion_while_replicas_reach_the_primary() -> None:
     assert "it is running and may be the primary" in waits(unreachable(formed().view(), A))
 
 
-@pytest.mark.parametrize("why", [UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION])
-def test_nobody_is_promoted_beside_a_server_that_does_not_let_us_in(why: UnreachableReason) -> None:
-    view = unreachable(formed().view(), A, why)
+@pytest.mark.parametrize("reason", [UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION])
+def test_auth_or_acl_failure_blocks_promotion(reason: UnreachableReason) -> None:
+    view = unreachable(formed().view(), A, reason)
     for member in (B, C):
         view = change(view, member, link=DOWN, link_down_s=60)
     assert "a member that cannot be queried may be" in blocked(view).reason
 
 
-def test_an_empty_replica_is_not_promoted_while_another_has_data() -> None:
+def test_empty_replica_is_not_promoted_while_another_has_data() -> None:
     view = gone(formed().view(), A)
     empty = History("e" * 40, 0)
     assert actions(change(view, B, keys=0, history=empty, link=NEVER, link_down_s=None)) == (Promote(C),)
 
 
-def test_a_stream_of_deletions_is_newer_than_the_keys_that_it_deleted() -> None:
-    """All sessions expired over night; the replica that was cut off yesterday still has them."""
+def test_higher_offset_wins_over_more_keys() -> None:
+    """All keys have expired, but a replica that was disconnected earlier still holds them."""
     view = gone(formed().view(), A)
     old = replace(view.nodes[C].history, offset=view.nodes[C].history.offset - 10)
     assert actions(change(change(view, B, keys=0), C, history=old, keys=50)) == (Promote(B),)
 
 
-def test_disks_of_unknown_age_wait_for_those_that_may_be_newer() -> None:
+def test_restarted_replicas_wait_for_absent_member_with_volume() -> None:
     persistent = replace(SPEC, persistent=True)
     view = gone(formed().view(), A, for_s=9999.0)
     for member in (B, C):
         view = change(view, member, link=NEVER, link_down_s=None)
     assert "it may have newer data" in waits(view, persistent)
     assert actions(view, replace(persistent, accept_data_loss=True)) == (Promote(B),)
-    # Without volumes a Pod that is gone has taken its data along.
+    # Without volumes, the data of an absent Pod is lost.
     assert actions(view) == (Promote(B),)
 
 
-def test_consent_to_go_on_without_who_is_lost_gives_up_nobody_who_still_loads() -> None:
-    """A hundred gigabytes take longer than a person waits who was told of `allowDataLoss`."""
+def test_allow_data_loss_still_waits_for_loading_member() -> None:
+    """Loading a large dataset can take longer than a user waits before setting `allowDataLoss`."""
     consent = replace(SPEC, persistent=True, accept_data_loss=True)
     view = gone(formed().view(), A, for_s=9999.0)
     followed = unreachable(view, C, UnreachableReason.LOADING, for_s=9999.0)
     from_disk = change(followed, B, link=NEVER, link_down_s=None)
     assert "s0-2: wait until it responds" in waits(from_disk, consent)
     assert "s0-0: wait until it responds" not in waits(from_disk, consent)
-    assert actions(followed, consent) == (Promote(B),), "it had all that there was"
+    assert actions(followed, consent) == (Promote(B),), "B was in sync with the primary"
 
 
 @pytest.mark.parametrize(
     ("link_down_s", "behind", "promoted"), [(5, 0, B), (11, 0, B), (40, 0, A), (5, MAX_LAG_BYTES, B), (5, 2 << 20, A)]
 )
-def test_a_log_comes_before_a_replica_that_did_not_follow_to_its_end(
-    link_down_s: int, behind: int, promoted: Member
-) -> None:
-    """The former primary started again 5 s ago, with its log, and knows no place in the stream any more."""
+def test_former_primary_with_aof_wins_over_lagging_replica(link_down_s: int, behind: int, promoted: Member) -> None:
+    """The former primary restarted from its AOF 5 s ago and has no replication offset."""
     view = formed().view()
     for member in (B, C):
         view = change(view, member, link=DOWN, link_down_s=link_down_s)
@@ -201,8 +201,8 @@ def test_a_log_comes_before_a_replica_that_did_not_follow_to_its_end(
     assert actions(view, replace(SPEC, last_primary=0)) == (Promote(promoted),)
 
 
-def test_a_log_that_lacks_nothing_comes_before_any_replica() -> None:
-    """With `appendfsync always` the former primary has what it took after a replica had lost its link, too."""
+def test_former_primary_with_complete_aof_wins_over_any_replica() -> None:
+    """With `appendfsync always`, the AOF also holds the writes accepted after the replicas disconnected."""
     view = formed().view()
     for member in (B, C):
         view = change(view, member, link=DOWN, link_down_s=5)
@@ -216,10 +216,8 @@ def test_a_log_that_lacks_nothing_comes_before_any_replica() -> None:
     )
 
 
-def test_a_log_comes_before_a_replica_that_has_started_again_too() -> None:
-    """Seen: all Pods were killed, the primary's last. A replica knew its place by the copy that its log began with, and
-    was promoted without the writes of the last half second.
-    """
+def test_former_primary_with_aof_wins_over_restarted_replica() -> None:
+    """After all Pods restart, a replica may report the offset of its AOF's base RDB and lack the latest writes."""
     view = formed().view()
     started = {"role": Role.REPLICA, "link": NEVER, "link_down_s": 0, "aof_enabled": True, "has_backlog": False}
     view = change(view, B, upstream=name(A), uptime_s=11, **started)
@@ -229,8 +227,8 @@ def test_a_log_comes_before_a_replica_that_has_started_again_too() -> None:
     assert actions(view, replace(SPEC, last_primary=0)) == (Promote(A),)
 
 
-def test_a_snapshot_without_a_place_may_be_newer_than_the_disk_of_a_replica_that_was_away() -> None:
-    """The former primary was promoted while nobody followed it, and its snapshots name no place in the stream since."""
+def test_rdb_without_offset_cannot_be_ranked_against_restarted_replica() -> None:
+    """The former primary had no replicas since its promotion, so its RDB has no replication offset."""
     spec = replace(SPEC, replicas=1, last_primary=0)
     disk = {"role": Role.REPLICA, "upstream": name(C), "link": NEVER, "link_down_s": None, "has_backlog": False}
     view = change(formed(spec).view(), B, **disk)
@@ -238,10 +236,10 @@ def test_a_snapshot_without_a_place_may_be_newer_than_the_disk_of_a_replica_that
     assert "cannot be determined: s0-0 (90 keys), s0-1 (3 keys)" in blocked(view, spec).reason
     assert actions(view, replace(spec, accept_data_loss=True)) == (Promote(A),)
     followed = change(view, B, link=DOWN, link_down_s=5)
-    assert actions(followed, spec) == (Promote(B),), "it had all until the former primary ended"
+    assert actions(followed, spec) == (Promote(B),), "B was in sync until the primary stopped"
 
 
-def test_of_two_histories_that_parted_the_recorded_or_else_the_newer_one_goes_on() -> None:
+def test_recorded_primary_or_newer_branch_wins_after_divergence() -> None:
     view = gone(formed().view(), A)
     end = view.nodes[B].history.offset
     old = view.nodes[B].history.replication_id
@@ -251,7 +249,7 @@ def test_of_two_histories_that_parted_the_recorded_or_else_the_newer_one_goes_on
     assert actions(view, replace(SPEC, last_primary=2)) == (Promote(C),)
 
 
-def test_of_data_with_nothing_in_common_a_person_has_to_choose() -> None:
+def test_unrelated_histories_block_promotion() -> None:
     view = formed().view()
     for member, other in ((A, "a"), (B, "b"), (C, "c")):
         view = change(view, member, role=Role.REPLICA, upstream=name(member), link=DOWN, link_down_s=60)
@@ -259,7 +257,7 @@ def test_of_data_with_nothing_in_common_a_person_has_to_choose() -> None:
     error = blocked(view)
     assert "cannot be determined: s0-0 (3 keys), s0-1 (3 keys), s0-2 (3 keys)" in error.reason
     assert error.remedy.startswith("Run REPLICAOF NO ONE")
-    # The one that is still away may be the former primary.
+    # The absent member may be the former primary.
     away = plan(replace(SPEC, persistent=True), gone(view, A))
     assert isinstance(away, Steps)
     assert away.blocked is not None
@@ -268,37 +266,37 @@ def test_of_data_with_nothing_in_common_a_person_has_to_choose() -> None:
     assert actions(more, replace(SPEC, accept_data_loss=True)) == (Promote(C),)
 
 
-def test_a_dataset_that_replicates_somebody_else_is_not_cut_loose() -> None:
+def test_replica_of_external_server_is_not_promoted() -> None:
     world = formed()
-    theirs = Address("old.example.com", PORT)
+    external = Address("old.example.com", PORT)
     link = ReplicaLink(up=True, syncing=False, was_up=True)
-    view = change(world.view(), A, role=Role.REPLICA, upstream=theirs, link=link, has_backlog=False)
+    view = change(world.view(), A, role=Role.REPLICA, upstream=external, link=link, has_backlog=False)
     error = blocked(view)
     assert "s0-0, which has the most data, replicates old.example.com:6379" in error.reason
 
 
-def test_where_sentinels_decide_nobody_is_promoted_and_no_role_is_handed_over() -> None:
-    elsewhere = replace(SPEC, external_election=True, primary=2)
-    assert "a primary is elected" in waits(gone(formed().view(), A), elsewhere)
-    assert "it is ready for a switchover" in waits(formed().view(), elsewhere)
-    # A new dataset has nobody yet to decide it.
-    blank = World(SPEC)
-    for server in blank.all:
+def test_external_election_disables_promotion_and_switchover() -> None:
+    external = replace(SPEC, external_election=True, primary=2)
+    assert "a primary is elected" in waits(gone(formed().view(), A), external)
+    assert "it is ready for a switchover" in waits(formed().view(), external)
+    # Sentinels do not monitor a new group yet, so the planner picks its first primary.
+    empty = World(SPEC)
+    for server in empty.all:
         server.role = Role.REPLICA
-    assert Promote(C) in actions(blank.view(), replace(elsewhere, formed=False))
+    assert Promote(C) in actions(empty.view(), replace(external, formed=False))
 
 
-# --- several primaries -----------------------------------------------------------------------------------------------
+# --- Multiple primaries ----------------------------------------------------------------------------------------------
 
 
 def promote_manually(world: World, member: Member) -> None:
-    """By hand: a replica is made a primary."""
+    """Simulate a manual `REPLICAOF NO ONE` on `member`."""
     server = world.current[member]
-    world.cut_off(server)
+    world.disconnect(server)
     server.role, server.upstream, server.history = Role.PRIMARY, None, world._shifted(server.history)
 
 
-def test_a_stray_is_attached_again_and_what_it_took_is_told() -> None:
+def test_second_primary_is_demoted_and_data_loss_is_reported() -> None:
     world = formed()
     promote_manually(world, B)
     assert actions(world.view()) == (Demote(B, A, name(A)),)
@@ -308,7 +306,7 @@ def test_a_stray_is_attached_again_and_what_it_took_is_told() -> None:
     assert "DATA LOSS: discards 10 bytes" in step.describe()
 
 
-def test_the_recorded_primary_stays_even_if_others_follow_the_stray() -> None:
+def test_recorded_primary_wins_over_primary_with_more_replicas() -> None:
     world = formed()
     promote_manually(world, B)
     world.current[C].upstream = B
@@ -318,28 +316,28 @@ def test_the_recorded_primary_stays_even_if_others_follow_the_stray() -> None:
     view = world.view()
     assert actions(view) == (Demote(A, B, name(B)),)
     assert actions(view, replace(SPEC, last_primary=0)) == (Demote(B, A, name(A)), Replicate(C, A, name(A)))
-    found = report(SPEC, view)
-    assert found.condition("OnePrimary").message == "s0-0, s0-1 are primaries; s0-1 keeps the role"
+    result = report(SPEC, view)
+    assert result.condition("OnePrimary").message == "s0-0, s0-1 are primaries; s0-1 keeps the role"
 
 
-def test_without_a_record_or_a_follower_a_person_decides_unless_one_has_it_all() -> None:
+def test_diverged_primaries_without_record_or_replicas_block() -> None:
     spec = replace(SPEC, replicas=1)
     world = formed(spec)
     promote_manually(world, B)
     world.write(B)
-    assert actions(world.view(), spec) == (Demote(A, B, name(B)),), "B has all that A has"
+    assert actions(world.view(), spec) == (Demote(A, B, name(B)),), "B's history contains A's"
     world.write(A)
     world.current[A].writes += (7, 8)
     error = blocked(world.view(), spec)
     assert "s0-0 and s0-1 are primaries" in error.reason
     assert actions(world.view(), replace(spec, accept_data_loss=True)) == (Demote(B, A, name(A)),)
-    decided = replace(spec, external_election=True)
-    assert "one of s0-0 and s0-1 is elected primary" in waits(world.view(), decided)
-    assert actions(world.view(), replace(decided, last_primary=1)) == (Demote(A, B, name(B)),)
+    external = replace(spec, external_election=True)
+    assert "one of s0-0 and s0-1 is elected primary" in waits(world.view(), external)
+    assert actions(world.view(), replace(external, last_primary=1)) == (Demote(A, B, name(B)),)
 
 
-def test_a_primary_that_came_back_from_an_old_disk_steps_back_before_another_is_promoted() -> None:
-    """It took nothing since; whoever has more goes on. At no time are there two."""
+def test_stale_primary_is_demoted_before_replica_is_promoted() -> None:
+    """It restarted from an old disk and has accepted no writes. There are never two primaries."""
     world = formed()
     server = world.current[A]
     old = History(server.history.replication_id, server.history.offset - 10)
@@ -353,7 +351,7 @@ def test_a_primary_that_came_back_from_an_old_disk_steps_back_before_another_is_
     assert actions(world.view(), spec) == (Promote(B),)
 
 
-def test_other_data_on_a_second_primary_is_left_to_a_person() -> None:
+def test_second_primary_with_unrelated_data_blocks() -> None:
     world = formed()
     other = world.recreate(B)
     other.announces, other.writes = True, (1, 2)
@@ -361,11 +359,11 @@ def test_other_data_on_a_second_primary_is_left_to_a_person() -> None:
     error = blocked(world.view(), spec)
     assert "s0-1 is a second primary with 2 keys" in error.reason
     assert actions(world.view(), replace(spec, accept_data_loss=True)) == (Demote(B, A, name(A)),)
-    theirs = replace(spec, external_election=True, formed=True)
-    assert "the failover that promoted s0-0 demotes it" in waits(world.view(), theirs), "in any case, and soon"
+    external = replace(spec, external_election=True, formed=True)
+    assert "the failover that promoted s0-0 demotes it" in waits(world.view(), external), "the Sentinels demote it"
 
 
-def test_nobody_is_taken_from_a_primary_that_only_we_cannot_reach() -> None:
+def test_replicas_are_not_moved_from_unreachable_primary() -> None:
     world = formed()
     promote_manually(world, B)
     view = unreachable(world.view(), A)
@@ -373,8 +371,8 @@ def test_nobody_is_taken_from_a_primary_that_only_we_cannot_reach() -> None:
     assert Replicate(C, B, name(B)) in actions(view, replace(SPEC, last_primary=1))
 
 
-def test_who_took_over_counts_once_the_recorded_primary_has_been_away_for_long() -> None:
-    """It may come back as a second primary, and is the former one then, not the one that stays."""
+def test_new_primary_is_settled_after_recorded_one_times_out() -> None:
+    """If the recorded primary returns after that, it is the one to be demoted."""
     spec, world = replace(SPEC, last_primary=0), formed()
     assert settled_primary(ReplicationState(spec, world.view())) == A
     promote_manually(world, B)
@@ -382,31 +380,29 @@ def test_who_took_over_counts_once_the_recorded_primary_has_been_away_for_long()
     world.settle()
     both = world.view()
     assert settled_primary(ReplicationState(spec, both)) == A
-    assert settled_primary(ReplicationState(spec, unreachable(both, A, for_s=1.0))) is None, (
-        "it may be back in a moment"
-    )
+    assert settled_primary(ReplicationState(spec, unreachable(both, A, for_s=1.0))) is None, "A may return shortly"
     away = unreachable(both, A)
     assert settled_primary(ReplicationState(spec, away)) == B
-    theirs = replace(spec, external_election=True)
-    assert settled_primary(ReplicationState(theirs, away)) is None, "it isn't theirs yet who decide"
-    assert settled_primary(ReplicationState(replace(theirs, last_primary=1), both)) == B
+    external = replace(spec, external_election=True)
+    assert settled_primary(ReplicationState(external, away)) is None, "the external election has not chosen B yet"
+    assert settled_primary(ReplicationState(replace(external, last_primary=1), both)) == B
 
 
-# --- replicas and members --------------------------------------------------------------------------------------------
+# --- Replicas and members --------------------------------------------------------------------------------------------
 
 
-def test_replicas_are_pointed_to_the_primary_by_its_name() -> None:
+def test_replicas_are_pointed_at_primary_hostname() -> None:
     view = formed().view()
     for upstream in (name(B), Address("10.0.0.1", PORT), Address("elsewhere.example.com", PORT)):
         assert actions(change(view, C, upstream=upstream)) == (Replicate(C, A, name(A)),)
 
 
-def test_servers_announce_their_names_first() -> None:
+def test_hostname_is_announced_first() -> None:
     view = change(formed().view(), B, announced_host="10.0.0.2")
     assert actions(view) == (Announce(B),)
 
 
-def test_keys_are_not_copied_away_by_an_empty_primary() -> None:
+def test_replica_with_keys_is_not_attached_to_empty_primary() -> None:
     world = World(replace(SPEC, formed=False))
     for member in (B, C):
         world.current[member].role = Role.REPLICA
@@ -414,14 +410,14 @@ def test_keys_are_not_copied_away_by_an_empty_primary() -> None:
     view = world.view()
     for member in world.spec.members:
         view = change(view, member, announced_host=f"t-{member}.headless.test.svc")
-    what = plan(SPEC, view)
-    assert isinstance(what, Steps)
-    assert what.actions == (Replicate(C, A, name(A)),)
-    assert what.blocked is not None
-    assert "s0-1 has 2 keys that a sync from the empty primary s0-0 would erase" in what.blocked.reason
+    next_plan = plan(SPEC, view)
+    assert isinstance(next_plan, Steps)
+    assert next_plan.actions == (Replicate(C, A, name(A)),)
+    assert next_plan.blocked is not None
+    assert "s0-1 has 2 keys that a sync from the empty primary s0-0 would erase" in next_plan.blocked.reason
 
 
-def test_a_replica_that_is_behind_is_waited_for() -> None:
+def test_lagging_replica_is_awaited() -> None:
     view = formed().view()
     history = view.nodes[B].history
     ahead = change(view, A, history=replace(history, offset=history.offset + (2 << 20)))
@@ -429,28 +425,28 @@ def test_a_replica_that_is_behind_is_waited_for() -> None:
     assert report(SPEC, ahead).condition("ReplicasInSync").reason == "NotInSync"
 
 
-def test_a_server_of_another_kind_or_a_twin_is_refused_before_anything_else() -> None:
+def test_cluster_mode_or_duplicate_run_id_blocks() -> None:
     view = change(formed().view(), B, upstream=name(C))
     assert "s0-2 (Pod t-s0-2) runs in cluster mode" in blocked(change(view, C, cluster_mode=True)).reason
     assert "the same run_id" in blocked(change(view, C, run_id=view.nodes[B].run_id)).reason
 
 
-# --- handovers -------------------------------------------------------------------------------------------------------
+# --- Switchover ------------------------------------------------------------------------------------------------------
 
 
-def test_the_role_goes_to_who_is_wished_for_as_the_primary_lists_it() -> None:
+def test_switchover_targets_requested_primary_by_hostname() -> None:
     spec = replace(SPEC, primary=2)
     assert actions(formed().view(), spec) == (Switchover(A, C, name(C)),)
 
 
-@pytest.mark.parametrize("facts", [{"link": DOWN}, {"link": ReplicaLink(up=True, syncing=True, was_up=True)}])
-def test_the_role_goes_to_nobody_who_is_not_in_sync(facts: dict[str, object]) -> None:
-    view = change(formed().view(), C, **facts)
+@pytest.mark.parametrize("fields", [{"link": DOWN}, {"link": ReplicaLink(up=True, syncing=True, was_up=True)}])
+def test_no_switchover_to_out_of_sync_replica(fields: dict[str, object]) -> None:
+    view = change(formed().view(), C, **fields)
     assert "it is ready for a switchover" not in waits(view)
     assert "it is in sync" in waits(view, replace(SPEC, primary=2))
 
 
-def test_a_leaving_primary_hands_over_first_and_leaving_members_are_left_alone() -> None:
+def test_leaving_primary_switches_over_and_leaving_replicas_are_ignored() -> None:
     world = formed()
     spec = replace(SPEC, replicas=0, leaving=(B, C))
     assert plan(spec, world.view()) == Done()
@@ -463,11 +459,11 @@ def test_a_leaving_primary_hands_over_first_and_leaving_members_are_left_alone()
     world.current[B].upstream = C
     world.settle()
     assert actions(world.view(), replace(away, leaving=(C,))) == (Switchover(C, A, name(A)),)
-    found = report(replace(away, leaving=(C,)), world.view())
-    assert found.condition("OnePrimary").reason == "PrimaryRemoved"
+    result = report(replace(away, leaving=(C,)), world.view())
+    assert result.condition("OnePrimary").reason == "PrimaryRemoved"
 
 
-def test_while_a_handover_is_under_way_nothing_else_is_done() -> None:
+def test_pending_switchover_precedes_other_steps() -> None:
     spec = replace(SPEC, primary=1)
     stuck = change(formed().view(), A, switchover=SwitchoverState.WAITING)
     stuck = change(stuck, C, upstream=name(B))
@@ -475,7 +471,7 @@ def test_while_a_handover_is_under_way_nothing_else_is_done() -> None:
     assert "its switchover completes" in waits(stuck, replace(spec, external_election=True))
 
 
-def test_a_primary_that_stepped_back_takes_its_role_again_only_if_the_other_has_not_taken_it() -> None:
+def test_running_switchover_is_aborted_only_if_target_is_not_primary() -> None:
     view = change(
         formed().view(), A, role=Role.REPLICA, upstream=name(B), link=DOWN, switchover=SwitchoverState.RUNNING
     )
@@ -487,11 +483,11 @@ def test_a_primary_that_stepped_back_takes_its_role_again_only_if_the_other_has_
     assert actions(gone(view, B)) == (AbortSwitchover(A),)
 
 
-# --- streams ---------------------------------------------------------------------------------------------------------
+# --- Replication lineage ---------------------------------------------------------------------------------------------
 
 
-def test_streams_are_chained_over_what_others_remember() -> None:
-    """c was begun from b at 200, b from a at 100; who has c has only been told of b."""
+def test_lineage_chains_histories_across_servers() -> None:
+    """Stream c forked from b at offset 200, and b from a at 100. The server with c knows only of b."""
     newest, between, oldest = History("c", 250, "b", 200), History("b", 210, "a", 100), History("a", 120)
     lineage = Lineage([newest, between, oldest])
     assert lineage.contains(newest, History("a", 100))
@@ -509,7 +505,7 @@ def test_streams_are_chained_over_what_others_remember() -> None:
     assert not both.exceeds(same, between)
 
 
-def test_a_spec_that_makes_no_sense_is_refused() -> None:
+def test_invalid_spec_is_rejected() -> None:
     for wrong in ({"replicas": 6}, {"replicas": 1, "primary": 2}, {"replicas": 1, "leaving": (B,)}):
         with pytest.raises(ValueError, match=r"cannot be leaving|is not a member|replicas must be"):
             ReplicationSpec("t", **wrong)  # type: ignore[arg-type]

@@ -1,7 +1,7 @@
-"""Whatever state a dataset is in, the planner brings it to its goal by steps each of which is safe.
+"""Property tests: the replication planner converges from any state, using only safe steps.
 
-The model (`world.py`) raises for every unsafe step: a second primary, one that is empty or behind, a write dropped that
-nobody was told of.
+The model (`world.py`) raises on an unsafe step, such as creating a second primary, promoting an empty or stale replica,
+or discarding writes without reporting it.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.plan import Action, Promote, plan
 from valkeyctl.dataplane.view import Phase, Role
 
-MOST_ROUNDS = 20
-HAPPENINGS = [
-    "part of a plan",
+MAX_PASSES = 20
+EVENTS = [
+    "partial plan",
     "settle",
     "write",
     "replace",
     "restart",
     "save",
-    "silence",
-    "by hand",
-    "mislead",
+    "toggle reachability",
+    "manual promotion",
+    "wrong primary",
     "kill",
 ]
 
@@ -38,51 +38,51 @@ HAPPENINGS = [
 @st.composite
 def specs(draw: st.DrawFn) -> ReplicationSpec:
     replicas = draw(st.integers(0, 3))
-    wish = draw(st.none() | st.integers(0, replicas))
-    return ReplicationSpec("t", replicas, primary=wish)
+    requested = draw(st.none() | st.integers(0, replicas))
+    return ReplicationSpec("t", replicas, primary=requested)
 
 
-def advance(world: World, what: Steps[Action], taken: list[bool] | None = None) -> None:
-    """Take a round's steps, or the part of them that a run which died has taken."""
-    assert sum(isinstance(step, Promote) for step in what.actions) <= 1
-    for step, take in zip(what.actions, taken or [True] * len(what.actions), strict=True):
-        if take:
+def advance(world: World, next_plan: Steps[Action], selected: list[bool] | None = None) -> None:
+    """Apply the steps of a plan, or only the `selected` ones to simulate an interrupted run."""
+    assert sum(isinstance(step, Promote) for step in next_plan.actions) <= 1
+    for step, is_selected in zip(next_plan.actions, selected or [True] * len(next_plan.actions), strict=True):
+        if is_selected:
             world.apply(step)
 
 
 def finish(world: World) -> Done | Blocked:
-    """Plan and carry out until nothing is left to do."""
-    for _ in range(MOST_ROUNDS):
-        what = plan(world.spec, world.view())
-        if not isinstance(what, Steps):
-            return what
-        advance(world, what)
+    """Reconcile until the plan is done or blocked."""
+    for _ in range(MAX_PASSES):
+        next_plan = plan(world.spec, world.view())
+        if not isinstance(next_plan, Steps):
+            return next_plan
+        advance(world, next_plan)
         world.settle()
-    raise AssertionError(f"no end after {MOST_ROUNDS} rounds: {plan(world.spec, world.view())}")
+    raise AssertionError(f"not converged after {MAX_PASSES} passes: {plan(world.spec, world.view())}")
 
 
-def happen(world: World, data: st.DataObject) -> None:
-    """One thing that happens beside or in the middle of a run."""
+def random_event(world: World, data: st.DataObject) -> None:
+    """Apply one random event: a partial plan, replication, a write or a fault."""
     member = data.draw(st.sampled_from(world.spec.members))
-    what = data.draw(st.sampled_from(HAPPENINGS))
-    if what == "part of a plan":
-        next_round = plan(world.spec, world.view(for_s=data.draw(st.sampled_from([0.0, 60.0]))))
-        if isinstance(next_round, Steps):
-            count = len(next_round.actions)
-            advance(world, next_round, data.draw(st.lists(st.booleans(), min_size=count, max_size=count)))
-    elif what == "settle":
+    event = data.draw(st.sampled_from(EVENTS))
+    if event == "partial plan":
+        partial = plan(world.spec, world.view(for_s=data.draw(st.sampled_from([0.0, 60.0]))))
+        if isinstance(partial, Steps):
+            count = len(partial.actions)
+            advance(world, partial, data.draw(st.lists(st.booleans(), min_size=count, max_size=count)))
+    elif event == "settle":
         world.settle()
     elif member not in world.current:
         world.recreate(member, Role.REPLICA)
-    elif what == "kill":
+    elif event == "kill":
         world.remove(member)
     else:
-        _to_a_server(world, data, what, world.current[member].member)
+        _apply_server_event(world, data, event, world.current[member].member)
 
 
-def _to_a_server(world: World, data: st.DataObject, what: str, member: object) -> None:
+def _apply_server_event(world: World, data: st.DataObject, event: str, member: object) -> None:
     server = next(server for server in world.all if server.member == member)
-    match what:
+    match event:
         case "write":
             world.write(server.member)
         case "replace":
@@ -92,63 +92,61 @@ def _to_a_server(world: World, data: st.DataObject, what: str, member: object) -
             world.restart(server.member)
         case "save":
             world.save(server.member)
-        case "silence":
-            server.silent = not server.silent
-        case "mislead":
+        case "toggle reachability":
+            server.unreachable = not server.unreachable
+        case "wrong primary":
             server.upstream = data.draw(st.sampled_from(world.spec.members))
-            world.cut_off(server)
+            world.disconnect(server)
             server.role = Role.REPLICA
-        case _:  # by hand
+        case _:  # manual promotion
             if server.role is Role.REPLICA:
                 server.role, server.upstream, server.linked = Role.PRIMARY, None, False
                 server.history = world._shifted(server.history)
 
 
-@given(spec=specs(), has_log=st.booleans(), data=st.data())
+@given(spec=specs(), aof_enabled=st.booleans(), data=st.data())
 @settings(max_examples=examples(quick=100, full=300))
-def test_every_state_ends_at_the_goal_or_with_a_person(
-    *, spec: ReplicationSpec, has_log: bool, data: st.DataObject
+def test_any_state_converges_or_blocks_with_remedy(
+    *, spec: ReplicationSpec, aof_enabled: bool, data: st.DataObject
 ) -> None:
-    world = World(spec, has_log)
+    world = World(spec, aof_enabled)
     for _ in range(data.draw(st.integers(0, 14))):
-        happen(world, data)
+        random_event(world, data)
         if data.draw(st.booleans()):
             recorded = world.primaries[0].member.ordinal if len(world.primaries) == 1 else None
             world.spec = replace(world.spec, last_primary=recorded, formed=world.spec.formed or bool(recorded))
     for server in world.all:
-        server.silent = False
+        server.unreachable = False
     for member in world.spec.members:
         if member not in world.current:
             world.recreate(member, Role.REPLICA)
     if spec.replicas and data.draw(st.booleans()):
         last = world.spec.members[-1]
-        wish = None if spec.primary == last.ordinal else spec.primary
+        requested = None if spec.primary == last.ordinal else spec.primary
         recorded = world.spec.last_primary
         world.spec = replace(
-            world.spec, replicas=spec.replicas - 1, primary=wish, leaving=(last,), last_primary=recorded
+            world.spec, replicas=spec.replicas - 1, primary=requested, leaving=(last,), last_primary=recorded
         )
     world.settle()
     held = {item for server in world.all for item in server.writes}
-    ended = finish(world)
-    if isinstance(ended, Blocked):
-        assert ended.reason
-        assert ended.remedy
+    result = finish(world)
+    if isinstance(result, Blocked):
+        assert result.reason
+        assert result.remedy
         world.spec = replace(world.spec, accept_data_loss=True)
-        ended = finish(world)
+        result = finish(world)
     else:
-        assert bool(world.primaries[0].writes) == bool(held), "where anybody had data, there is some"
-    assert ended == Done()
-    assert_at_the_goal(world)
+        assert bool(world.primaries[0].writes) == bool(held), "the primary has data if any server had data"
+    assert result == Done()
+    assert_converged(world)
 
 
-@given(replicas=st.integers(1, 3), has_log=st.booleans(), data=st.data())
+@given(replicas=st.integers(1, 3), aof_enabled=st.booleans(), data=st.data())
 @settings(max_examples=examples(quick=100, full=200))
-def test_what_every_copy_had_when_all_went_is_there_afterwards(
-    *, replicas: int, has_log: bool, data: st.DataObject
-) -> None:
-    """All members come back from their disks, which are of different ages: nothing that the newest has is lost."""
+def test_newest_data_survives_restart_of_all_members(*, replicas: int, aof_enabled: bool, data: st.DataObject) -> None:
+    """All members restart from disks of different ages."""
     world = World(ReplicationSpec("t", replicas))
-    world.has_log = has_log
+    world.aof_enabled = aof_enabled
     finish(world)
     primary = world.primaries[0].member
     for _ in range(data.draw(st.integers(1, 8))):
@@ -163,38 +161,38 @@ def test_what_every_copy_had_when_all_went_is_there_afterwards(
     known = data.draw(st.booleans())
     world.spec = replace(world.spec, formed=True, persistent=True, last_primary=primary.ordinal if known else None)
     newest = max((server.writes for server in world.all), key=len)
-    ended = finish(world)
+    result = finish(world)
     if newest:
-        assert ended == Done()
+        assert result == Done()
         assert world.primaries[0].writes == newest
-        assert_at_the_goal(world)
+        assert_converged(world)
     else:
-        assert isinstance(ended, Blocked)
-        assert "every volume is now empty" in ended.reason
+        assert isinstance(result, Blocked)
+        assert "every volume is now empty" in result.reason
 
 
 @pytest.mark.parametrize("replicas", [0, 1, 2, 5])
 @pytest.mark.parametrize("started_as", [Role.PRIMARY, Role.REPLICA])
-def test_a_new_dataset_is_formed_in_few_rounds(replicas: int, started_as: Role) -> None:
+def test_new_group_forms_within_two_passes(replicas: int, started_as: Role) -> None:
     world = World(ReplicationSpec("t", replicas))
     for server in world.all:
         server.role = started_as
-    rounds = 0
-    while isinstance(what := plan(world.spec, world.view()), Steps):
-        advance(world, what)
+    passes = 0
+    while isinstance(next_plan := plan(world.spec, world.view()), Steps):
+        advance(world, next_plan)
         world.settle()
-        rounds += 1
-    assert rounds <= 2
-    assert_at_the_goal(world)
+        passes += 1
+    assert passes <= 2
+    assert_converged(world)
     assert world.primaries[0].member.ordinal == 0
 
 
-def assert_at_the_goal(world: World) -> None:
+def assert_converged(world: World) -> None:
     view = world.view()
     assert plan(world.spec, view) == Done()
-    found = report(world.spec, view)
-    assert found.phase is Phase.READY
-    assert all(condition.status.value == "True" for condition in found.conditions)
+    result = report(world.spec, view)
+    assert result.phase is Phase.READY
+    assert all(condition.status.value == "True" for condition in result.conditions)
     (primary,) = world.primaries
     if world.spec.primary is not None:
         assert primary.member.ordinal == world.spec.primary

@@ -28,7 +28,7 @@ PORT = 6379
 WRITE_BYTES = 10
 
 
-NOWHERE = History("", 0)
+NO_HISTORY = History("", 0)
 
 
 class Unsafe(AssertionError):  # noqa: N818  (describes the step)
@@ -46,21 +46,21 @@ class Server:
     linked: bool = False
     was_linked: bool = False
     writes: tuple[int, ...] = ()
-    history: History = NOWHERE
-    disk: tuple[tuple[int, ...], History] = ((), NOWHERE)
+    history: History = NO_HISTORY
+    disk: tuple[tuple[int, ...], History] = ((), NO_HISTORY)
     announces: bool = False
     followed: bool = False
     started_at: int = 0
-    cut_off_at: int = 0
-    silent: bool = False
+    disconnected_at: int = 0
+    unreachable: bool = False
 
 
 @dataclass
 class World:
-    """The servers of a replication group, by member in `current`. `has_log` means that AOF is enabled."""
+    """The servers of a replication group, by member in `current`."""
 
     spec: ReplicationSpec
-    has_log: bool = False
+    aof_enabled: bool = False
     current: dict[Member, Server] = field(default_factory=dict[Member, Server])
     numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
     promoted: int = 0
@@ -84,12 +84,12 @@ class World:
         self.current.pop(member, None)
         for other in self.current.values():
             if other.upstream == member:
-                self.cut_off(other)
+                self.disconnect(other)
 
-    def cut_off(self, server: Server) -> None:
+    def disconnect(self, server: Server) -> None:
         """Break the replication link of `server`, if it is up."""
         if server.linked:
-            server.linked, server.cut_off_at = False, self.now
+            server.linked, server.disconnected_at = False, self.now
 
     def save(self, member: Member) -> None:
         """Save an RDB snapshot."""
@@ -102,7 +102,7 @@ class World:
         self.remove(member)
         server = self.recreate(member, Role.REPLICA)
         server.announces, server.upstream = True, old.upstream
-        if self.has_log:
+        if self.aof_enabled:
             server.writes = old.writes
         else:
             server.writes, server.history = old.disk[0], replace(old.disk[1], second_id="", second_end=0)
@@ -151,8 +151,8 @@ class World:
         server = self.current.get(member)
         if server is None:
             return Absent(member, for_s)
-        if server.silent:
-            return Unreachable(self.endpoint(member), UnreachableReason.TIMEOUT, f"{member} is silent", for_s=for_s)
+        if server.unreachable:
+            return Unreachable(self.endpoint(member), UnreachableReason.TIMEOUT, f"{member} timed out", for_s=for_s)
         replica = server.role is Role.REPLICA
         return ServerView(
             endpoint=self.endpoint(member),
@@ -170,10 +170,10 @@ class World:
             ),
             switchover=SwitchoverState.NONE,
             uptime_s=self.now - server.started_at,
-            link_down_s=self.now - server.cut_off_at if server.was_linked and not server.linked else None,
+            link_down_s=self.now - server.disconnected_at if server.was_linked and not server.linked else None,
             has_backlog=not replica and server.followed,
             announced_host=self.endpoint(member).host if server.announces else "",
-            aof_enabled=self.has_log,
+            aof_enabled=self.aof_enabled,
         )
 
     def address(self, member: Member) -> Address:
@@ -194,44 +194,54 @@ class World:
             case plan.Promote():
                 self._promote(server)
             case plan.Replicate(primary=primary, to=to) | plan.Demote(primary=primary, to=to):
-                _ensure(to == self.address(primary), "a member is told the name of another")
-                self._replicate(server, self.current[primary], told=isinstance(step, plan.Demote))
-            case plan.Switchover(target=heir):
-                other = self.current[heir]
-                _ensure(server.role is Role.PRIMARY and other.linked and other.upstream == server.member, "in sync")
+                _ensure(to == self.address(primary), "the address must be that of the named primary")
+                self._replicate(server, self.current[primary], announced=isinstance(step, plan.Demote))
+            case plan.Switchover(target=target):
+                other = self.current[target]
+                _ensure(
+                    server.role is Role.PRIMARY and other.linked and other.upstream == server.member,
+                    "the switchover target must be in sync",
+                )
                 self._sync(other)
                 other.history = self._shifted(other.history)
                 other.role, other.upstream, other.linked = Role.PRIMARY, None, False
                 server.role, server.upstream, server.linked = Role.REPLICA, other.member, False
                 self._sync(server)
             case plan.AbortSwitchover():
-                raise Unsafe("there is no handover to give up")
+                raise Unsafe("there is no switchover to abort")
 
     def _promote(self, server: Server) -> None:
-        _ensure(server.role is Role.REPLICA, "only a replica is promoted")
-        reachable = [other for other in self.all if not other.silent and other is not server]
-        _ensure(not any(other.role is Role.PRIMARY for other in reachable), "there is no other primary")
+        _ensure(server.role is Role.REPLICA, "only a replica may be promoted")
+        reachable = [other for other in self.all if not other.unreachable and other is not server]
+        _ensure(not any(other.role is Role.PRIMARY for other in reachable), "there must be no other primary")
         followed = {other.upstream for other in [*reachable, server] if other.linked}
-        _ensure(not any(s.silent and s.member in followed for s in self.all), "nobody follows a primary that is alive")
+        _ensure(
+            not any(s.unreachable and s.member in followed for s in self.all),
+            "no promotion while a replica is connected to an unreachable primary",
+        )
         if not self.spec.accept_data_loss:
             writes = set(server.writes)
             _ensure(
-                not any(set(other.writes) > writes for other in reachable), "nobody who answers has all it has and more"
+                not any(set(other.writes) > writes for other in reachable),
+                "no reachable server may be ahead of the promoted one",
             )
             _ensure(
-                bool(writes) or not any(other.writes for other in reachable), "it isn't empty while others have data"
+                bool(writes) or not any(other.writes for other in reachable),
+                "an empty server must not be promoted while others have data",
             )
         server.role, server.upstream, server.linked = Role.PRIMARY, None, False
         server.history = self._shifted(server.history)
         self.promoted += 1
 
-    def _replicate(self, server: Server, primary: Server, *, told: bool) -> None:
-        _ensure(server is not primary, "nobody follows itself")
+    def _replicate(self, server: Server, primary: Server, *, announced: bool) -> None:
+        _ensure(server is not primary, "a server cannot replicate itself")
         if server.role is Role.PRIMARY and server.writes and not set(server.writes) <= set(primary.writes):
-            _ensure(told or self.spec.accept_data_loss, "what a primary has alone is dropped only after it was told")
+            _ensure(announced or self.spec.accept_data_loss, "discarding a primary's writes must be reported")
         if primary.role is Role.REPLICA:
-            _ensure(set(server.writes) <= set(primary.writes), "only who has nothing of its own follows an heir")
-        self.cut_off(server)
+            _ensure(
+                set(server.writes) <= set(primary.writes), "a server with its own writes must not replicate a replica"
+            )
+        self.disconnect(server)
         server.role, server.upstream = Role.REPLICA, primary.member
 
     def _sync(self, server: Server) -> None:
@@ -239,7 +249,7 @@ class World:
         if server.role is not Role.REPLICA or upstream is None or upstream is server:
             return
         if upstream.role is Role.REPLICA and not upstream.linked:
-            self.cut_off(server)
+            self.disconnect(server)
             return
         if not upstream.history.offset:
             upstream.history = self._new_stream()
@@ -261,6 +271,6 @@ class World:
         return History(f"{next(self.numbers):040x}", 0)
 
 
-def _ensure(promise: bool, text: str) -> None:  # noqa: FBT001  (reads like `assert`)
-    if not promise:
-        raise Unsafe(text)
+def _ensure(holds: bool, invariant: str) -> None:  # noqa: FBT001  (reads like `assert`)
+    if not holds:
+        raise Unsafe(invariant)

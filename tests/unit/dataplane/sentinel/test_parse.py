@@ -1,4 +1,4 @@
-"""What Sentinels and servers answer is read into records; nonsense is told from it and never believed."""
+"""Tests for parsing Sentinel and server replies, and for rejecting malformed ones."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import Parameters, is_rejected, sentinel
 from valkeyctl.dataplane.view import Role
 
-AT = Endpoint(sentinel(0), "t-sentinel-0", "t-sentinel-0.t", "10.1.0.1", 26379)
-SERVER_AT = Endpoint(Member(0, 1), "t-s0-1", "t-s0-1.t", "10.0.0.1")
+ENDPOINT = Endpoint(sentinel(0), "t-sentinel-0", "t-sentinel-0.t", "10.1.0.1", 26379)
+SERVER_ENDPOINT = Endpoint(Member(0, 1), "t-s0-1", "t-s0-1.t", "10.0.0.1")
 ID, OTHER = b"a" * 40, b"b" * 40
 INFO = b"# Server\r\nredis_version:7.2.4\r\nvalkey_version:9.1.2\r\n# Sentinel\r\nsentinel_tilt:0\r\n"
 MASTER = (
@@ -26,8 +26,8 @@ PEER = (
     b"ip 10.1.0.2 port 26379 runid %b flags sentinel last-ok-ping-reply 10 last-ping-reply 10 last-hello-message 70"
     % OTHER
 ).split()
-PACE = [b"INFO-PERIOD", b"10000", b"PING-PERIOD", b"1000"]
-REPLIES: list[object] = [INFO, ID, MASTER, [REPLICA], [PEER], b"OK 2 usable Sentinels.", PACE]
+PERIODS = [b"INFO-PERIOD", b"10000", b"PING-PERIOD", b"1000"]
+REPLIES: list[object] = [INFO, ID, MASTER, [REPLICA], [PEER], b"OK 2 usable Sentinels.", PERIODS]
 REPLICATION = (
     b"valkey_version:8.1.8\r\nrun_id:z\r\nuptime_in_seconds:7\r\nloading:0\r\nasync_loading:0\r\nrole:slave\r\nmaster_host:t-s0-0.t\r\nmaster_port:6379\r\n"
     b"master_link_status:up\r\nmaster_sync_in_progress:0\r\nslave_repl_offset:12\r\nmaster_repl_offset:12\r\n"
@@ -36,10 +36,15 @@ REPLICATION = (
 PRIORITY = [b"replica-priority", b"100"]
 
 
-def test_a_sentinel_s_answers() -> None:
-    told = observe.sentinel_view(AT, REPLIES, {})
-    assert (told.sentinel_id, told.version, told.in_tilt, told.reaches_quorum) == ("a" * 40, "9.1.2", False, True)
-    monitored = told.monitored
+def test_sentinel_replies_are_parsed() -> None:
+    parsed = observe.sentinel_view(ENDPOINT, REPLIES, {})
+    assert (parsed.sentinel_id, parsed.version, parsed.in_tilt, parsed.reaches_quorum) == (
+        "a" * 40,
+        "9.1.2",
+        False,
+        True,
+    )
+    monitored = parsed.monitored
     assert monitored is not None
     assert monitored.address == Address("t-s0-0.t", 6379)
     assert (monitored.config_epoch, monitored.quorum, monitored.parameters) == (7, 2, Parameters(2000, 9000, 3))
@@ -47,79 +52,89 @@ def test_a_sentinel_s_answers() -> None:
     assert (monitored.linked, monitored.failing_over, monitored.ping_age_ms) == (False, True, 20)
     assert monitored.failover_state == "reconf_slaves"
     assert (monitored.run_id, monitored.info_age_ms) == ("x", 80)
-    assert told.info_period_ms == 10_000
-    (replica,) = told.replicas
+    assert parsed.info_period_ms == 10_000
+    (replica,) = parsed.replicas
     assert (replica.address, replica.down, replica.linked) == (Address("t-s0-1.t", 6379), True, True)
     assert (replica.ping_age_ms, replica.info_age_ms, replica.link_down_ms, replica.offset) == (30, 40, 60, 55)
-    (other,) = told.others
+    (other,) = parsed.others
     assert (other.sentinel_id, other.hello_age_ms, other.down, other.linked) == ("b" * 40, 70, False, True)
 
 
 @pytest.mark.parametrize(
-    ("flags", "well_ms", "any_ms", "refused"),
+    ("flags", "ok_reply_ms", "any_reply_ms", "rejected"),
     [
-        pytest.param("slave,s_down,disconnected", "9000", "700", True, id="errors alone"),
-        pytest.param("slave,s_down", "9000", "9000", False, id="silent"),
-        pytest.param("slave", "9000", "700", False, id="not for long enough to be called down"),
-        pytest.param("slave,s_down", "300", "300", False, id="back"),
+        pytest.param("slave,s_down,disconnected", "9000", "700", True, id="only errors"),
+        pytest.param("slave,s_down", "9000", "9000", False, id="no replies"),
+        pytest.param("slave", "9000", "700", False, id="not yet down"),
+        pytest.param("slave,s_down", "300", "300", False, id="recovered"),
     ],
 )
-def test_who_is_answered_with_errors_alone_is_refused(flags: str, well_ms: str, any_ms: str, *, refused: bool) -> None:
-    told = {"flags": flags, "last-ok-ping-reply": well_ms, "last-ping-reply": any_ms}
-    assert is_rejected(told) is refused
+def test_server_that_returns_only_errors_counts_as_rejecting(
+    flags: str, ok_reply_ms: str, any_reply_ms: str, *, rejected: bool
+) -> None:
+    parsed = {"flags": flags, "last-ok-ping-reply": ok_reply_ms, "last-ping-reply": any_reply_ms}
+    assert is_rejected(parsed) is rejected
 
 
 @pytest.mark.parametrize(
-    ("state", "named"),
+    ("state", "expected"),
     [("select_slave", "t-s0-0.t"), ("wait_promotion", "t-s0-0.t"), ("reconf_slaves", "t-s0-1.t")],
 )
-def test_who_leads_a_failover_names_whom_it_has_promoted(state: str, named: str) -> None:
-    """It lists the former primary until all replicas follow the new one, and has the epoch of that already."""
+def test_failover_leader_reports_promoted_replica(state: str, expected: str) -> None:
+    """The leader lists the former primary until all replicas are reconfigured, but already has the new epoch."""
     master = [state.encode() if part == b"reconf_slaves" else part for part in MASTER]
     replica = [b"slave,promoted" if part == b"slave,s_down" else part for part in REPLICA]
-    told = observe.sentinel_view(AT, [*REPLIES[:2], master, [replica], *REPLIES[4:]], {})
-    assert told.monitored is not None
-    assert told.monitored.address == Address(named, 6379)
+    parsed = observe.sentinel_view(ENDPOINT, [*REPLIES[:2], master, [replica], *REPLIES[4:]], {})
+    assert parsed.monitored is not None
+    assert parsed.monitored.address == Address(expected, 6379)
 
 
-def test_what_a_sentinel_may_refuse() -> None:
+def test_unknown_name_and_noquorum_errors_are_expected() -> None:
     unknown = "the server returned an error: No such master with that name"
-    told = observe.sentinel_view(AT, [INFO, ID, None, None, None, None, PACE], dict.fromkeys(range(2, 6), unknown))
-    assert told.monitored is None
-    few = "the server returned an error: NOQUORUM 1 usable Sentinels. Not enough"
-    assert observe.is_expected_error(5, few)
+    parsed = observe.sentinel_view(
+        ENDPOINT, [INFO, ID, None, None, None, None, PERIODS], dict.fromkeys(range(2, 6), unknown)
+    )
+    assert parsed.monitored is None
+    no_quorum = "the server returned an error: NOQUORUM 1 usable Sentinels. Not enough"
+    assert observe.is_expected_error(5, no_quorum)
     assert (
-        observe.sentinel_view(AT, [*REPLIES[:5], None, PACE], {5: few}).quorum_error == "1 usable Sentinels. Not enough"
+        observe.sentinel_view(ENDPOINT, [*REPLIES[:5], None, PERIODS], {5: no_quorum}).quorum_error
+        == "1 usable Sentinels. Not enough"
     )
     assert not observe.is_expected_error(5, "the server returned an error: something else")
     assert not observe.is_expected_error(1, unknown)
 
 
 @pytest.mark.parametrize("index", range(5))
-@pytest.mark.parametrize("nonsense", [b"nonsense", 7, None, [b"odd"], [[b"odd"]], [b"a", b"b"]])
-def test_nonsense_from_a_sentinel(index: int, nonsense: object) -> None:
-    replies = [*REPLIES[:index], nonsense, *REPLIES[index + 1 :]]
+@pytest.mark.parametrize("malformed", [b"nonsense", 7, None, [b"odd"], [[b"odd"]], [b"a", b"b"]])
+def test_malformed_sentinel_reply_is_rejected(index: int, malformed: object) -> None:
+    replies = [*REPLIES[:index], malformed, *REPLIES[index + 1 :]]
     with pytest.raises((ValueError, LookupError)):
-        observe.sentinel_view(AT, replies, {})
+        observe.sentinel_view(ENDPOINT, replies, {})
 
 
-def test_a_server_s_answers() -> None:
-    told = observe.server_view(SERVER_AT, [REPLICATION, PRIORITY])
-    assert told is not None
-    assert (told.role, told.primary, told.priority, told.offset) == (Role.REPLICA, Address("t-s0-0.t", 6379), 100, 12)
-    assert (told.run_id, told.uptime_s) == ("z", 7)
-    assert told.link is not None
-    assert told.link.up
-    primary = REPLICATION.replace(b"role:slave", b"role:master").replace(b"no-failover", b"waiting-for-sync")
-    told = observe.server_view(
-        SERVER_AT, [primary + b"slave0:ip=t-s0-1.t,port=6379,state=online\r\nslave_priority:1\r\n", PRIORITY]
+def test_server_replies_are_parsed() -> None:
+    parsed = observe.server_view(SERVER_ENDPOINT, [REPLICATION, PRIORITY])
+    assert parsed is not None
+    assert (parsed.role, parsed.primary, parsed.priority, parsed.offset) == (
+        Role.REPLICA,
+        Address("t-s0-0.t", 6379),
+        100,
+        12,
     )
-    assert told is not None
-    assert (told.role, told.replicas, told.failing_over) == (Role.PRIMARY, (Address("t-s0-1.t", 6379),), True)
-    assert observe.server_view(SERVER_AT, [REPLICATION.replace(b"\nloading:0", b"\nloading:1"), PRIORITY]) is None
+    assert (parsed.run_id, parsed.uptime_s) == ("z", 7)
+    assert parsed.link is not None
+    assert parsed.link.up
+    primary = REPLICATION.replace(b"role:slave", b"role:master").replace(b"no-failover", b"waiting-for-sync")
+    parsed = observe.server_view(
+        SERVER_ENDPOINT, [primary + b"slave0:ip=t-s0-1.t,port=6379,state=online\r\nslave_priority:1\r\n", PRIORITY]
+    )
+    assert parsed is not None
+    assert (parsed.role, parsed.replicas, parsed.failing_over) == (Role.PRIMARY, (Address("t-s0-1.t", 6379),), True)
+    assert observe.server_view(SERVER_ENDPOINT, [REPLICATION.replace(b"\nloading:0", b"\nloading:1"), PRIORITY]) is None
 
 
 @pytest.mark.parametrize("replies", [[b"", PRIORITY], [REPLICATION, []], [REPLICATION, b"100"], [7, PRIORITY]])
-def test_nonsense_from_a_server(replies: list[object]) -> None:
+def test_malformed_server_reply_is_rejected(replies: list[object]) -> None:
     with pytest.raises((ValueError, LookupError)):
-        observe.server_view(SERVER_AT, replies)
+        observe.server_view(SERVER_ENDPOINT, replies)

@@ -1,4 +1,4 @@
-"""Sentinels are who they are declared to be, and reach the replicas before an `up` is done."""
+"""Tests that Sentinels have the expected IDs and reach the replicas before `pulumi up` completes."""
 
 from __future__ import annotations
 
@@ -16,39 +16,41 @@ from valkeyctl.dataplane.sentinel.model import SentinelView
 from valkeyctl.dataplane.sentinel.plan import plan
 
 
-@pytest.mark.parametrize("facts", [{"down": True}, {"linked": False}])
-def test_an_up_waits_until_each_sentinel_reaches_the_replicas(facts: dict[str, bool]) -> None:
-    """Seen after a roll of Sentinels: `up` said Ready, and the last one could have promoted nobody yet."""
+@pytest.mark.parametrize("fields", [{"down": True}, {"linked": False}])
+def test_reconcile_waits_until_every_sentinel_reaches_replicas(fields: dict[str, bool]) -> None:
+    """After a rollout, the last Sentinel cannot promote a replica until it has connected to one."""
     world = formed()
-    nobody = ConnectionPool(DirectDialer(Credentials()), timeout_s=1, max_parallel=1)
-    work = MonitorReconciler(world.spec, dict, dict, (nobody, nobody))
-    assert work.plan(world.view()) == Done()
+    pool = ConnectionPool(DirectDialer(Credentials()), timeout_s=1, max_parallel=1)
+    reconciler = MonitorReconciler(world.spec, dict, dict, (pool, pool))
+    assert reconciler.plan(world.view()) == Done()
 
-    def change(told: SentinelView) -> SentinelView:
-        return replace(told, replicas=(replace(told.replicas[0], **facts), *told.replicas[1:]))
+    def change(current: SentinelView) -> SentinelView:
+        return replace(current, replicas=(replace(current.replicas[0], **fields), *current.replicas[1:]))
 
     view = with_sentinel(world.view(), 1, change)
-    assert plan(world.spec, view) == Done(), "a busy machine is no drift"
-    what = work.plan(view)
-    assert isinstance(what, Steps)
-    assert [wait.describe() for wait in what.waits] == ["sentinel-1: wait until it reaches s0-1"]
+    assert plan(world.spec, view) == Done(), "a transient disconnect is not drift"
+    next_plan = reconciler.plan(view)
+    assert isinstance(next_plan, Steps)
+    assert [wait.describe() for wait in next_plan.waits] == ["sentinel-1: wait until it reaches s0-1"]
 
 
 @pytest.mark.parametrize(
     ("ids", "reason"),
     [({1: id_of(9)}, "has the Sentinel ID"), ({1: id_of(1)}, "")],
-    ids=["another id", "the declared id"],
+    ids=["wrong ID", "expected ID"],
 )
-def test_ids_are_verified(ids: dict[int, str], reason: str) -> None:
+def test_sentinel_ids_are_verified(ids: dict[int, str], reason: str) -> None:
     world = formed(spec_of(ids=ids))
-    what = plan(world.spec, world.view())
-    assert reason in what.reason if isinstance(what, Blocked) else not reason
+    next_plan = plan(world.spec, world.view())
+    assert reason in next_plan.reason if isinstance(next_plan, Blocked) else not reason
 
 
-def test_two_sentinels_with_one_id_are_refused() -> None:
+def test_duplicate_sentinel_id_blocks() -> None:
     world = formed()
-    view = with_sentinel(world.view(), 1, lambda told: replace(told, sentinel_id=id_of(0)))
-    what = plan(world.spec, view)
-    blocked = what if isinstance(what, Blocked) else what.blocked if isinstance(what, Steps) else None
+    view = with_sentinel(world.view(), 1, lambda current: replace(current, sentinel_id=id_of(0)))
+    next_plan = plan(world.spec, view)
+    blocked = (
+        next_plan if isinstance(next_plan, Blocked) else next_plan.blocked if isinstance(next_plan, Steps) else None
+    )
     assert blocked is not None
     assert "shares the ID" in blocked.reason

@@ -1,4 +1,4 @@
-"""Who is gone is forgotten by one Sentinel at a time, and only while nothing is wrong."""
+"""Tests for pruning stale entries with `SENTINEL RESET`: one Sentinel at a time, and only while all are healthy."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.dataplane.sentinel.views import (
+    FOREIGN_ADDRESS,
     SPEC,
-    STRANGER,
     actions,
     monitoring,
     unreachable_sentinel,
@@ -24,103 +24,103 @@ from valkeyctl.dataplane.sentinel.model import SentinelsView, SentinelView, sent
 from valkeyctl.dataplane.sentinel.plan import plan
 
 
-def test_who_is_refused_by_another_sentinel_finds_it_anew_one_at_a_time() -> None:
-    def refused(told: SentinelView) -> SentinelView:
-        others = (replace(one, down=True, rejects=one.sentinel_id == id_of(1)) for one in told.others)
-        return replace(told, others=tuple(others))
+def test_sentinels_rejected_by_peer_are_reset_one_at_a_time() -> None:
+    def rejected(current: SentinelView) -> SentinelView:
+        others = (replace(one, down=True, rejects=one.sentinel_id == id_of(1)) for one in current.others)
+        return replace(current, others=tuple(others))
 
-    view = with_sentinel(with_sentinel(formed().view(), 0, refused), 2, refused)
-    what = plan(SPEC, view)
-    assert isinstance(what, Steps)
-    assert [(type(step), step.member) for step in what.actions] == [(steps.Reset, sentinel(0))]
+    view = with_sentinel(with_sentinel(formed().view(), 0, rejected), 2, rejected)
+    next_plan = plan(SPEC, view)
+    assert isinstance(next_plan, Steps)
+    assert [(type(step), step.member) for step in next_plan.actions] == [(steps.Reset, sentinel(0))]
 
 
 def stale(world: World, *ordinals: int) -> World:
     for ordinal in ordinals:
-        watch = world.sentinels[ordinal]
-        assert watch is not None
-        watch.foreign_nodes, watch.lost = {"gone"}, {"lost"}
+        state = world.sentinels[ordinal]
+        assert state is not None
+        state.stale_sentinels, state.stale_replicas = {"gone"}, {"lost"}
     return world
 
 
-def test_one_sentinel_forgets_at_a_time() -> None:
+def test_sentinels_with_stale_entries_are_reset_one_at_a_time() -> None:
     world = stale(formed(), 0, 2)
     (step,) = actions(world)
     assert step == steps.Reset(sentinel(0), NAME, ("Sentinel gone:26379", "replica lost:6379"))
     world.apply(step)
-    assert actions(world) == (), "it has yet to find the others"
+    assert actions(world) == (), "the reset Sentinel must rediscover its peers first"
     world.settle()
     (step,) = actions(world)
     assert step.member == sentinel(2)
 
 
-UNWELL: list[tuple[str, Callable[[SentinelsView], SentinelsView]]] = [
-    ("a silent Sentinel", lambda v: unreachable_sentinel(v, 1)),
-    ("an absent server", lambda v: without_server(v, 2)),
-    ("a primary that one calls down", lambda v: monitoring(v, 1, down=True)),
-    ("a primary that most call down", lambda v: monitoring(v, 1, down=True, objectively_down=True)),
+PROBLEMS: list[tuple[str, Callable[[SentinelsView], SentinelsView]]] = [
+    ("unreachable Sentinel", lambda v: unreachable_sentinel(v, 1)),
+    ("absent server", lambda v: without_server(v, 2)),
+    ("primary subjectively down", lambda v: monitoring(v, 1, down=True)),
+    ("primary objectively down", lambda v: monitoring(v, 1, down=True, objectively_down=True)),
     ("no quorum", lambda v: with_sentinel(v, 1, lambda s: replace(s, reaches_quorum=False))),
     ("TILT", lambda v: with_sentinel(v, 1, lambda s: replace(s, in_tilt=True))),
-    ("one that doesn't know the others", lambda v: with_sentinel(v, 1, lambda s: replace(s, others=()))),
-    ("one that doesn't know the replicas", lambda v: with_sentinel(v, 1, lambda s: replace(s, replicas=()))),
-    ("a replica out of sync", lambda v: with_server(v, 1, link=None)),
+    ("peers not discovered", lambda v: with_sentinel(v, 1, lambda s: replace(s, others=()))),
+    ("replicas not discovered", lambda v: with_sentinel(v, 1, lambda s: replace(s, replicas=()))),
+    ("replica out of sync", lambda v: with_server(v, 1, link=None)),
 ]
 
 
-@pytest.mark.parametrize(("why", "change"), UNWELL, ids=[name for name, _ in UNWELL])
-def test_nobody_forgets_while_something_is_wrong(why: str, change: Callable[[SentinelsView], SentinelsView]) -> None:
+@pytest.mark.parametrize(("problem", "change"), PROBLEMS, ids=[name for name, _ in PROBLEMS])
+def test_no_reset_while_unhealthy(problem: str, change: Callable[[SentinelsView], SentinelsView]) -> None:
     world = stale(formed(), 0)
-    what = plan(world.spec, change(world.view()))
-    assert isinstance(what, Steps)
-    assert not any(isinstance(step, steps.Reset) for step in what.actions)
-    assert what.waits, why
+    next_plan = plan(world.spec, change(world.view()))
+    assert isinstance(next_plan, Steps)
+    assert not any(isinstance(step, steps.Reset) for step in next_plan.actions)
+    assert next_plan.waits, problem
 
 
-def test_who_is_gone_is_forgotten_also_where_they_are_too_many_for_a_quorum() -> None:
-    """Three Sentinels that were all replaced, and remember three who are gone: no vote could be won."""
+def test_reset_proceeds_when_stale_entries_prevent_quorum() -> None:
+    """Three replaced Sentinels that still list their three predecessors cannot win any election."""
     world = formed()
     for ordinal in range(3):
-        watch = world.sentinels[ordinal]
-        assert watch is not None
-        watch.foreign_nodes = {"gone-1", "gone-2", "gone-3"}
-    assert not any(told.reaches_quorum for told in world.view().sentinels.values())
+        state = world.sentinels[ordinal]
+        assert state is not None
+        state.stale_sentinels = {"gone-1", "gone-2", "gone-3"}
+    assert not any(current.reaches_quorum for current in world.view().sentinels.values())
     (step,) = actions(world)
     assert isinstance(step, steps.Reset)
 
 
-def test_who_leaves_and_monitors_another_server_is_stopped_at_once() -> None:
+def test_leaving_sentinel_with_wrong_primary_stops_immediately() -> None:
     world = formed(spec_of(sentinels=5))
     world.spec = spec_of(sentinels=3, leaving=(sentinel(3), sentinel(4)))
-    what = plan(world.spec, unreachable_sentinel(monitoring(world.view(), 4, address=STRANGER), 1))
-    assert isinstance(what, Steps)
-    assert what.actions == (steps.RemoveWrongPrimary(sentinel(4), NAME),)
+    next_plan = plan(world.spec, unreachable_sentinel(monitoring(world.view(), 4, address=FOREIGN_ADDRESS), 1))
+    assert isinstance(next_plan, Steps)
+    assert next_plan.actions == (steps.RemoveWrongPrimary(sentinel(4), NAME),)
 
 
-def test_who_is_alive_is_not_forgotten_in_vain() -> None:
-    """A RESET would find a Sentinel or a replica again that isn't declared and lives."""
+def test_no_reset_for_running_node_outside_spec() -> None:
+    """`SENTINEL RESET` would rediscover a Sentinel or replica that is still running."""
     world = formed()
 
-    def change(told: SentinelView) -> SentinelView:
-        other = replace(told.others[0], sentinel_id="e" * 40, hello_age_ms=300)
-        replica = replace(told.replicas[0], address=STRANGER)
-        return replace(told, others=(*told.others, other), replicas=(*told.replicas, replica))
+    def change(current: SentinelView) -> SentinelView:
+        other = replace(current.others[0], sentinel_id="e" * 40, hello_age_ms=300)
+        replica = replace(current.replicas[0], address=FOREIGN_ADDRESS)
+        return replace(current, others=(*current.others, other), replicas=(*current.replicas, replica))
 
-    what = plan(world.spec, with_sentinel(world.view(), 0, change))
-    assert isinstance(what, Steps)
-    assert what.actions == ()
-    assert "Sentinel 10.1.0.1:26379" in what.waits[0].describe()
+    next_plan = plan(world.spec, with_sentinel(world.view(), 0, change))
+    assert isinstance(next_plan, Steps)
+    assert next_plan.actions == ()
+    assert "Sentinel 10.1.0.1:26379" in next_plan.waits[0].describe()
 
 
-def test_sentinels_that_leave_stop_first_and_are_forgotten_then() -> None:
+def test_leaving_sentinels_stop_before_others_are_reset() -> None:
     world = formed(spec_of(sentinels=5))
     world.spec = spec_of(sentinels=3, leaving=(sentinel(3), sentinel(4)))
-    done: list[str] = []
-    while isinstance(what := plan(world.spec, world.view()), Steps):
-        for step in what.actions:
+    applied: list[str] = []
+    while isinstance(next_plan := plan(world.spec, world.view()), Steps):
+        for step in next_plan.actions:
             world.apply(step)
-            done.append(f"{type(step).__name__} {step.member}")
+            applied.append(f"{type(step).__name__} {step.member}")
         world.settle()
-    assert done == [
+    assert applied == [
         *(f"Remove sentinel-{ordinal}" for ordinal in (3, 4)),
         *(f"{kind} sentinel-{ordinal}" for ordinal in range(3) for kind in ("Reset", "SetQuorum")),
     ]

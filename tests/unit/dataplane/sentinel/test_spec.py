@@ -1,4 +1,4 @@
-"""What can be declared of Sentinels, what is refused with the reason, and that names are compared as names."""
+"""Tests for `SentinelSpec` validation and address comparison."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.unit.dataplane.sentinel.world import NAME, address, id_of, member, sp
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import Monitored, Parameters, SentinelSpec, sentinel
 
-BAD: list[tuple[str, Callable[[], object]]] = [
+INVALID: list[tuple[str, Callable[[], object]]] = [
     ("invalid monitored name", lambda: SentinelSpec("*", SPEC.servers, 3, 2)),
     ("no servers", lambda: SentinelSpec(NAME, {}, 3, 2)),
     ("at least 2 of 3", lambda: SentinelSpec(NAME, SPEC.servers, 3, 1)),
@@ -25,14 +25,14 @@ BAD: list[tuple[str, Callable[[], object]]] = [
 ]
 
 
-@pytest.mark.parametrize(("told", "make"), BAD, ids=[told for told, _ in BAD])
-def test_what_cannot_be_declared(told: str, make: Callable[[], object]) -> None:
-    with pytest.raises(ValueError, match=told):
+@pytest.mark.parametrize(("message", "make"), INVALID, ids=[message for message, _ in INVALID])
+def test_invalid_spec_is_rejected(message: str, make: Callable[[], object]) -> None:
+    with pytest.raises(ValueError, match=message):
         make()
     assert SentinelSpec(NAME, SPEC.servers, 3, 1, allow_minority_quorum=True).quorum == 1
 
 
-def test_names_are_compared_as_names() -> None:
+def test_address_comparison_ignores_case_and_trailing_dot() -> None:
     assert Address("A.svc.", 1).is_same(Address("a.svc", 1))
     assert not Address("a", 1).is_same(Address("a", 2))
     assert Monitored(address(0), 2, 0, Parameters()).is_healthy

@@ -1,4 +1,4 @@
-"""Steps say where and what, need only listed rights, and give the password only to Sentinels that need it."""
+"""Tests for Sentinel steps: their descriptions, the ACL rules they need, and password handling."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ALL_STEPS: list[steps.Action] = [
 
 
 @pytest.mark.parametrize("step", ALL_STEPS, ids=lambda step: type(step).__name__)
-def test_every_step_says_where_and_what_and_needs_a_listed_right(step: steps.Action) -> None:
+def test_step_names_its_member_and_uses_only_listed_commands(step: steps.Action) -> None:
     assert step.describe().startswith(f"{step.member}: ")
     assert "hunter2" not in f"{step.describe()} {step!r}"
     needed = SENTINEL_COMMANDS_NEEDED if isinstance(step.member, Sentinel) else SERVER_COMMANDS_NEEDED
@@ -42,11 +42,11 @@ def test_every_step_says_where_and_what_and_needs_a_listed_right(step: steps.Act
         steps.SentinelFailover(member(0), NAME, member(1), address(1), sentinel(0), 2000),
     ],
 )
-def test_a_handover_says_from_whom_to_whom(step: steps.Action) -> None:
+def test_switchover_description_names_source_and_target(step: steps.Action) -> None:
     assert all(name in step.describe() for name in ("sentinel-0", "s0-0", "s0-1", NAME))
 
 
-def test_the_password_goes_only_to_sentinels_that_need_it() -> None:
-    told = {type(step).__name__ for step in ALL_STEPS if "hunter2" in repr(commands_of(step, SECRET))}
-    assert told == {"Monitor", "Remonitor", "SetAuth"}
+def test_only_monitor_and_auth_steps_send_password() -> None:
+    with_password = {type(step).__name__ for step in ALL_STEPS if "hunter2" in repr(commands_of(step, SECRET))}
+    assert with_password == {"Monitor", "Remonitor", "SetAuth"}
     assert commands_of(ALL_STEPS[6], Credentials()) == []

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.sentinel.plan import plan
 from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
 
 SPEC = spec_of()
-STRANGER = Address("elsewhere", 6379)
+FOREIGN_ADDRESS = Address("elsewhere", 6379)
 
 
 def actions(world: World) -> tuple[steps.Action, ...]:
@@ -31,29 +31,29 @@ def with_sentinel(view: SentinelsView, ordinal: int, change: Callable[[SentinelV
     return SentinelsView({**view.outcomes, sentinel(ordinal): change(observed)}, view.servers)
 
 
-def with_server(view: SentinelsView, ordinal: int, **facts: object) -> SentinelsView:
+def with_server(view: SentinelsView, ordinal: int, **fields: object) -> SentinelsView:
     """Return `view` with fields of one server replaced."""
     observed = view.servers[member(ordinal)]
     assert isinstance(observed, MonitoredServerView)
-    return SentinelsView(view.outcomes, {**view.servers, member(ordinal): replace(observed, **facts)})  # type: ignore[arg-type]
+    return SentinelsView(view.outcomes, {**view.servers, member(ordinal): replace(observed, **fields)})  # type: ignore[arg-type]
 
 
-def monitoring(view: SentinelsView, ordinal: int, **facts: object) -> SentinelsView:
+def monitoring(view: SentinelsView, ordinal: int, **fields: object) -> SentinelsView:
     """Return `view` with fields of one Sentinel's monitored primary replaced."""
 
-    def change(told: SentinelView) -> SentinelView:
-        assert told.monitored is not None
-        return replace(told, monitored=replace(told.monitored, **facts))  # type: ignore[arg-type]
+    def change(current: SentinelView) -> SentinelView:
+        assert current.monitored is not None
+        return replace(current, monitored=replace(current.monitored, **fields))  # type: ignore[arg-type]
 
     return with_sentinel(view, ordinal, change)
 
 
-def remembering(view: SentinelsView, server: int, **facts: object) -> SentinelsView:
+def with_cached_replica(view: SentinelsView, server: int, **fields: object) -> SentinelsView:
     """Return `view` with fields replaced in every Sentinel's cached entry for the replica `server`."""
 
-    def change(told: SentinelView) -> SentinelView:
-        replicas = (replace(one, **facts) if one.address == address(server) else one for one in told.replicas)  # type: ignore[arg-type]
-        return replace(told, replicas=tuple(replicas))
+    def change(current: SentinelView) -> SentinelView:
+        replicas = (replace(one, **fields) if one.address == address(server) else one for one in current.replicas)  # type: ignore[arg-type]
+        return replace(current, replicas=tuple(replicas))
 
     for ordinal in range(3):
         view = with_sentinel(view, ordinal, change)

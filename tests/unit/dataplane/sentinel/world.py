@@ -51,20 +51,20 @@ def id_of(ordinal: int) -> str:
 class Server:
     """A data server: the ordinal of its primary (None if it is the primary), and its `replica-priority`."""
 
-    follows: int | None
+    upstream: int | None
     priority: int = 100
 
 
 @dataclass
-class Watch:
+class MonitorState:
     """The monitoring state of one Sentinel.
 
     Attributes:
         at: The address of the monitored primary.
         others: Ordinals of the other known Sentinels.
         replicas: The priority of each known replica, by ordinal.
-        foreign_nodes: Host names of known Sentinels that no longer exist.
-        lost: Host names of known replicas that no longer exist.
+        stale_sentinels: Host names of known Sentinels that no longer exist.
+        stale_replicas: Host names of known replicas that no longer exist.
         info_period_ms: The interval at which the Sentinel polls `INFO`.
     """
 
@@ -74,8 +74,8 @@ class Watch:
     parameters: Parameters = DEFAULTS
     others: set[int] = field(default_factory=set[int])
     replicas: dict[int, int] = field(default_factory=dict[int, int])
-    foreign_nodes: set[str] = field(default_factory=set[str])
-    lost: set[str] = field(default_factory=set[str])
+    stale_sentinels: set[str] = field(default_factory=set[str])
+    stale_replicas: set[str] = field(default_factory=set[str])
     info_period_ms: int = 10_000
 
 
@@ -85,93 +85,97 @@ class World:
 
     spec: SentinelSpec
     servers: dict[int, Server]
-    sentinels: dict[int, Watch | None]
+    sentinels: dict[int, MonitorState | None]
     version: str = "9.1.2"
 
     @property
     def primary(self) -> int:
         """Return the ordinal of the only primary."""
-        (only,) = (ordinal for ordinal, server in self.servers.items() if server.follows is None)
+        (only,) = (ordinal for ordinal, server in self.servers.items() if server.upstream is None)
         return only
 
     def settle(self) -> None:
         """Let the Sentinels poll the servers and exchange hello messages until their state has spread."""
         for _ in range(4):
-            for ordinal, watch in self.sentinels.items():
-                if watch is None:
+            for ordinal, state in self.sentinels.items():
+                if state is None:
                     continue
-                self._poll_servers(watch)
+                self._poll_servers(state)
                 for other, peer in self.sentinels.items():
                     if other == ordinal or peer is None:
                         continue
-                    connected = watch.at == peer.at or other in watch.others or self._share_channel(watch, peer)
+                    connected = state.at == peer.at or other in state.others or self._share_channel(state, peer)
                     if connected:
-                        watch.others.add(other)
-                        if peer.epoch > watch.epoch:
-                            self._switch(watch, peer.at)
-                            watch.epoch = peer.epoch
+                        state.others.add(other)
+                        if peer.epoch > state.epoch:
+                            self._switch(state, peer.at)
+                            state.epoch = peer.epoch
 
     def apply(self, step: steps.Action) -> None:  # noqa: C901, PLR0912  (one case per step type)
         """Apply a step, and assert that it is safe."""
         assert step.describe().startswith(f"{step.member}: ")
         primary_address = address(self.primary)
         ordinal = step.member.ordinal
-        watch = self.sentinels.get(ordinal) if isinstance(step.member, Sentinel) else None
+        state = self.sentinels.get(ordinal) if isinstance(step.member, Sentinel) else None
         match step:
             case steps.Monitor():
-                assert step.address == primary_address, "only the living primary is ever monitored"
-                assert watch is None or isinstance(step, steps.Remonitor)
-                assert watch is None or watch.at != primary_address, "who is right is left alone"
-                self.sentinels[ordinal] = Watch(step.address, 0, step.quorum, step.parameters)
+                assert step.address == primary_address, "only the current primary may be monitored"
+                assert state is None or isinstance(step, steps.Remonitor)
+                assert state is None or state.at != primary_address, "a correct Sentinel must not be reconfigured"
+                self.sentinels[ordinal] = MonitorState(step.address, 0, step.quorum, step.parameters)
             case steps.Remove():
                 assert isinstance(step, steps.RemoveWrongPrimary) or step.member in self.spec.leaving
                 assert not isinstance(step, steps.RemoveWrongPrimary) or (
-                    watch is not None and watch.at != primary_address
+                    state is not None and state.at != primary_address
                 )
                 self.sentinels[ordinal] = None
             case steps.SetParameters(parameters=parameters):
-                assert watch is not None
-                watch.parameters = parameters
+                assert state is not None
+                state.parameters = parameters
             case steps.SetQuorum(quorum=quorum):
-                assert watch is not None
-                known = len(watch.others) + len(watch.foreign_nodes) + 1
-                assert quorum <= max(known, watch.quorum), "a quorum of Sentinels that it doesn't know can't be reached"
-                watch.quorum = quorum
+                assert state is not None
+                known = len(state.others) + len(state.stale_sentinels) + 1
+                assert quorum <= max(known, state.quorum), "the quorum must not exceed the known Sentinels"
+                state.quorum = quorum
             case steps.Reset():
-                assert watch is not None
-                declared = range(self.spec.sentinels)
-                for other in declared:
+                assert state is not None
+                ordinals = range(self.spec.sentinels)
+                for other in ordinals:
                     peer = self.sentinels[other]
                     assert peer is not None
-                    assert peer.at == primary_address, "nobody is reset while one is astray"
+                    assert peer.at == primary_address, "no reset while a Sentinel monitors the wrong server"
                     if other != ordinal:
-                        assert peer.others >= set(declared) - {other}, "one at a time: this one still learns"
-                watch.others, watch.replicas, watch.foreign_nodes, watch.lost = set(), {}, set(), set()
+                        assert peer.others >= set(ordinals) - {other}, (
+                            "no reset while another Sentinel is rediscovering its peers"
+                        )
+                state.others, state.replicas, state.stale_sentinels, state.stale_replicas = set(), {}, set(), set()
             case steps.SetPriority(priority=priority):
-                assert (priority == 0) == (self.spec.priority(step.member) == 0), "there is somebody to fail over to"
+                assert (priority == 0) == (self.spec.priority(step.member) == 0), (
+                    "failover eligibility must match the spec"
+                )
                 self.servers[ordinal].priority = priority
             case steps.SetInfoPeriod(period_ms=period_ms):
-                assert watch is not None
-                watch.info_period_ms = period_ms
+                assert state is not None
+                state.info_period_ms = period_ms
             case steps.FollowPrimary(to=to):
-                assert watch is not None
+                assert state is not None
                 assert to.ordinal == self.primary
                 assert self._selected_replica(step.member) == to.ordinal, (
-                    "it would choose another, and demote the primary"
+                    "the Sentinel would select another replica and demote the primary"
                 )
-                self._fail_over(watch, to.ordinal)
+                self._fail_over(state, to.ordinal)
             case steps.CoordinatedSwitchover(to=to) | steps.SentinelFailover(to=to):
                 initiator = step.member if isinstance(step, steps.CoordinatedSwitchover) else step.sentinel
                 leader = self.sentinels[initiator.ordinal]
                 assert leader is not None
                 assert leader.at == primary_address
-                assert self._selected_replica(initiator) == to.ordinal, "it would choose another"
-                self.servers[self.primary].follows = to.ordinal
+                assert self._selected_replica(initiator) == to.ordinal, "the Sentinel would select another replica"
+                self.servers[self.primary].upstream = to.ordinal
                 for other, server in self.servers.items():
-                    server.follows = None if other == to.ordinal else to.ordinal
+                    server.upstream = None if other == to.ordinal else to.ordinal
                 self._fail_over(leader, to.ordinal)
             case steps.SetAuth():
-                raise AssertionError("all reach the primary here")
+                raise AssertionError("unexpected SetAuth: every Sentinel in the model reaches the primary")
 
     def view(self) -> SentinelsView:
         """Return the observed state."""
@@ -183,72 +187,81 @@ class World:
         }
         return SentinelsView(outcomes, {member(o): self._server_view(o) for o in self.servers})
 
-    def _selected_replica(self, who: Member) -> int | None:
-        known = sorted(eligible(self._sentinel_view(sentinel(who.ordinal))), key=lambda r: (r.priority, -r.offset))
+    def _selected_replica(self, sentinel_member: Member) -> int | None:
+        known = sorted(
+            eligible(self._sentinel_view(sentinel(sentinel_member.ordinal))), key=lambda r: (r.priority, -r.offset)
+        )
         if not known or (len(known) > 1 and known[0].priority == known[1].priority):
             return None
         return next(o for o in self.servers if address(o) == known[0].address)
 
-    def _fail_over(self, watch: Watch, to: int) -> None:
-        self._switch(watch, address(to))
-        watch.epoch = max(w.epoch for w in self.sentinels.values() if w is not None) + 1
+    def _fail_over(self, state: MonitorState, to: int) -> None:
+        self._switch(state, address(to))
+        state.epoch = max(w.epoch for w in self.sentinels.values() if w is not None) + 1
 
-    def _switch(self, watch: Watch, at: Address) -> None:
-        before, watch.at = watch.at, at
+    def _switch(self, state: MonitorState, at: Address) -> None:
+        before, state.at = state.at, at
         former = next((o for o in self.servers if address(o) == before), None)
         if former is not None:
-            watch.replicas[former] = self.servers[former].priority
+            state.replicas[former] = self.servers[former].priority
         elif before != at:
-            watch.lost.add(before.host)
-        watch.replicas = {o: priority for o, priority in watch.replicas.items() if address(o) != at}
+            state.stale_replicas.add(before.host)
+        state.replicas = {o: priority for o, priority in state.replicas.items() if address(o) != at}
 
-    def _poll_servers(self, watch: Watch) -> None:
-        at = next((o for o in self.servers if address(o) == watch.at), None)
+    def _poll_servers(self, state: MonitorState) -> None:
+        at = next((o for o in self.servers if address(o) == state.at), None)
         if at is None:
             return
         for ordinal, server in self.servers.items():
-            if server.follows == at or (ordinal in watch.replicas and server.follows is not None):
-                watch.replicas[ordinal] = server.priority
+            if server.upstream == at or (ordinal in state.replicas and server.upstream is not None):
+                state.replicas[ordinal] = server.priority
 
-    def _share_channel(self, one: Watch, other: Watch) -> bool:
+    def _share_channel(self, one: MonitorState, other: MonitorState) -> bool:
         """Return whether two Sentinels share a hello channel, i.e. both know the same existing server."""
         hosts = {one.at.host, *(address(o).host for o in one.replicas)}
         other_hosts = {other.at.host, *(address(o).host for o in other.replicas)}
         return bool(hosts & other_hosts & {address(o).host for o in self.servers})
 
-    def _sentinel_view(self, who: Member) -> SentinelView:
-        watch = self.sentinels[who.ordinal]
-        endpoint = Endpoint(who, f"t-{who}", f"t-{who}.t-sentinels", f"10.1.0.{who.ordinal}", 26379)
-        view = SentinelView(endpoint, id_of(who.ordinal), self.version)
-        if watch is None:
+    def _sentinel_view(self, sentinel_member: Member) -> SentinelView:
+        state = self.sentinels[sentinel_member.ordinal]
+        endpoint = Endpoint(
+            sentinel_member,
+            f"t-{sentinel_member}",
+            f"t-{sentinel_member}.t-sentinels",
+            f"10.1.0.{sentinel_member.ordinal}",
+            26379,
+        )
+        view = SentinelView(endpoint, id_of(sentinel_member.ordinal), self.version)
+        if state is None:
             return view
-        others = [KnownSentinel(id_of(o), Address(f"10.1.0.{o}", 26379)) for o in sorted(watch.others)]
+        others = [KnownSentinel(id_of(o), Address(f"10.1.0.{o}", 26379)) for o in sorted(state.others)]
         others += [
             KnownSentinel(name.rjust(40, "f"), Address(name, 26379), down=True, hello_age_ms=60_000)
-            for name in sorted(watch.foreign_nodes)
+            for name in sorted(state.stale_sentinels)
         ]
-        replicas = [KnownReplica(address(o), f"run-{o}", p, 10) for o, p in sorted(watch.replicas.items())]
+        replicas = [KnownReplica(address(o), f"run-{o}", p, 10) for o, p in sorted(state.replicas.items())]
         replicas += [
-            KnownReplica(Address(name, 6379), "", 100, 0, down=True, linked=False) for name in sorted(watch.lost)
+            KnownReplica(Address(name, 6379), "", 100, 0, down=True, linked=False)
+            for name in sorted(state.stale_replicas)
         ]
-        usable = len(watch.others) + 1
+        usable = len(state.others) + 1
         return replace(
             view,
-            info_period_ms=watch.info_period_ms,
-            monitored=Monitored(watch.at, watch.quorum, watch.epoch, watch.parameters),
+            info_period_ms=state.info_period_ms,
+            monitored=Monitored(state.at, state.quorum, state.epoch, state.parameters),
             others=tuple(others),
             replicas=tuple(replicas),
-            reaches_quorum=usable >= watch.quorum and usable > (usable + len(watch.foreign_nodes)) // 2,
+            reaches_quorum=usable >= state.quorum and usable > (usable + len(state.stale_sentinels)) // 2,
         )
 
     def _server_view(self, ordinal: int) -> MonitoredServerView:
         server = self.servers[ordinal]
         endpoint = Endpoint(member(ordinal), f"t-s0-{ordinal}", address(ordinal).host, f"10.0.0.{ordinal}")
-        if server.follows is None:
-            followers = tuple(address(o) for o, other in self.servers.items() if other.follows == ordinal)
-            return MonitoredServerView(endpoint, Role.PRIMARY, self.version, 10, server.priority, replicas=followers)
+        if server.upstream is None:
+            replicas = tuple(address(o) for o, other in self.servers.items() if other.upstream == ordinal)
+            return MonitoredServerView(endpoint, Role.PRIMARY, self.version, 10, server.priority, replicas=replicas)
         link = ReplicaLink(up=True, syncing=False, was_up=True)
-        at = address(server.follows)
+        at = address(server.upstream)
         return MonitoredServerView(endpoint, Role.REPLICA, self.version, 10, server.priority, primary=at, link=link)
 
 
@@ -256,8 +269,8 @@ def formed(spec: SentinelSpec | None = None, version: str = "9.1.2") -> World:
     """Return a model that matches its spec."""
     spec = spec or spec_of()
     servers = {m.ordinal: Server(None if m.ordinal == 0 else 0) for m in spec.servers}
-    watches: dict[int, Watch | None] = {
-        o: Watch(address(0), 0, spec.quorum, spec.parameters) for o in range(spec.sentinels)
+    watches: dict[int, MonitorState | None] = {
+        o: MonitorState(address(0), 0, spec.quorum, spec.parameters) for o in range(spec.sentinels)
     }
     world = World(spec, servers, watches, version)
     world.settle()

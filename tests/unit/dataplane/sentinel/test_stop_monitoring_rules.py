@@ -1,0 +1,188 @@
+"""Tests that Sentinels stop monitoring when they cannot elect a primary, so that the planner can promote one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from tests.unit.dataplane.sentinel.views import (
+    FOREIGN_ADDRESS,
+    SPEC,
+    monitoring,
+    unreachable_sentinel,
+    with_cached_replica,
+    with_sentinel,
+    with_server,
+    without_server,
+)
+from tests.unit.dataplane.sentinel.world import address, formed, spec_of
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.sentinel import steps
+from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView, SentinelView, sentinel
+from valkeyctl.dataplane.sentinel.plan import plan
+from valkeyctl.dataplane.view import ReplicaLink, Role
+
+
+def without_a_primary(view: SentinelsView | None = None) -> SentinelsView:
+    """Return a view in which the primary was manually made a replica of a nonexistent server."""
+    link = ReplicaLink(up=False, syncing=False, was_up=True)
+    return with_server(view or formed().view(), 0, role=Role.REPLICA, primary=FOREIGN_ADDRESS, link=link)
+
+
+def isolated(view: SentinelsView) -> SentinelsView:
+    """Return `view` with no Sentinel knowing its peers, as when the servers reject their credentials."""
+    for ordinal in range(3):
+        view = with_sentinel(view, ordinal, lambda old: replace(old, others=()))
+    return view
+
+
+def no_eligible_replica(view: SentinelsView) -> SentinelsView:
+    def change(old: SentinelView) -> SentinelView:
+        return replace(old, replicas=tuple(replace(replica, priority=0) for replica in old.replicas))
+
+    for ordinal in range(3):
+        view = with_sentinel(view, ordinal, change)
+    return view
+
+
+def scattered(view: SentinelsView) -> SentinelsView:
+    """Return `view` with each Sentinel monitoring a different server."""
+    return monitoring(monitoring(view, 1, address=address(1)), 2, address=address(2))
+
+
+def stopping(view: SentinelsView, spec: SentinelSpec = SPEC) -> list[Member]:
+    next_plan = plan(spec, view)
+    return (
+        [s.member for s in next_plan.actions if isinstance(s, steps.StopMonitoring)]
+        if isinstance(next_plan, Steps)
+        else []
+    )
+
+
+STUCK = pytest.mark.parametrize("stuck", [isolated, no_eligible_replica, scattered])
+
+
+@STUCK
+def test_sentinels_that_cannot_elect_stop_monitoring(
+    stuck: Callable[[SentinelsView], SentinelsView],
+) -> None:
+    view = stuck(without_a_primary())
+    assert stopping(view) == list(SPEC.members)
+    assert steps.StopMonitoring.confirm_after_s >= 3 * 2, "the Sentinels get three hello periods to find each other"
+    # An interrupted run resumes with the remaining Sentinels.
+    view = with_sentinel(view, 1, lambda old: SentinelView(old.endpoint, old.sentinel_id, old.version))
+    assert stopping(view) == [sentinel(0), sentinel(2)]
+
+
+def test_sentinels_that_can_elect_keep_monitoring() -> None:
+    assert stopping(without_a_primary()) == []
+    # Two of three Sentinels can still elect a primary.
+    assert stopping(monitoring(without_a_primary(), 2, address=address(1))) == []
+
+
+@STUCK
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda view: with_server(view, 1, role=Role.PRIMARY, primary=None, link=None),
+        lambda view: with_server(view, 1, failing_over=True),
+        lambda view: monitoring(view, 1, failing_over=True),
+        lambda view: monitoring(view, 1, address=FOREIGN_ADDRESS),
+        lambda view: unreachable_sentinel(view, 1),
+        lambda view: without_server(view, 1),
+    ],
+    ids=["primary exists", "switchover", "failover", "foreign primary", "unreachable Sentinel", "absent server"],
+)
+def test_monitoring_continues_while_primary_may_exist(
+    stuck: Callable[[SentinelsView], SentinelsView], change: Callable[[SentinelsView], SentinelsView]
+) -> None:
+    assert stopping(change(stuck(without_a_primary()))) == []
+
+
+def lost_primary(count: int = 3) -> SentinelsView:
+    """Return a view in which neither the Sentinels nor the replicas reach the primary."""
+    view = without_server(formed(spec_of(sentinels=count)).view(), 0)
+    for ordinal in (1, 2):
+        view = with_server(view, ordinal, link=ReplicaLink(up=False, syncing=False, was_up=True))
+    for ordinal in range(count):
+        view = monitoring(view, ordinal, down=True)
+    return view
+
+
+def unconfigured(view: SentinelsView, *ordinals: int) -> SentinelsView:
+    """Return `view` with these Sentinels monitoring nothing. Their peers still list them."""
+    for ordinal in ordinals:
+        view = with_sentinel(view, ordinal, lambda old: SentinelView(old.endpoint, old.sentinel_id, old.version))
+    return view
+
+
+def test_sentinels_reset_during_primary_outage_stop_monitoring() -> None:
+    """They know no replicas, and can discover them only through the primary."""
+    view = lost_primary()
+    assert stopping(view) == [], "they can fail over"
+    for ordinal in range(3):
+        view = with_sentinel(view, ordinal, lambda old: replace(old, replicas=(), others=()))
+    assert stopping(view) == list(SPEC.members)
+    assert_none_stop_if_primary_may_be_alive(view)
+
+
+def assert_none_stop_if_primary_may_be_alive(view: SentinelsView) -> None:
+    """Assert that any sign of a primary prevents stopping. In `view`, Sentinel 0 must monitor server 0."""
+    for change in (
+        monitoring(view, 0, down=False),
+        monitoring(view, 0, address=address(1)),
+        monitoring(view, 0, failing_over=True),
+        unreachable_sentinel(view, 1),
+        with_server(view, 1, link=ReplicaLink(up=True, syncing=False, was_up=True)),
+        with_server(view, 1, role=Role.PRIMARY, primary=None, link=None),
+        without_server(view, 1),
+        without_server(without_server(view, 1), 2),
+    ):
+        assert stopping(change) == []
+
+
+@pytest.mark.parametrize(
+    ("count", "ordinals", "stuck"),
+    [(3, (2,), False), (3, (1, 2), True), (5, (3, 4), False), (5, (2, 3, 4), True), (5, (1, 2, 3, 4), True)],
+)
+def test_monitoring_stops_when_only_minority_knows_lost_primary(
+    count: int, ordinals: tuple[int, ...], *, stuck: bool
+) -> None:
+    """Sentinels that lost their configuration, as in Pods without volumes, do not vote."""
+    spec = spec_of(sentinels=count)
+    remaining = [member for member in spec.members if member.ordinal not in ordinals]
+    assert stopping(unconfigured(lost_primary(count), *ordinals), spec) == (remaining if stuck else [])
+
+
+def test_last_sentinel_stops_only_if_primary_is_certainly_down() -> None:
+    view = unconfigured(lost_primary(), 1, 2)
+    assert stopping(view) == [sentinel(0)]
+    assert_none_stop_if_primary_may_be_alive(view)
+
+
+def test_isolated_sentinels_stop_monitoring_lost_primary() -> None:
+    assert stopping(isolated(lost_primary())) == list(SPEC.members)
+
+    def peers_down(old: SentinelView) -> SentinelView:
+        return replace(old, others=tuple(replace(other, down=True) for other in old.others))
+
+    view = lost_primary()
+    for ordinal in range(3):
+        view = with_sentinel(view, ordinal, peers_down)
+    assert stopping(view) == list(SPEC.members)
+    # Two Sentinels that reach each other can elect a primary.
+    assert stopping(with_sentinel(view, 1, lambda _: lost_primary().sentinels[sentinel(1)])) == []
+
+
+def test_sentinels_with_quorum_are_awaited_without_eligible_replica() -> None:
+    """A replica is ineligible just after it starts, until its agent enables it, or after a long disconnect."""
+    assert stopping(no_eligible_replica(lost_primary())) == []
+    assert (
+        stopping(
+            with_cached_replica(with_cached_replica(lost_primary(), 1, link_down_ms=90_000), 2, link_down_ms=90_000)
+        )
+        == []
+    )
