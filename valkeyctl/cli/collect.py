@@ -268,7 +268,7 @@ def _current(recorded: Overview, status: InstanceStatus | None, observation: _Ob
         advice=(*hints, *log_hints(pods, observation.outcomes)),
         todo=(*steps, *map(PlanLine, rollout)),
         failure=failure,
-        failed_process=recorded.failure_of if failure else "",
+        failure_of=recorded.failure_of if failure else "",
         server_version=observation.report.server_version,
         observed_at="",
     )
@@ -296,7 +296,7 @@ def _paused(recorded: Overview, directory: MemberDiscovery) -> Overview:
         return replace(recorded, phase=str(Phase.UNREACHABLE), problem=str(error))
     current = replace(recorded, conditions=(paused_condition(running),), observed_at="")
     if not running:
-        return replace(current, phase=str(Phase.PAUSED), failure="", failed_process="")
+        return replace(current, phase=str(Phase.PAUSED), failure="", failure_of="")
     stop = PlanLine(f"stop {pluralize(len(running), 'Pod')}, because `paused` is set")
     return replace(current, phase=str(Phase.DEGRADED), todo=(stop,))
 
