@@ -9,7 +9,7 @@ from typing import ClassVar
 
 import pytest
 
-from valkeyctl.dataplane import errors
+from valkeyctl.dataplane import errors, pool
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.plan import Blocked, Done, Plan, PlanBuilder, Steps

@@ -131,7 +131,7 @@ NEW = (Member(3, 0), Member(3, 1))
 def cut_short(*, since_9: bool) -> World:
     """A scale-out from three shards to four that stopped while the new shard was given its first slots."""
     three = Spec("t", 3, 1, planned_layout(3), formed=True)
-    world = world_with_keys(three, since_9=since_9)
+    world = world_with_keys(three, atomic=since_9)
     world.change_spec(target(4, 1, three.layout))
     world.phases = lambda: 3  # slots are opened and their keys sent, and none is given over
     while True:
@@ -176,7 +176,7 @@ def test_keys_without_a_slot_keep_a_shard_where_they_are_no_copies() -> None:
 
 @pytest.mark.parametrize("since_9", [False, True], ids=["by keys", "by servers"])
 def test_one_that_has_given_all_it_had_goes(since_9: bool) -> None:  # noqa: FBT001
-    world = world_with_keys(Spec("t", 4, 1, planned_layout(4), formed=True), since_9=since_9)
+    world = world_with_keys(Spec("t", 4, 1, planned_layout(4), formed=True), atomic=since_9)
     world.change_spec(target(3, 1, world.spec.layout))
     assert finish(world) == Done()
     facts = shard_state_of(3, NEW, world.view())
