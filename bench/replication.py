@@ -77,11 +77,11 @@ class Scenarios:
     def switchover(self) -> Iterator[Sample]:
         """Set `primary` to the ordinal of a replica."""
         ordinal = int(self.group.ready().replicas[0].pod[-1])
-        return self._measure(SWITCHOVER, lambda: self.group.configured(**self.base_config, primary=ordinal))
+        return self._measure(SWITCHOVER, lambda: self.group.deploy(**self.base_config, primary=ordinal))
 
     def rollout(self) -> Iterator[Sample]:
         """Replace every server Pod."""
-        return self._measure(ROLLOUT, lambda: self.group.configured(**self.base_config, restart="now"))
+        return self._measure(ROLLOUT, lambda: self.group.deploy(**self.base_config, restart="now"))
 
     def kill(self) -> Iterator[Sample]:
         """Send SIGKILL to the primary's server. Its Pod and its agent keep running."""

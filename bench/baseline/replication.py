@@ -33,7 +33,7 @@ def create(kube: Kube, namespace: str, manifests: Manifests, replicas: int, sent
     script = _MONITOR_SCRIPT.replace("NAME", f"{namespace}.{INSTANCE}").replace("HOST", primary_host)
     for ordinal in range(sentinels):
         pod = f"{INSTANCE}-sentinel-{ordinal}"
-        done = kube.execute_again(namespace, pod, ["sh", "-c", script], container="sentinel")
+        done = kube.execute_with_retry(namespace, pod, ["sh", "-c", script], container="sentinel")
         if done.code:
             raise RuntimeError(f"cannot configure the Sentinel in {pod}: {done.out}{done.err}")
     while faults := _faults(kube, namespace, replicas, sentinels):
