@@ -1,4 +1,4 @@
-"""Slots that don't fit, from the preview to the end of an `up`: real servers, an API server in this process."""
+"""The capacity check before a slot migration, in preview and update, with real servers and a fake API server."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from valkeyctl.operations.progress import UpdateFailedError
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 
-LITTLE, MUCH = "18000000", "90000000"
-DECLARED = path_of("v1", "configmaps", "valkey", desired_state_name("sessions"))
+LOW_MAXMEMORY, HIGH_MAXMEMORY = "18000000", "90000000"
+DESIRED_STATE = path_of("v1", "configmaps", "valkey", desired_state_name("sessions"))
 FEW_TO_ONE = {"0": "0-5500", "1": "5501-10921", "2": "10922-16383"}
 MOST_TO_ONE = {"0": "0-16000", "1": "16001-16200", "2": "16201-16383"}
 
@@ -35,43 +35,43 @@ def env(fake: FakeApi) -> Iterator[RolloutEnv]:
         for shard, slots in enumerate(one.fleet.spec.layout):
             fill(one.fleet, shard, slots, 500)
         for member in one.fleet.spec.members:
-            one.fleet.ask(member, "CONFIG", "SET", "maxmemory", LITTLE)
-        one.update(settings={"live": {"maxmemory": LITTLE}})
+            one.fleet.ask(member, "CONFIG", "SET", "maxmemory", LOW_MAXMEMORY)
+        one.update(settings={"live": {"maxmemory": LOW_MAXMEMORY}})
         yield one
 
 
-def test_it_is_told_by_the_preview_refused_by_up_and_can_be_taken_back(
+def test_migration_over_capacity_is_previewed_refused_and_revertible(
     env: RolloutEnv, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    little = {"live": {"maxmemory": LITTLE}}
+    low_memory = {"live": {"maxmemory": LOW_MAXMEMORY}}
     before = env.outs
     capsys.readouterr()
-    news = env.inputs(slots=MOST_TO_ONE, settings=little)
+    news = env.inputs(slots=MOST_TO_ONE, settings=low_memory)
     assert SlotAssignmentProvider().diff("id", env.outs, news).changes
-    why = r"shard 0 would need about 2\d of 18 MB of `maxmemory`, and `noeviction` would reject writes"
-    assert re.search(f"will not migrate any slots: .*{why}", capsys.readouterr().err)
-    told = env.fake.objects[DECLARED]
-    with pytest.raises(UpdateFailedError, match=why):
-        env.update(slots=MOST_TO_ONE, settings=little)
-    assert env.fake.objects[DECLARED] == told, "the agents keep the instance as it was"
+    reason = r"shard 0 would need about 2\d of 18 MB of `maxmemory`, and `noeviction` would reject writes"
+    assert re.search(f"will not migrate any slots: .*{reason}", capsys.readouterr().err)
+    stored = env.fake.objects[DESIRED_STATE]
+    with pytest.raises(UpdateFailedError, match=reason):
+        env.update(slots=MOST_TO_ONE, settings=low_memory)
+    assert env.fake.objects[DESIRED_STATE] == stored, "the desired state is unchanged"
     status = read_status(connect(env.fake.kubeconfig, None), "valkey", "sessions")
     assert status is not None
     assert status.desired is not None
-    assert describe_layout(status.desired.layout) == before["layout"], "and so does who is asked later what it is"
-    assert env.update(settings=little)["layout"] == before["layout"]
+    assert describe_layout(status.desired.layout) == before["layout"], "the status reports the old layout"
+    assert env.update(settings=low_memory)["layout"] == before["layout"]
     assert not any("migrate" in line for line in env.applied_steps())
 
 
 @pytest.mark.core
-def test_fewer_shards_are_refused_before_anything_is_written(env: RolloutEnv) -> None:
-    """Pulumi had narrowed by then what the agents may touch: a shard that stayed had nobody to heal it."""
+def test_scale_in_over_capacity_is_refused_before_any_write(env: RolloutEnv) -> None:
+    """`Preflight` must refuse before Pulumi removes the shards from the agents' RBAC rules."""
     objects = dict(env.fake.objects)
-    olds = {**env.inputs(), "objects": [], "settings": {"maxmemory": LITTLE}}
+    olds = {**env.inputs(), "objects": [], "settings": {"maxmemory": LOW_MAXMEMORY}}
     with pytest.raises(BlockedError, match=r"no shard was removed: the slots do not fit .* shard 0 would need"):
         PreflightProvider().update("id", olds, {**olds, "shards": 1.0})
     assert env.fake.objects == objects
-    PreflightProvider().update("id", olds, {**olds, "shards": 1.0, "settings": {"maxmemory": MUCH}})
-    # Back to as many as there were before an `up` that didn't get there, they may always go.
+    PreflightProvider().update("id", olds, {**olds, "shards": 1.0, "settings": {"maxmemory": HIGH_MAXMEMORY}})
+    # Reverting an unfinished scale-out is always allowed.
     env.fake.objects[STATUS]["data"]["shards"] = "1"
     PreflightProvider().update("id", olds, {**olds, "shards": 1.0})
     # A recreated status does not record the previous shard count.
@@ -80,7 +80,7 @@ def test_fewer_shards_are_refused_before_anything_is_written(env: RolloutEnv) ->
 
 
 @pytest.mark.parametrize(("slots", "pods_first"), [(MOST_TO_ONE, True), (FEW_TO_ONE, False)])
-def test_slots_that_need_the_memory_of_new_pods_wait_for_these_and_others_make_room_first(
+def test_pods_are_replaced_first_only_if_migration_needs_their_memory(
     env: RolloutEnv,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
@@ -88,11 +88,11 @@ def test_slots_that_need_the_memory_of_new_pods_wait_for_these_and_others_make_r
     *,
     pods_first: bool,
 ) -> None:
-    # Who has the memory already waits for nobody to get more: that comes with the new Pods.
+    # The update must not wait for a `maxmemory` that only the new Pods get.
     monkeypatch.setattr(capacity, "SETTINGS_TIMEOUT_S", float("inf"))
     env.sets.declare("r2")
-    env.fleet.options = {"maxmemory": MUCH}
-    more = {"workload_revision": "r2", "slots": slots, "settings": {"live": {"maxmemory": MUCH}}}
+    env.fleet.options = {"maxmemory": HIGH_MAXMEMORY}
+    more = {"workload_revision": "r2", "slots": slots, "settings": {"live": {"maxmemory": HIGH_MAXMEMORY}}}
     capsys.readouterr()
     SlotAssignmentProvider().diff("id", env.outs, env.inputs(**more))
     assert "would need" not in capsys.readouterr().err
@@ -110,9 +110,9 @@ def test_slots_that_need_the_memory_of_new_pods_wait_for_these_and_others_make_r
 
 @pytest.mark.core
 @pytest.mark.parametrize(
-    ("had", "gets", "more"),
+    ("old", "new", "more"),
     [("1", "2", True), ("2", "1", False), ("1", "1", False), ("1", "0", True), ("0", "1", False), (None, "1", False)],
 )
-def test_knows_more_memory(had: str | None, gets: str, *, more: bool) -> None:
-    olds = {"settings": {"live": {"maxmemory": had}}} if had is not None else {}
-    assert has_more_memory(olds, {"settings": {"live": {"maxmemory": gets}}}) is more
+def test_has_more_memory(old: str | None, new: str, *, more: bool) -> None:
+    olds = {"settings": {"live": {"maxmemory": old}}} if old is not None else {}
+    assert has_more_memory(olds, {"settings": {"live": {"maxmemory": new}}}) is more

@@ -1,4 +1,4 @@
-"""Settings that are tried on a server before they are written: real servers of both lines."""
+"""The config dry run of `Preflight`, against real servers of each supported minor version."""
 
 from __future__ import annotations
 
@@ -58,32 +58,30 @@ def props(fake: FakeApi, line: str, settings: dict[str, str]) -> dict[str, Any]:
     }
 
 
-def changed(fake: FakeApi, line: str, settings: dict[str, str]) -> None:
+def update_settings(fake: FakeApi, line: str, settings: dict[str, str]) -> None:
     PreflightProvider().update("valkey/sessions", props(fake, line, BEFORE), props(fake, line, settings))
 
 
-def sets(fleet: Fleet) -> int:
-    """How often the servers were told a setting."""
+def config_set_calls(fleet: Fleet) -> int:
+    """Return the total number of `CONFIG SET` calls on all servers."""
     stats = [str(fleet.ask(member, "INFO", "commandstats")) for member in SPEC.members]
     lines = [line for text in stats for line in text.splitlines() if line.startswith("cmdstat_config|set:")]
     return sum(int(line.split("calls=")[1].split(",")[0]) for line in lines)
 
 
-def test_a_setting_that_servers_take_is_set_back_at_once(fake: FakeApi, servers: Fleet) -> None:
-    before = sets(servers)
-    changed(fake, servers.version, {"hz": "50", "locale-collate": "C"})
-    assert sets(servers) == before + 2, "one server was told, and told back"
+def test_accepted_directive_is_reverted_after_dry_run(fake: FakeApi, servers: Fleet) -> None:
+    before = config_set_calls(servers)
+    update_settings(fake, servers.version, {"hz": "50", "locale-collate": "C"})
+    assert config_set_calls(servers) == before + 2, "one server should apply and revert the change"
     for member in SPEC.members:
         assert servers.ask(member, "CONFIG", "GET", "hz") == ["hz", "10"]
         assert servers.ask(member, "CONFIG", "GET", "locale-collate") == ["locale-collate", ""]
 
 
-def test_one_that_they_refuse_ends_the_update_in_their_words_with_nothing_written(
-    fake: FakeApi, servers: Fleet
-) -> None:
+def test_rejected_directive_fails_update_before_any_write(fake: FakeApi, servers: Fleet) -> None:
     objects = set(fake.objects)
     with pytest.raises(ConfigRejectedError) as raised:
-        changed(fake, servers.version, {"hz": "50", "locale-collate": "xx_NOWHERE"})
+        update_settings(fake, servers.version, {"hz": "50", "locale-collate": "xx_NOWHERE"})
     assert "'locale-collate'" in str(raised.value)
     assert PASSWORD not in str(raised.value)
     assert set(fake.objects) == objects
@@ -91,41 +89,41 @@ def test_one_that_they_refuse_ends_the_update_in_their_words_with_nothing_writte
         assert servers.ask(member, "CONFIG", "GET", "hz") == ["hz", "10"]
 
 
-def test_unchanged_settings_are_not_tried(fake: FakeApi, servers: Fleet) -> None:
-    before = sets(servers)
-    changed(fake, servers.version, BEFORE)
-    assert sets(servers) == before
+def test_unchanged_directives_skip_dry_run(fake: FakeApi, servers: Fleet) -> None:
+    before = config_set_calls(servers)
+    update_settings(fake, servers.version, BEFORE)
+    assert config_set_calls(servers) == before
 
 
-def test_what_leaves_traces_is_not_tried(fake: FakeApi, servers: Fleet) -> None:
-    before = sets(servers)
-    changed(fake, servers.version, {**BEFORE, "maxmemory": "1000", "save": "1 1", "appendonly": "yes"})
-    changed(fake, servers.version, {**BEFORE, "min-replicas-to-write": "1"})
-    assert sets(servers) == before
+def test_directives_with_side_effects_skip_live_dry_run(fake: FakeApi, servers: Fleet) -> None:
+    before = config_set_calls(servers)
+    update_settings(fake, servers.version, {**BEFORE, "maxmemory": "1000", "save": "1 1", "appendonly": "yes"})
+    update_settings(fake, servers.version, {**BEFORE, "min-replicas-to-write": "1"})
+    assert config_set_calls(servers) == before
     assert servers.ask(Member(0, 0), "CONFIG", "GET", "maxmemory") == ["maxmemory", "0"]
 
 
-def test_a_server_of_another_line_is_no_judge(fake: FakeApi, servers: Fleet) -> None:
-    changed(fake, "9.2", {"hz": "50", "locale-collate": "xx_NOWHERE"})
+def test_server_of_another_minor_version_is_not_used(fake: FakeApi, servers: Fleet) -> None:
+    update_settings(fake, "9.2", {"hz": "50", "locale-collate": "xx_NOWHERE"})
 
 
-def test_where_nobody_answers_nothing_is_said(fake: FakeApi, servers: Fleet) -> None:
+def test_live_dry_run_is_skipped_if_authentication_fails(fake: FakeApi, servers: Fleet) -> None:
     fake.put(SECRET, {"data": {"password": base64.b64encode(b"another one").decode()}})
-    changed(fake, servers.version, {"locale-collate": "xx_NOWHERE"})
+    update_settings(fake, servers.version, {"locale-collate": "xx_NOWHERE"})
 
 
-def starting(
+def inputs_with_config(
     fake: FakeApi, version: str = "9.1.2", live: dict[str, str] | None = None, **at_start: str
 ) -> dict[str, Any]:
-    """The inputs of an instance whose stack config names settings."""
+    """Return the inputs of an instance whose stack config sets directives."""
     start = {"image": f"valkey/valkey:{version}", "settings": at_start}
     return {**props(fake, version.rpartition(".")[0], live or BEFORE), "start": start}
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-def test_what_takes_a_start_is_tried_on_a_server_that_is_started(fake: FakeApi, tmp_path: Path, version: str) -> None:
+def test_restart_only_directive_is_checked_by_job(fake: FakeApi, tmp_path: Path, version: str) -> None:
     node = DryRunNode(fake, real_server(version, tmp_path))
-    olds, news = starting(fake), starting(fake, **{"io-threads": "1000"})
+    olds, news = inputs_with_config(fake), inputs_with_config(fake, **{"io-threads": "1000"})
     with pytest.raises(
         ConfigRejectedError, match=r"nothing was written: 'io-threads \"1000\"' argument must be between"
     ):
@@ -134,10 +132,10 @@ def test_what_takes_a_start_is_tried_on_a_server_that_is_started(fake: FakeApi, 
     assert not any("configmaps" in path or "leases" in path for path in fake.objects), "nothing was written"
 
 
-def test_a_new_instance_is_not_made_with_what_a_server_refuses(fake: FakeApi, tmp_path: Path) -> None:
+def test_create_fails_if_job_rejects_config(fake: FakeApi, tmp_path: Path) -> None:
     DryRunNode(fake, real_server("9.1", tmp_path))
     with pytest.raises(ConfigRejectedError, match="locale"):
-        PreflightProvider().create(starting(fake, live={"locale-collate": "xx_NOWHERE"}))
+        PreflightProvider().create(inputs_with_config(fake, live={"locale-collate": "xx_NOWHERE"}))
     assert not any("configmaps" in path or "leases" in path for path in fake.objects), "nothing was written"
 
 
@@ -149,43 +147,45 @@ def test_a_new_instance_is_not_made_with_what_a_server_refuses(fake: FakeApi, tm
         ({"version": "9.1.1"}, 1),
         ({"tcp-backlog": "100"}, 1),
     ],
-    ids=["nothing", "live-and-nobody-runs", "another-image", "at-start"],
+    ids=["nothing", "live-without-servers", "another-image", "at-start"],
 )
-def test_a_server_is_started_only_where_something_changed(fake: FakeApi, change: dict[str, Any], jobs: int) -> None:
+def test_job_runs_only_if_config_or_image_changed(fake: FakeApi, change: dict[str, Any], jobs: int) -> None:
     node = DryRunNode(fake, lambda _spec: ended(0))
-    PreflightProvider().update("valkey/sessions", starting(fake), starting(fake, **change))
+    PreflightProvider().update("valkey/sessions", inputs_with_config(fake), inputs_with_config(fake, **change))
     assert len(node.jobs) == jobs
 
 
-def test_its_pod_runs_where_the_instance_s_do_which_is_no_reason_to_start_one(fake: FakeApi) -> None:
+def test_job_uses_pod_placement_but_placement_change_starts_no_job(fake: FakeApi) -> None:
     node = DryRunNode(fake, lambda _spec: ended(0))
     placement = {"nodeSelector": {"disk": "ssd"}, "imagePullSecrets": [{"name": "registry"}]}
-    placed = {**starting(fake), "dry_run_placement": placement}
-    PreflightProvider().update("valkey/sessions", starting(fake), placed)
+    placed = {**inputs_with_config(fake), "dry_run_placement": placement}
+    PreflightProvider().update("valkey/sessions", inputs_with_config(fake), placed)
     assert node.jobs == []
     PreflightProvider().create(placed)
     (job,) = node.jobs
     assert job["spec"]["template"]["spec"].items() >= placement.items()
 
 
-def test_none_is_started_for_what_a_running_one_takes(fake: FakeApi, servers: Fleet) -> None:
+def test_no_job_runs_if_running_server_accepts_directive(fake: FakeApi, servers: Fleet) -> None:
     node = DryRunNode(fake, lambda _spec: ended(0))
     version = f"{servers.version}.2"
     PreflightProvider().update(
-        "valkey/sessions", starting(fake, version), starting(fake, version, live={**BEFORE, "hz": "50"})
+        "valkey/sessions",
+        inputs_with_config(fake, version),
+        inputs_with_config(fake, version, live={**BEFORE, "hz": "50"}),
     )
     assert node.jobs == []
 
 
-def test_our_own_defaults_are_tried_on_none(fake: FakeApi) -> None:
+def test_default_config_needs_no_job(fake: FakeApi) -> None:
     node = DryRunNode(fake, lambda _spec: ended(0))
     PreflightProvider().create(props(fake, "9.1", BEFORE))
     assert node.jobs == []
 
 
-def test_where_no_server_can_be_started_it_is_told_and_goes_on(
-    fake: FakeApi, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_forbidden_job_skips_dry_run_with_message(fake: FakeApi, capfd: pytest.CaptureFixture[str]) -> None:
     fake.fault = lambda method, path: 403 if method == "POST" and path.endswith("/jobs") else None
-    PreflightProvider().update("valkey/sessions", starting(fake), starting(fake, **{"tcp-backlog": "100"}))
+    PreflightProvider().update(
+        "valkey/sessions", inputs_with_config(fake), inputs_with_config(fake, **{"tcp-backlog": "100"})
+    )
     assert "skipped the config dry run" in capfd.readouterr().err

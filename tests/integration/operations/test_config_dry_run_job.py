@@ -23,7 +23,7 @@ def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> DryRu
 
 
 @pytest.mark.parametrize(
-    ("more", "words"),
+    ("extra", "refusal"),
     [
         ("", ""),
         ('locale-collate "xx_NOWHERE"\n', "Failed to configure LOCALE for invalid locale name"),
@@ -32,11 +32,11 @@ def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> DryRu
     ],
     ids=["good", "locale", "range", "unknown"],
 )
-def test_a_real_server_says_what_is_wrong(api: Api, node: DryRunNode, tmp_path: Path, more: str, words: str) -> None:
-    outcome = run_dry_run_job(api, dry_run_of(GOOD + more), ignore_progress)
+def test_job_reports_server_config_error(api: Api, node: DryRunNode, tmp_path: Path, extra: str, refusal: str) -> None:
+    outcome = run_dry_run_job(api, dry_run_of(GOOD + extra), ignore_progress)
     assert outcome.skip_reason == ""
-    assert outcome.refusal.startswith(words)
-    assert bool(outcome.refusal) is bool(words)
+    assert outcome.refusal.startswith(refusal)
+    assert bool(outcome.refusal) is bool(refusal)
     assert len(node.jobs) == 1
-    assert (tmp_path / "trial" / "valkey.conf").read_text() == GOOD + more
-    assert not any(path.startswith(JOBS) for path in node.fake.objects), "nothing is left"
+    assert (tmp_path / "trial" / "valkey.conf").read_text() == GOOD + extra
+    assert not any(path.startswith(JOBS) for path in node.fake.objects), "the Job is deleted"

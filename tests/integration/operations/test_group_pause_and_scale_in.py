@@ -1,4 +1,4 @@
-"""What `Preflight` does of a dataset before its Pods go: real servers, an API server in this process."""
+"""`Preflight` of a replication group: validation, scale-in and pause, with real servers and a fake API server."""
 
 from __future__ import annotations
 
@@ -42,23 +42,23 @@ SLICES = "/apis/discovery.k8s.io/v1/namespaces/valkey/endpointslices"
 
 @pytest.fixture
 def env(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[GroupEnv]:
-    with group_env(fake, monkeypatch, 2) as made:
-        yield made
+    with group_env(fake, monkeypatch, 2) as created:
+        yield created
 
 
 def preflight_inputs(env: GroupEnv, **more: Any) -> dict[str, Any]:
     keys = ("kubeconfig", "transport", "owner", "namespace", "instance", "architecture", "replicas", "port")
-    known = env.inputs()
-    told = {key: known[key] for key in (*keys, "credentials")}
-    return {**told, "objects": [], "settings": None, "storage": None, "paused": False, **more}
+    inputs = env.inputs()
+    selected = {key: inputs[key] for key in (*keys, "credentials")}
+    return {**selected, "objects": [], "settings": None, "storage": None, "paused": False, **more}
 
 
 def run_preflight(env: GroupEnv, **more: Any) -> bool:
-    """What an `up` does before the StatefulSet; whether there was anything to do."""
+    """Run `Preflight` as `pulumi up` does, and return whether its diff found changes."""
     inputs = preflight_inputs(env, **more)
     checked = PreflightProvider().check({}, inputs)
     assert checked.failures == []
-    # The state says that all was done: so it is after an `up` that was killed.
+    # Old and new inputs are equal, as after an interrupted update.
     if not PreflightProvider().diff("valkey/sessions", checked.inputs, checked.inputs).changes:
         return False
     PreflightProvider().update("valkey/sessions", checked.inputs, checked.inputs)
@@ -66,7 +66,7 @@ def run_preflight(env: GroupEnv, **more: Any) -> bool:
 
 
 def takes_writes(env: GroupEnv, member: Member) -> bool:
-    """Whether a write comes through; one that waits gets no answer."""
+    """Return whether `PUBLISH` succeeds. It times out while writes are paused."""
     with env.dataset.client(member) as client:
         client.connection_pool.connection_kwargs["socket_timeout"] = 0.5
         with suppress(valkey.TimeoutError):
@@ -75,11 +75,11 @@ def takes_writes(env: GroupEnv, member: Member) -> bool:
     return False
 
 
-# --- what it makes and refuses ----------------------------------------------------------------------------------------
+# --- Object creation and validation -----------------------------------------------------------------------------------
 
 
 @pytest.mark.core
-def test_it_makes_what_agents_write_into_and_removes_it(env: GroupEnv, fake: FakeApi) -> None:
+def test_preflight_creates_and_deletes_agent_objects(env: GroupEnv, fake: FakeApi) -> None:
     PreflightProvider().create(preflight_inputs(env))
     component = "app.kubernetes.io/component"
     for path in (STATUS, DECLARED, f"{LEASES}/sessions"):
@@ -92,21 +92,21 @@ def test_it_makes_what_agents_write_into_and_removes_it(env: GroupEnv, fake: Fak
 
 
 @pytest.mark.parametrize("path", [f"{LEASES}/sessions-primary", f"{SLICES}/sessions-rw", f"{SLICES}/sessions-ro"])
-def test_somebody_elses_objects_are_refused(env: GroupEnv, fake: FakeApi, path: str) -> None:
+def test_objects_of_another_stack_are_refused(env: GroupEnv, fake: FakeApi, path: str) -> None:
     fake.put(path, owned("acme/valkey/dev/sessions"))
     assert "already exist in namespace" in PreflightProvider().check({}, preflight_inputs(env)).failures[0].reason
 
 
 @pytest.mark.core
 @pytest.mark.parametrize(("architecture", "before"), [(None, "replica"), ("failover", "cluster")])
-def test_another_kind_is_refused_at_preview(
+def test_change_to_or_from_cluster_is_refused_in_preview(
     env: GroupEnv, fake: FakeApi, architecture: str | None, before: str
 ) -> None:
     env.create()
     if before == "cluster":
-        told = json.loads(fake.objects[DECLARED]["data"]["declared.json"])
-        del told["architecture"]
-        fake.objects[DECLARED]["data"]["declared.json"] = json.dumps(told)
+        stored = json.loads(fake.objects[DECLARED]["data"]["declared.json"])
+        del stored["architecture"]
+        fake.objects[DECLARED]["data"]["declared.json"] = json.dumps(stored)
     (failure,) = PreflightProvider().check({}, preflight_inputs(env, architecture=architecture)).failures
     assert f"cannot change sessions from {before} to {architecture or 'cluster'}" in failure.reason
     assert "create a new instance" in failure.reason
@@ -114,13 +114,13 @@ def test_another_kind_is_refused_at_preview(
 
 
 @pytest.mark.parametrize(
-    ("architecture", "told"),
+    ("architecture", "message"),
     [(None, "cannot change sessions from replica to cluster"), ("replica", "cannot remove persistence")],
 )
-def test_another_kind_is_told_before_another_storage(
-    env: GroupEnv, fake: FakeApi, architecture: str | None, told: str
+def test_architecture_error_takes_precedence_over_storage_error(
+    env: GroupEnv, fake: FakeApi, architecture: str | None, message: str
 ) -> None:
-    """The config of another instance was copied: who put the storage back was refused once more."""
+    """The user must not fix the storage only to be refused again for the architecture."""
     env.create()
     workload = fake.objects[f"{SETS}/sessions-s0"]
     workload["metadata"]["annotations"] = {OWNER_ANNOTATION: "acme/valkey/prod/sessions"}
@@ -129,10 +129,10 @@ def test_another_kind_is_told_before_another_storage(
     (failure,) = (
         PreflightProvider().check({}, preflight_inputs(env, architecture=architecture, objects=objects)).failures
     )
-    assert told in failure.reason
+    assert message in failure.reason
 
 
-MINE = {"user": None, "secretName": "mine", "key": "password"}
+USER_SECRET = {"user": None, "secretName": "mine", "key": "password"}
 
 
 def put_password(fake: FakeApi, secret: str, password: str) -> None:
@@ -151,22 +151,21 @@ def put_password(fake: FakeApi, secret: str, password: str) -> None:
     ],
     ids=["another", "none", "the same"],
 )
-def test_a_secret_with_another_password_is_refused(
+def test_secret_with_different_password_is_refused(
     env: GroupEnv, fake: FakeApi, password: str | None, refused: str
 ) -> None:
     env.create()
     if password:
         put_password(fake, "mine", password)
-    failures = PreflightProvider().check({}, preflight_inputs(env, credentials=MINE)).failures
+    failures = PreflightProvider().check({}, preflight_inputs(env, credentials=USER_SECRET)).failures
     assert len(failures) == bool(refused)
     if refused:
         assert re.search(f"auth.passwordSecret: {refused}", failures[0].reason, re.DOTALL)
         assert "hunter2" not in failures[0].reason
-        assert password or "apply --server-side" in failures[0].reason, "it may be there, without that key"
+        assert password or "apply --server-side" in failures[0].reason, "the Secret may exist without the key"
 
 
-def test_certificates_that_are_not_there_yet_are_no_question_of_the_password(env: GroupEnv, fake: FakeApi) -> None:
-    """`auth` was to be put back, and a password copied, when there was no Secret of the name in `tls`."""
+def test_missing_tls_secret_is_not_reported_as_auth_error(env: GroupEnv, fake: FakeApi) -> None:
     env.create()
     for member in (FIRST, SECOND, THIRD):
         volumes = fake.objects[f"{NAMESPACE}/pods/sessions-{member}"]["spec"]["volumes"]
@@ -183,7 +182,7 @@ def test_certificates_that_are_not_there_yet_are_no_question_of_the_password(env
     assert failure is None or "auth" not in failure.reason
 
 
-def test_no_password_is_generated_for_servers_that_have_one(env: GroupEnv, fake: FakeApi) -> None:
+def test_password_is_not_generated_for_running_servers(env: GroupEnv, fake: FakeApi) -> None:
     env.create()
     put_password(fake, "mine", PASSWORD)
     for member in (FIRST, SECOND, THIRD):
@@ -194,27 +193,27 @@ def test_no_password_is_generated_for_servers_that_have_one(env: GroupEnv, fake:
     assert "create secret generic sessions-auth" in failure.reason
     # Declaring the Secret that the Pods mount is accepted even if the generated Secret exists.
     put_password(fake, "sessions-auth", "hunter2")
-    assert PreflightProvider().check({}, preflight_inputs(env, credentials=MINE)).failures == []
+    assert PreflightProvider().check({}, preflight_inputs(env, credentials=USER_SECRET)).failures == []
 
 
-def test_replica_and_failover_become_each_other(env: GroupEnv) -> None:
+def test_change_from_replica_to_failover_is_allowed(env: GroupEnv) -> None:
     env.create()
     assert PreflightProvider().check({}, preflight_inputs(env, architecture="failover")).failures == []
 
 
-def test_what_a_paused_one_can_not_do_is_refused_before_anything_is_written(env: GroupEnv, fake: FakeApi) -> None:
+def test_architecture_change_on_resume_is_refused_before_any_write(env: GroupEnv, fake: FakeApi) -> None:
     env.create(persistent=True)
     run_preflight(env, paused=True)
     env.sets.scale(0)
     env.update(persistent=True, paused=True)
-    before, asked = preflight_inputs(env, paused=True), len(fake.seen)
+    before, request_count = preflight_inputs(env, paused=True), len(fake.seen)
     (failure,) = PreflightProvider().check(before, preflight_inputs(env, architecture="failover")).failures
     assert "`architecture` from replica to failover in the update that resumes" in failure.reason
-    assert {method for method, _ in fake.seen[asked:]} == {"GET"}
+    assert {method for method, _ in fake.seen[request_count:]} == {"GET"}
     assert PreflightProvider().check(before, preflight_inputs(env)).failures == []
 
 
-def test_a_set_of_sentinels_has_objects_and_nothing_else(env: GroupEnv, fake: FakeApi) -> None:
+def test_sentinel_set_is_only_checked_for_ownership(env: GroupEnv, fake: FakeApi) -> None:
     objects = [{"apiVersion": "v1", "kind": "ConfigMap", "name": "watchers-sentinel"}]
     inputs = preflight_inputs(env, architecture="sentinel", instance="watchers-sentinel", objects=objects)
     assert PreflightProvider().check({}, inputs).failures == []
@@ -224,48 +223,48 @@ def test_a_set_of_sentinels_has_objects_and_nothing_else(env: GroupEnv, fake: Fa
     assert "already exist in namespace" in PreflightProvider().check({}, inputs).failures[0].reason
 
 
-# --- before members go ------------------------------------------------------------------------------------------------
+# --- Scale-in ---------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.core
-def test_the_role_moves_off_a_member_that_goes(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
+def test_scale_in_switches_over_from_departing_primary(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
     env.create(primary_ordinal=2.0)
     with Writer(env.dataset) as writer:
         writer.await_more()
         assert run_preflight(env, replicas=1.0)
         writer.await_more()
-    told = capsys.readouterr().err
-    assert "to do: remove s0-2\n" in told
-    assert "to do: switch over from s0-2 to s0-0" in told
+    output = capsys.readouterr().err
+    assert "to do: remove s0-2\n" in output
+    assert "to do: switch over from s0-2 to s0-0" in output
     assert env.roles()[FIRST] == "master"
     assert writer.lost(FIRST) == []
     assert env.endpoint_pods("rw") == ("sessions-s0-0",)
 
 
-@pytest.mark.parametrize(("changed", "heir"), [((SECOND, THIRD), SECOND), ((THIRD,), None)], ids=["most", "one"])
-def test_after_half_a_change_of_the_architecture_the_role_goes_to_who_decides_alike(
-    env: GroupEnv, changed: tuple[Member, ...], heir: Member | None
+@pytest.mark.parametrize(("changed", "target"), [((SECOND, THIRD), SECOND), ((THIRD,), None)], ids=["most", "one"])
+def test_scale_in_switches_over_only_within_same_failover_mode(
+    env: GroupEnv, changed: tuple[Member, ...], target: Member | None
 ) -> None:
-    """`up` was interrupted while it changed Pods: by the Lease of some of them the others don't go."""
+    """After an interrupted architecture change, only some Pods use Lease failover."""
     env.create(primary_ordinal=2.0)
     for member in changed:
         containers = [{"name": "agent", "env": [{"name": "VALKEY_AUTOMATIC_FAILOVER", "value": "10"}]}]
         env.fake.objects[f"{NAMESPACE}/pods/sessions-{member}"].setdefault("spec", {})["containers"] = containers
-    if heir is None:
+    if target is None:
         with pytest.raises(BlockedError, match="`architecture` has not reached all Pods"):
             run_preflight(env, replicas=1.0)
     else:
         assert run_preflight(env, replicas=1.0)
-    assert env.roles()[heir or THIRD] == "master"
+    assert env.roles()[target or THIRD] == "master"
 
 
-def test_nothing_moves_where_the_primary_stays(env: GroupEnv) -> None:
+def test_scale_in_keeps_primary_that_remains(env: GroupEnv) -> None:
     env.create()
     assert run_preflight(env, replicas=1.0)
     assert env.roles() == {FIRST: "master", SECOND: "slave", THIRD: "slave"}
 
 
-def test_no_member_goes_while_none_that_stays_is_in_sync(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scale_in_is_blocked_without_remaining_in_sync_replica(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 1.0)
     env.create(primary_ordinal=2.0)
     env.dataset.kill(FIRST)
@@ -275,10 +274,8 @@ def test_no_member_goes_while_none_that_stays_is_in_sync(env: GroupEnv, monkeypa
     assert env.dataset.replication_info(THIRD)["role"] == "master"
 
 
-def test_who_stays_and_follows_nobody_is_attached_before_others_go(
-    env: GroupEnv, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Its agent found nobody to follow when it started, and may not heal while `up` is at work."""
+def test_scale_in_first_attaches_detached_remaining_replica(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The replica started without a primary, and its agent cannot reconcile during the update."""
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 10.0)
     env.create(primary_ordinal=2.0)
     env.dataset.kill(FIRST)
@@ -287,7 +284,7 @@ def test_who_stays_and_follows_nobody_is_attached_before_others_go(
     assert env.dataset.replication_info(FIRST)["role"] == "master"
 
 
-def test_members_come_and_go(env: GroupEnv) -> None:
+def test_replicas_scale_in_and_out(env: GroupEnv) -> None:
     env.create()
     run_preflight(env, replicas=1.0)
     env.sets.scale(2)
@@ -301,37 +298,37 @@ def test_members_come_and_go(env: GroupEnv) -> None:
     assert env.endpoint_pods("ro") == ("sessions-s0-1", "sessions-s0-2")
 
 
-# --- before all go ----------------------------------------------------------------------------------------------------
+# --- Pause ------------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.core
-def test_everything_is_brought_to_rest_before_the_pods_go(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
+def test_pause_stops_writes_before_pods_are_deleted(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
     env.create(persistent=True)
     env.dataset.write(FIRST, "kept")
     assert run_preflight(env, paused=True)
-    told = capsys.readouterr().err
-    assert "to do: stop all 3 Pods; the data stays on their 3 volumes" in told
-    assert "caught up: all 3 Pods can stop" in told
-    # Also who is given the role while the others stop takes no write.
+    output = capsys.readouterr().err
+    assert "to do: stop all 3 Pods; the data stays on their 3 volumes" in output
+    assert "caught up: all 3 Pods can stop" in output
+    # Replicas are paused too, in case one is promoted while the others stop.
     assert not any(takes_writes(env, member) for member in (FIRST, SECOND, THIRD))
     assert json.loads(env.fake.objects[DECLARED]["data"]["declared.json"])["paused"] is True
-    # Taken back before a Pod went, all goes on.
+    # Reverting before any Pod has stopped resumes writes.
     assert run_preflight(env)
     assert "to do: cancel an unfinished pause" in capsys.readouterr().err
     assert takes_writes(env, FIRST)
     assert json.loads(env.fake.objects[DECLARED]["data"]["declared.json"])["paused"] is False
-    assert not run_preflight(env), "and then there is nothing to do"
+    assert not run_preflight(env), "a second run has no changes"
 
 
-def test_without_a_log_servers_are_told_to_save_before_they_stop(env: GroupEnv) -> None:
-    """By `Preflight`: an agent may learn of it too late, or not at all, and nothing else is on the disk."""
+def test_pause_without_aof_enables_save_on_shutdown(env: GroupEnv) -> None:
+    """`Preflight` sets the directive itself, because an agent may apply it too late."""
     env.create(persistent=True)
     assert run_preflight(env, paused=True, settings={"appendonly": "no", "shutdown-on-sigterm": "save"})
     for member in (FIRST, SECOND, THIRD):
         assert env.dataset.ask(member, "CONFIG", "GET", "shutdown-on-sigterm") == ["shutdown-on-sigterm", "save"]
 
 
-def test_servers_whose_log_is_not_written_yet_are_not_stopped(env: GroupEnv) -> None:
+def test_pause_is_blocked_until_aof_is_enabled(env: GroupEnv) -> None:
     env.create(persistent=True)
     with pytest.raises(BlockedError, match="s0-0: AOF is not enabled yet"):
         run_preflight(env, paused=True, settings={"appendonly": "yes", "shutdown-on-sigterm": "default"})
@@ -339,15 +336,17 @@ def test_servers_whose_log_is_not_written_yet_are_not_stopped(env: GroupEnv) -> 
     assert json.loads(env.fake.objects[DECLARED]["data"]["declared.json"])["paused"] is False
 
 
-def test_a_primary_that_was_silent_for_a_moment_is_held_too(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pause_stops_writes_on_briefly_unresponsive_primary(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     env.create(persistent=True)
-    seen, silent = pause.serving_primary, iter((True,))
-    monkeypatch.setattr(pause, "serving_primary", lambda *of: None if next(silent, False) else seen(*of))
+    real_serving_primary, timeouts = pause.serving_primary, iter((True,))
+    monkeypatch.setattr(
+        pause, "serving_primary", lambda *of: None if next(timeouts, False) else real_serving_primary(*of)
+    )
     assert run_preflight(env, paused=True)
     assert not takes_writes(env, FIRST)
 
 
-def test_the_resource_waits_for_the_last_pod_and_says_paused(env: GroupEnv) -> None:
+def test_update_reports_paused_after_last_pod_stops(env: GroupEnv) -> None:
     env.create(persistent=True)
     run_preflight(env, paused=True)
     env.sets.scale(0)
@@ -357,8 +356,11 @@ def test_the_resource_waits_for_the_last_pod_and_says_paused(env: GroupEnv) -> N
     assert env.changes(persistent=True, paused=True) is False
 
 
-def test_clients_of_a_paused_one_are_led_to_nobody(env: GroupEnv) -> None:
-    """Other Pods get its addresses, and would be sent the password. Only the endpoints know of the last failover."""
+def test_paused_group_has_no_endpoints_and_keeps_its_primary(env: GroupEnv) -> None:
+    """Stale endpoints would send the password to Pods that reuse the IPs.
+
+    Only the EndpointSlice records the last failover.
+    """
     env.create(persistent=True)
     env.sets.scale(0)
     moved = Endpoint(SECOND, "sessions-s0-1", "", env.dataset.servers[SECOND].address, PORT)
@@ -367,7 +369,7 @@ def test_clients_of_a_paused_one_are_led_to_nobody(env: GroupEnv) -> None:
     assert outs["primary"] == "sessions-s0-1"
     assert env.endpoint_pods("rw") == env.endpoint_pods("ro") == ()
     assert env.changes(persistent=True, paused=True) is False
-    assert env.update(persistent=True, paused=True)["primary"] == "sessions-s0-1", "it is known still"
+    assert env.update(persistent=True, paused=True)["primary"] == "sessions-s0-1", "the primary is remembered"
     env.sets.scale(3)
     outs = env.update(persistent=True)
     assert env.endpoint_pods("rw") == (outs["primary"],)

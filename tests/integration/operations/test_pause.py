@@ -1,4 +1,4 @@
-"""Pausing and coming back, as the resources do it: real servers, an API server in this process."""
+"""Pausing and resuming a cluster through its resources, with real servers and a fake API server."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from valkeyctl.providers.preflight import PreflightProvider
 __all__ = ["env"]
 
 SETTINGS = {"cluster-replica-no-failover": "yes", "shutdown-on-sigterm": "default", "maxmemory": "1"}
-EVERY = [Member(shard, ordinal) for shard in range(SHARDS) for ordinal in range(1 + REPLICAS)]
+MEMBERS = [Member(shard, ordinal) for shard in range(SHARDS) for ordinal in range(1 + REPLICAS)]
 LAYOUT = {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
 
 
@@ -42,9 +42,9 @@ def preflight_inputs(env: ClusterEnv, *, paused: bool, **more: Any) -> dict[str,
 
 
 def run_preflight(env: ClusterEnv, *, paused: bool, **more: Any) -> bool:
-    """What an `up` does before the StatefulSets; whether there was anything to do."""
+    """Run `Preflight` as `pulumi up` does, and return whether its diff found changes."""
     inputs = preflight_inputs(env, paused=paused, **more)
-    # The state says that all was done: so it is after an `up` that was killed.
+    # Old and new inputs are equal, as after an interrupted update.
     if not PreflightProvider().diff("valkey/sessions", inputs, inputs).changes:
         return False
     PreflightProvider().update("valkey/sessions", inputs, inputs)
@@ -52,12 +52,12 @@ def run_preflight(env: ClusterEnv, *, paused: bool, **more: Any) -> bool:
 
 
 def scale(env: ClusterEnv, replicas: int, *shards: int) -> None:
-    """What Pulumi does then, and Kubernetes: the Pods go with their servers, or come back on their disks."""
+    """Scale StatefulSets: delete their Pods and servers, or restart them on their volumes."""
     for shard in shards or range(SHARDS):
-        made = workload(shard, replicas=replicas)
-        made["metadata"] |= {"uid": f"uid-{shard}", "namespace": "valkey"}
-        env.fake.put(f"{SETS}/sessions-s{shard}", made)
-        members = [member for member in EVERY if member.shard == shard]
+        manifest = workload(shard, replicas=replicas)
+        manifest["metadata"] |= {"uid": f"uid-{shard}", "namespace": "valkey"}
+        env.fake.put(f"{SETS}/sessions-s{shard}", manifest)
+        members = [member for member in MEMBERS if member.shard == shard]
         if replicas:
             env.fleet.resume(*members)
             for member in members:
@@ -70,9 +70,9 @@ def scale(env: ClusterEnv, replicas: int, *shards: int) -> None:
 
 
 def stored_desired_state(env: ClusterEnv) -> DesiredState:
-    told = read_desired_state(connect(env.fake.kubeconfig, None), "valkey", "sessions")
-    assert told is not None
-    return told
+    desired = read_desired_state(connect(env.fake.kubeconfig, None), "valkey", "sessions")
+    assert desired is not None
+    return desired
 
 
 def setting(env: ClusterEnv, member: Member, name: str) -> str:
@@ -80,7 +80,7 @@ def setting(env: ClusterEnv, member: Member, name: str) -> str:
 
 
 def takes_writes(env: ClusterEnv, member: Member) -> bool:
-    """Whether a write comes through; one that waits gets no answer."""
+    """Return whether `PUBLISH` succeeds. It times out while writes are paused."""
     with env.fleet.client(member) as client:
         client.connection_pool.connection_kwargs["socket_timeout"] = 0.5
         with suppress(valkey.TimeoutError):
@@ -95,32 +95,32 @@ def formed(env: ClusterEnv) -> tuple[ClusterEnv, dict[str, Any]]:
     return env, env.create(persistent=True)
 
 
-def test_everything_is_brought_to_rest_before_the_pods_go(
+def test_pause_stops_writes_before_pods_are_deleted(
     formed: tuple[ClusterEnv, dict[str, Any]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     env, outs = formed
     primary = Member(0, int(outs["primaries"]["s0"][-1]))
     assert takes_writes(env, primary)
     assert run_preflight(env, paused=True)
-    told = capsys.readouterr().err
-    assert "to do: stop all 6 Pods; the data stays on their 6 volumes" in told
-    assert "caught up: all 6 Pods can stop" in told
+    output = capsys.readouterr().err
+    assert "to do: stop all 6 Pods; the data stays on their 6 volumes" in output
+    assert "caught up: all 6 Pods can stop" in output
     assert not takes_writes(env, primary)
-    for member in EVERY:
+    for member in MEMBERS:
         assert setting(env, member, "cluster-replica-no-failover") == "yes"
         assert setting(env, member, "shutdown-on-sigterm") == "default"
-        assert setting(env, member, "maxmemory") == "0", "what isn't for the end is the agents' to apply"
+        assert setting(env, member, "maxmemory") == "0", "directives unrelated to shutdown are left to the agents"
     assert stored_desired_state(env).paused
     assert stored_desired_state(env).spec.formed
     assert json.loads(env.status["declared"])["paused"] is True
     assert not env.fake.objects[LEASE]["spec"]["holderIdentity"]
-    # Killed here, the next `up` does it once more.
+    # An update interrupted here repeats the step.
     assert run_preflight(env, paused=True)
     assert not takes_writes(env, primary)
 
 
-def test_a_primary_whose_pod_lost_a_label_is_held_too(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
-    """Its StatefulSet doesn't know it any more, and wouldn't stop it."""
+def test_pause_stops_writes_on_primary_with_missing_label(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
+    """The Pod no longer matches the selector, so scaling the StatefulSet would not stop it."""
     env, outs = formed
     primary = Member(0, int(outs["primaries"]["s0"][-1]))
     del env.fake.objects[f"{PODS}/sessions-{primary}"]["metadata"]["labels"]["valkeyctl/shard"]
@@ -128,7 +128,7 @@ def test_a_primary_whose_pod_lost_a_label_is_held_too(formed: tuple[ClusterEnv, 
     assert not takes_writes(env, primary)
 
 
-def test_a_primary_whose_label_may_not_be_put_back_is_not_left_running(
+def test_pause_is_blocked_if_primary_label_cannot_be_restored(
     formed: tuple[ClusterEnv, dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     env, outs = formed
@@ -140,24 +140,24 @@ def test_a_primary_whose_label_may_not_be_put_back_is_not_left_running(
         run_preflight(env, paused=True)
 
 
-def test_a_primary_that_was_silent_for_a_moment_is_held_too(
+def test_pause_stops_writes_on_briefly_unresponsive_primary(
     formed: tuple[ClusterEnv, dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a busy machine one answers too late for one look: it was taken for a replica that had taken over."""
+    """A primary that misses one observation must not be treated as a replica."""
     env, outs = formed
-    late, seen = Member(2, int(outs["primaries"]["s2"][-1])), pause.serving_primaries
-    silent = iter((late,))
+    late, real_primaries = Member(2, int(outs["primaries"]["s2"][-1])), pause.serving_primaries
+    timeouts = iter((late,))
 
-    def first_without(*of: Any) -> tuple[Member, ...]:
-        missing = next(silent, None)
-        return tuple(member for member in seen(*of) if member != missing)
+    def omit_once(*of: Any) -> tuple[Member, ...]:
+        missing = next(timeouts, None)
+        return tuple(member for member in real_primaries(*of) if member != missing)
 
-    monkeypatch.setattr(pause, "serving_primaries", first_without)
+    monkeypatch.setattr(pause, "serving_primaries", omit_once)
     assert run_preflight(env, paused=True)
     assert not takes_writes(env, late)
 
 
-def test_taken_back_before_a_pod_went_all_goes_on(
+def test_reverting_unfinished_pause_resumes_writes(
     formed: tuple[ClusterEnv, dict[str, Any]], capsys: pytest.CaptureFixture[str]
 ) -> None:
     env, outs = formed
@@ -168,13 +168,13 @@ def test_taken_back_before_a_pod_went_all_goes_on(
     assert takes_writes(env, primary)
     assert not stored_desired_state(env).paused
     assert json.loads(env.status["declared"])["paused"] is False
-    assert not run_preflight(env, paused=False), "and then there is nothing to do"
+    assert not run_preflight(env, paused=False), "a second run has no changes"
 
 
-def test_the_layout_that_is_told_of_a_paused_instance_is_the_one_it_has(
+def test_paused_cluster_reports_actual_layout(
     formed: tuple[ClusterEnv, dict[str, Any]],
 ) -> None:
-    """Slots that had yet to move when it was paused haven't moved since."""
+    """A paused cluster cannot migrate slots, so it does not report the desired layout."""
     env, outs = formed
     run_preflight(env, paused=True)
     scale(env, 0)
@@ -189,7 +189,7 @@ def test_the_layout_that_is_told_of_a_paused_instance_is_the_one_it_has(
 
 
 @pytest.mark.core
-def test_paused_and_back_with_the_same_members(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
+def test_pause_and_resume_keep_node_ids_and_primaries(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
     env, outs = formed
     ids = env.fleet.ids()
     run_preflight(env, paused=True)
@@ -202,39 +202,39 @@ def test_paused_and_back_with_the_same_members(formed: tuple[ClusterEnv, dict[st
     assert paused["conditions"] == [{"type": "Paused", "status": "True", "reason": "NoPods"}]
     for key in ("layout", "primaries", "endpoints", "secret_name", "server_version"):
         assert paused[key] == outs[key]
-    # A refresh finds the same, and another `up` nothing to do.
+    # Neither a refresh nor another update finds changes.
     assert SlotAssignmentProvider().read("id", paused).outs == paused
     assert SlotAssignmentProvider().diff("id", paused, inputs).changes is False
-    # Pods that a refresh still saw have gone since: the outputs must not stay at what it saw.
-    seen = {
+    # The Pods stopped after the last refresh, so the outputs must be updated.
+    observed = {
         **paused,
         "phase": "Degraded",
         "conditions": [{"type": "Paused", "status": "False", "reason": "PodsRunning"}],
     }
-    assert SlotAssignmentProvider().diff("id", seen, inputs).changes is True
-    assert SlotAssignmentProvider().update("id", seen, inputs).outs == paused
+    assert SlotAssignmentProvider().diff("id", observed, inputs).changes is True
+    assert SlotAssignmentProvider().update("id", observed, inputs).outs == paused
     assert not run_preflight(env, paused=True)
     assert (env.status["phase"], env.status["formed"]) == ("Paused", "true")
     assert ("Normal", "Paused") in {(event["type"], event["reason"]) for event in env.events()}
 
     assert run_preflight(env, paused=False)
-    assert not stored_desired_state(env).paused, "the agents may help from the first Pod on"
+    assert not stored_desired_state(env).paused, "agents may reconcile as soon as the first Pod starts"
     scale(env, 2)
     again = env.props(persistent=True)
     assert SlotAssignmentProvider().diff("id", paused, again).changes is True
-    back = SlotAssignmentProvider().update("id", paused, again).outs
-    assert back is not None
-    assert back["phase"] == "Ready"
+    resumed = SlotAssignmentProvider().update("id", paused, again).outs
+    assert resumed is not None
+    assert resumed["phase"] == "Ready"
     assert env.fleet.ids() == ids
-    assert (back["layout"], back["primaries"]) == (outs["layout"], outs["primaries"])
-    assert SlotAssignmentProvider().diff("id", back, again).changes is False
+    assert (resumed["layout"], resumed["primaries"]) == (outs["layout"], outs["primaries"])
+    assert SlotAssignmentProvider().diff("id", resumed, again).changes is False
 
 
-def test_killed_between_two_shards_the_next_one_stops_the_others(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
+def test_interrupted_pause_stops_remaining_shards(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
     env, outs = formed
     run_preflight(env, paused=True)
     scale(env, 0, 0)
-    # Writes went on meanwhile, and nobody has healed what is to stop.
+    # The write pause has expired on the remaining shards.
     primaries = [Member(shard, int(outs["primaries"][f"s{shard}"][-1])) for shard in (1, 2)]
     for member in primaries:
         env.fleet.ask(member, "CLIENT", "UNPAUSE")
@@ -244,10 +244,10 @@ def test_killed_between_two_shards_the_next_one_stops_the_others(formed: tuple[C
     assert not run_preflight(env, paused=True)
 
 
-def test_a_shard_that_left_and_is_not_deleted_yet_keeps_no_pause_from_its_end(
+def test_drained_shard_awaiting_deletion_does_not_block_pause(
     formed: tuple[ClusterEnv, dict[str, Any]], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Pulumi deletes its StatefulSet after the topology, of a scale in and of a pause: an `up` was killed before."""
+    """Pulumi deletes the StatefulSet of a removed shard last, so an interrupted update leaves it behind."""
     env, outs = formed
     monkeypatch.setattr(pause, "SYNC_TIMEOUT_S", 5.0)
     two = SlotAssignmentProvider().update("id", outs, env.props(persistent=True, shards=2.0)).outs
@@ -261,13 +261,13 @@ def test_a_shard_that_left_and_is_not_deleted_yet_keeps_no_pause_from_its_end(
         paused = SlotAssignmentProvider().update("id", two, declared).outs
         assert paused is not None
         assert paused["phase"] == "Paused"
-        # Killed here once more, nothing is left to bring to rest.
+        # After another interruption, nothing is left to pause.
         assert not run_preflight(env, paused=True, shards=2.0)
         PreflightProvider().update("valkey/sessions", {}, preflight_inputs(env, paused=True, shards=2.0))
     ShardGuardProvider().delete("id", {**declared, "shard": 2.0})
 
 
-def test_a_replica_that_does_not_come_is_told_of_and_not_waited_for_for_ever(
+def test_pause_warns_about_unreachable_replica_and_continues(
     formed: tuple[ClusterEnv, dict[str, Any]], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     env, outs = formed
@@ -275,17 +275,17 @@ def test_a_replica_that_does_not_come_is_told_of_and_not_waited_for_for_ever(
     replica = Member(1, 1 - int(outs["primaries"]["s1"][-1]))
     env.fleet.stop(replica)
     assert run_preflight(env, paused=True)
-    told = capsys.readouterr().err
-    assert f"not in sync: {replica}: wait until it has caught up" in told
+    output = capsys.readouterr().err
+    assert f"not in sync: {replica}: wait until it has caught up" in output
     assert not takes_writes(env, Member(1, 1 - replica.ordinal))
 
 
-def test_a_shard_whose_primary_does_not_answer_is_not_stopped(
+def test_pause_is_blocked_by_shard_without_reachable_primary(
     formed: tuple[ClusterEnv, dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     env, outs = formed
     monkeypatch.setattr(pause, "SYNC_TIMEOUT_S", 1.0)
-    frozen = [member for member in EVERY if member.shard == 2]
+    frozen = [member for member in MEMBERS if member.shard == 2]
     for member in frozen:
         env.fleet.servers[member].freeze()
     try:
@@ -298,7 +298,7 @@ def test_a_shard_whose_primary_does_not_answer_is_not_stopped(
     assert takes_writes(env, Member(0, int(outs["primaries"]["s0"][-1])))
 
 
-def test_copies_that_cannot_be_made_equal_leave_all_as_it_was(
+def test_failed_catch_up_cancels_pause(
     formed: tuple[ClusterEnv, dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     env, outs = formed
@@ -312,8 +312,8 @@ def test_copies_that_cannot_be_made_equal_leave_all_as_it_was(
     assert not env.fake.objects[LEASE]["spec"]["holderIdentity"]
 
 
-def test_servers_whose_log_is_not_written_yet_are_not_stopped(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
-    """They would end without saving anything: by what is declared, their log has all they hold."""
+def test_pause_is_blocked_until_aof_is_enabled(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
+    """With `appendonly yes` in the spec, the servers would stop without saving an RDB."""
     env, outs = formed
     primary = Member(0, int(outs["primaries"]["s0"][-1]))
     settings = {**SETTINGS, "appendonly": "yes"}
@@ -322,7 +322,7 @@ def test_servers_whose_log_is_not_written_yet_are_not_stopped(formed: tuple[Clus
     assert "run `pulumi up` without `paused`" in str(raised.value)
     assert not stored_desired_state(env).paused
     assert takes_writes(env, primary)
-    for member in EVERY:
+    for member in MEMBERS:
         assert setting(env, member, "shutdown-on-sigterm") == "default"
         env.fleet.ask(member, "CONFIG", "SET", "appendonly", "yes")
     while aof_problems(env.fleet.dialer, env.fleet.directory()):
@@ -330,17 +330,17 @@ def test_servers_whose_log_is_not_written_yet_are_not_stopped(formed: tuple[Clus
     assert run_preflight(env, paused=True, settings=settings)
 
 
-def test_what_never_was_ready_just_stops(env: ClusterEnv) -> None:
+def test_unformed_cluster_pauses_without_pausing_writes(env: ClusterEnv) -> None:
     env.publish()
     assert run_preflight(env, paused=True)
     assert takes_writes(env, Member(0, 0))
 
 
-def test_made_paused_it_is_formed_when_it_comes(env: ClusterEnv) -> None:
+def test_cluster_created_paused_is_formed_on_resume(env: ClusterEnv) -> None:
     for shard in range(SHARDS):
-        made = workload(shard, replicas=0)
-        made["metadata"] |= {"uid": f"uid-{shard}", "namespace": "valkey"}
-        env.fake.put(f"{SETS}/sessions-s{shard}", made)
+        manifest = workload(shard, replicas=0)
+        manifest["metadata"] |= {"uid": f"uid-{shard}", "namespace": "valkey"}
+        env.fake.put(f"{SETS}/sessions-s{shard}", manifest)
     paused = env.create(persistent=True, paused=True)
     assert (paused["phase"], paused["layout"]) == ("Paused", LAYOUT)
     assert SlotAssignmentProvider().read("id", paused).outs == paused
@@ -353,7 +353,7 @@ def test_made_paused_it_is_formed_when_it_comes(env: ClusterEnv) -> None:
     assert (formed["phase"], formed["layout"]) == ("Ready", LAYOUT)
 
 
-def test_pods_that_stay_are_named(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
+def test_pause_timeout_names_running_pods(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
     env, outs = formed
     inputs = env.props(persistent=True, paused=True, timeout_s=1.0)
     with pytest.raises(
@@ -362,19 +362,19 @@ def test_pods_that_stay_are_named(formed: tuple[ClusterEnv, dict[str, Any]]) -> 
         SlotAssignmentProvider().update("id", outs, inputs)
     assert env.status["phase"] == "Degraded"
     assert "did not stop in time" in env.status["failure"]
-    seen = SlotAssignmentProvider().read("id", {**outs, "paused": True}).outs
-    assert seen is not None
-    assert (seen["phase"], seen["conditions"][0]["reason"]) == ("Degraded", "PodsRunning")
+    observed = SlotAssignmentProvider().read("id", {**outs, "paused": True}).outs
+    assert observed is not None
+    assert (observed["phase"], observed["conditions"][0]["reason"]) == ("Degraded", "PodsRunning")
     assert SlotAssignmentProvider().diff("id", {**outs, **inputs}, inputs).changes is True
 
-    def go() -> None:
+    def stop_pods() -> None:
         time.sleep(0.5)
-        for member in EVERY:
+        for member in MEMBERS:
             del env.fake.objects[f"{PODS}/sessions-{member}"]
         for shard in range(SHARDS):
             env.fake.objects[f"{SETS}/sessions-s{shard}"]["spec"]["replicas"] = 0
 
-    thread = threading.Thread(target=go)
+    thread = threading.Thread(target=stop_pods)
     thread.start()
     done = SlotAssignmentProvider().update("id", outs, env.props(persistent=True, paused=True)).outs
     thread.join()
@@ -383,8 +383,8 @@ def test_pods_that_stay_are_named(formed: tuple[ClusterEnv, dict[str, Any]]) -> 
     assert "failure" not in env.status
 
 
-def test_an_api_server_that_does_not_answer_is_unreachable_and_not_paused(fake: FakeApi) -> None:
-    known = {
+def test_api_server_error_reads_as_unreachable(fake: FakeApi) -> None:
+    state = {
         "kubeconfig": fake.kubeconfig,
         "transport": "direct",
         "owner": OWNER,
@@ -397,7 +397,7 @@ def test_an_api_server_that_does_not_answer_is_unreachable_and_not_paused(fake: 
         "phase": "Paused",
     }
     fake.fault = lambda _method, path: 500 if "statefulsets" in path else None
-    seen = SlotAssignmentProvider().read("id", known).outs
-    assert seen is not None
-    assert (seen["phase"], seen["layout"]) == ("Unreachable", LAYOUT)
+    observed = SlotAssignmentProvider().read("id", state).outs
+    assert observed is not None
+    assert (observed["phase"], observed["layout"]) == ("Unreachable", LAYOUT)
     assert STATUS not in fake.objects

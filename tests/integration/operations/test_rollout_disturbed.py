@@ -1,4 +1,4 @@
-"""What happens to other Pods while a roll, or a retreat, waits for something."""
+"""Failures of other Pods while a rollout or a scale-in is waiting."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ def env(fake: FakeApi) -> Iterator[RolloutEnv]:
 
 
 @pytest.fixture
-def wide(fake: FakeApi) -> Iterator[RolloutEnv]:
+def two_replicas(fake: FakeApi) -> Iterator[RolloutEnv]:
     yield from rollout_envs(fake, 3, 2)
 
 
-def come_back_empty(env: RolloutEnv, *members: Member) -> None:
-    """Somebody deletes these Pods, which have no volumes; returns when all are there again."""
+def recreate_empty(env: RolloutEnv, *members: Member) -> None:
+    """Delete Pods without volumes, and wait until all are recreated."""
     before = len(env.sets.made)
     for member in members:
         env.fake.remove(f"{PODS}/sessions-{member}")
@@ -40,7 +40,7 @@ def come_back_empty(env: RolloutEnv, *members: Member) -> None:
         time.sleep(0.02)
 
 
-def test_the_last_copy_is_not_evicted_where_the_primary_is_lost_while_a_budget_refuses(env: RolloutEnv) -> None:
+def test_last_copy_is_not_evicted_if_primary_dies_during_pdb_wait(env: RolloutEnv) -> None:
     written = cluster_helpers.write(env.fleet, Member(1, 0), env.fleet.spec.layout[1])
     lost: list[str] = []
 
@@ -58,9 +58,7 @@ def test_the_last_copy_is_not_evicted_where_the_primary_is_lost_while_a_budget_r
     assert cluster_helpers.read(env.fleet, list(written)) == written
 
 
-def test_who_came_back_empty_is_attached_while_a_budget_waits_for_it(
-    env: RolloutEnv, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_empty_replica_is_rejoined_during_pdb_wait(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rollout, "EVICTION_TIMEOUT_S", 15.0)
     empty, lost, healed = Member(2, 1), list[str](), list[str]()
 
@@ -78,14 +76,14 @@ def test_who_came_back_empty_is_attached_while_a_budget_waits_for_it(
     assert env.update(workload_revision="r2")["phase"] == "Ready"
 
 
-def test_who_comes_back_empty_while_a_role_moves_is_healed(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_empty_replica_is_rejoined_during_switchover(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rollout, "SWITCHOVER_TIMEOUT_S", 15.0)
     lost: list[Member] = []
 
     def planned(spec: Spec, view: View) -> ClusterPlan:
         if not lost:
             lost.append(Member(2, 1))
-            come_back_empty(env, *lost)
+            recreate_empty(env, *lost)
         return plan_roles(spec, view)
 
     monkeypatch.setattr(rollout, "plan_roles", planned)
@@ -94,13 +92,15 @@ def test_who_comes_back_empty_while_a_role_moves_is_healed(env: RolloutEnv, monk
     assert lost
 
 
-def test_members_that_stay_and_came_back_empty_are_healed_before_others_go(
-    wide: RolloutEnv, monkeypatch: pytest.MonkeyPatch
+def test_empty_remaining_members_are_resynced_before_scale_in(
+    two_replicas: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 20.0)
-    wide.update(primary_ordinals={"1": 2.0})
-    written = cluster_helpers.write(wide.fleet, Member(1, 2), wide.fleet.spec.layout[1])
-    come_back_empty(wide, Member(1, 0), Member(1, 1))
-    PreflightProvider().update("id", preflight_inputs(wide, replicas=2.0), preflight_inputs(wide, replicas=1.0))
-    assert "role:slave" in str(wide.fleet.ask(Member(1, 2), "INFO", "replication"))
-    assert cluster_helpers.read(wide.fleet, list(written)) == written
+    two_replicas.update(primary_ordinals={"1": 2.0})
+    written = cluster_helpers.write(two_replicas.fleet, Member(1, 2), two_replicas.fleet.spec.layout[1])
+    recreate_empty(two_replicas, Member(1, 0), Member(1, 1))
+    PreflightProvider().update(
+        "id", preflight_inputs(two_replicas, replicas=2.0), preflight_inputs(two_replicas, replicas=1.0)
+    )
+    assert "role:slave" in str(two_replicas.fleet.ask(Member(1, 2), "INFO", "replication"))
+    assert cluster_helpers.read(two_replicas.fleet, list(written)) == written

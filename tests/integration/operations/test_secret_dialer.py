@@ -1,4 +1,4 @@
-"""Signing in while somebody changes the password in the Secret."""
+"""Authentication while the password in the Secret changes."""
 
 from __future__ import annotations
 
@@ -20,30 +20,30 @@ SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a pat
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 
 
-def put(fake: FakeApi, password: str) -> None:
+def put_password(fake: FakeApi, password: str) -> None:
     fake.put(SECRET, {"data": {"password": b64encode(password.encode()).decode()}})
 
 
-def test_each_server_is_told_the_password_that_it_takes(fake: FakeApi) -> None:
-    put(fake, "former")
+def test_dialer_uses_old_or_new_password_per_server(fake: FakeApi) -> None:
+    put_password(fake, "former")
     reference = {"user": None, "secretName": "sessions-auth", "key": "password"}
     with ReplicationGroup(spec_of(1), "9.1", password="former") as dataset:  # noqa: S106 - of these servers alone
         dataset.start()
-        at = dataset.directory()
+        endpoints = dataset.directory()
         dialer = dialer_by_secret(DIRECT, connect(fake.kubeconfig, None), "valkey", reference, instance="sessions")
 
-        def signs_in(member: Member) -> bool:
-            with dialer.dial(at[member], 5.0) as client:
+        def authenticates(member: Member) -> bool:
+            with dialer.dial(endpoints[member], 5.0) as client:
                 return bool(client.execute_command("PING"))
 
-        assert signs_in(FIRST)
+        assert authenticates(FIRST)
         dataset.ask(SECOND, "CONFIG", "SET", "requirepass", "changed")
         with pytest.raises(AuthFailedError):
-            signs_in(SECOND)
-        put(fake, "changed")
-        assert signs_in(SECOND)
+            authenticates(SECOND)
+        put_password(fake, "changed")
+        assert authenticates(SECOND)
         assert dialer.credentials.password == "changed"  # noqa: S105
-        assert signs_in(FIRST), "it takes the former one still"
-        asked = len(fake.seen)
-        assert signs_in(SECOND)
-        assert len(fake.seen) == asked, "what is known needs no look"
+        assert authenticates(FIRST), "this server still has the old password"
+        request_count = len(fake.seen)
+        assert authenticates(SECOND)
+        assert len(fake.seen) == request_count, "known passwords are cached"

@@ -1,4 +1,4 @@
-"""Another version and another number of shards in one `up`, on real servers: none of it is a way of no return."""
+"""A version upgrade combined with scaling in one update, on real servers."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def older(fake: FakeApi) -> Iterator[RolloutEnv]:
 
 
 def declare_newer(env: RolloutEnv, shards: int) -> Spec:
-    """What Pulumi writes before the topology's turn: templates of 9.1, by which new shards start."""
+    """Apply 9.1 Pod templates and start the new shards, as Pulumi does before `SlotAssignment` runs."""
     fleet = env.fleet
     fleet.version = "9.1"
     spec = Spec("sessions", shards, 1, planned_layout(shards, fleet.spec.layout), formed=True)
@@ -46,13 +46,13 @@ def declare_newer(env: RolloutEnv, shards: int) -> Spec:
 
 
 def lines(env: RolloutEnv) -> set[str]:
-    """The lines that the declared members run."""
+    """Return the minor versions that the members of the spec run."""
     view = cluster_helpers.observe_once(env.fleet)
     return {view.nodes[member].version[:4] for member in env.fleet.spec.members}
 
 
 @pytest.mark.core
-def test_all_are_upgraded_before_a_new_shard_takes_slots(older: RolloutEnv) -> None:
+def test_upgrade_finishes_before_slots_migrate_to_new_shard(older: RolloutEnv) -> None:
     declare_newer(older, 3)
     with Writer(older.fleet) as writer:
         outs = older.update(workload_revision=NEW, version="9.1.2")
@@ -65,27 +65,30 @@ def test_all_are_upgraded_before_a_new_shard_takes_slots(older: RolloutEnv) -> N
     assert last_replaced < first_moved, done
 
 
-def test_a_preview_lists_pods_before_slots_where_up_does(older: RolloutEnv, capsys: pytest.CaptureFixture[str]) -> None:
+def test_preview_orders_rollout_and_migration_like_update(
+    older: RolloutEnv, capsys: pytest.CaptureFixture[str]
+) -> None:
     for version, first in (("9.1.2", "replace Pods"), ("8.1.8", "scale out ")):
         capsys.readouterr()
         SlotAssignmentProvider().diff(
             "id", older.outs, older.inputs(shards=3.0, workload_revision=NEW, version=version)
         )
-        told = [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do: ")]
-        assert told[0].startswith(f"to do: {first}"), told
-        assert sum("migrate 5," in line for line in told) == 1, told
-        assert sum("replace Pods" in line for line in told) == 2, told
+        planned = [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do: ")]
+        assert planned[0].startswith(f"to do: {first}"), planned
+        assert sum("migrate 5," in line for line in planned) == 1, planned
+        assert sum("replace Pods" in line for line in planned) == 2, planned
 
 
-def moved_first(env: RolloutEnv) -> dict[str, str]:
-    """The state that an `up` of an earlier revision left when it was killed: the new shard has slots, and nobody else
-    is upgraded. Returns keys, some of which it has.
+def migrate_before_upgrade(env: RolloutEnv) -> dict[str, str]:
+    """Migrate slots to a new 9.1 shard while the others still run 8.1.
+
+    Returns the keys that were written to the migrating slots.
     """
     before = env.fleet.spec.layout
     spec = declare_newer(env, 3)
     keys = cluster_helpers.write(env.fleet, Member(0, 0), spec.layout[2] & before[0])
 
-    def until_it_has_some(spec: Spec, view: View) -> ClusterPlan:
+    def until_new_shard_has_slots(spec: Spec, view: View) -> ClusterPlan:
         return Done() if view.nodes[Member(2, 0)].slots else plan(spec, view)
 
     reconcile_cluster(
@@ -95,14 +98,14 @@ def moved_first(env: RolloutEnv) -> dict[str, str]:
         deadline_s=cluster_helpers.DEADLINE_S,
         progress=cluster_helpers.ProgressLog(),
         check_interrupted=lambda: None,
-        planner=until_it_has_some,
+        planner=until_new_shard_has_slots,
     )
     return keys
 
 
 @pytest.mark.parametrize("shards", [2, 3], ids=["reverted", "resumed"])
-def test_a_newer_shard_that_has_slots_keeps_nobody_from_being_upgraded(older: RolloutEnv, shards: int) -> None:
-    keys = moved_first(older)
+def test_newer_shard_with_slots_does_not_block_upgrade(older: RolloutEnv, shards: int) -> None:
+    keys = migrate_before_upgrade(older)
     older.fleet.spec = Spec("sessions", shards, 1, planned_layout(shards), formed=True)
     outs = older.update(workload_revision=NEW, version="9.1.2")
     assert outs["phase"] == "Ready"
@@ -111,7 +114,7 @@ def test_a_newer_shard_that_has_slots_keeps_nobody_from_being_upgraded(older: Ro
     assert cluster_helpers.read(older.fleet, list(keys)) == keys
 
 
-def test_all_of_it_can_be_taken_back_until_somebody_else_is_upgraded(older: RolloutEnv) -> None:
+def test_upgrade_with_scale_out_is_revertible_until_old_pod_is_replaced(older: RolloutEnv) -> None:
     cluster_helpers.run(older.fleet, replace(declare_newer(older, 3), keep_slots=True))
     older.fake.objects[STATUS]["data"]["serverVersion"] = "8.1.8, 9.1.2"
     wanted = preflight_inputs(older, version="8.1.8", shards=2.0)
@@ -124,8 +127,8 @@ def test_all_of_it_can_be_taken_back_until_somebody_else_is_upgraded(older: Roll
     assert lines(older) == {"8.1."}
 
 
-def test_where_the_older_version_is_declared_the_way_out_is_named(older: RolloutEnv) -> None:
-    moved_first(older)
+def test_reverting_version_after_migration_fails_with_remedy(older: RolloutEnv) -> None:
+    migrate_before_upgrade(older)
     older.fleet.spec = Spec("sessions", 2, 1, planned_layout(2), formed=True)
     older.sets.declare(GOOD)
     with pytest.raises(UpdateFailedError) as raised:

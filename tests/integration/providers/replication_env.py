@@ -41,7 +41,7 @@ class GroupEnv:
     more: dict[str, Any] = field(default_factory=dict[str, Any])
 
     def inputs(self, **more: Any) -> dict[str, Any]:
-        declared = {
+        inputs = {
             "kubeconfig": self.fake.kubeconfig,
             "transport": "direct",
             "owner": "acme/valkey/prod/sessions",
@@ -56,7 +56,7 @@ class GroupEnv:
             **self.more,
             **more,
         }
-        checked = PrimaryAssignmentProvider().check(self.outs, declared)
+        checked = PrimaryAssignmentProvider().check(self.outs, inputs)
         assert checked.failures == []
         return checked.inputs
 

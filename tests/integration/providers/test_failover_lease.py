@@ -1,4 +1,4 @@
-"""`PrimaryAssignment` with Lease failover: what `up` leaves to the agents, and what it waits for."""
+"""`PrimaryAssignment` in Lease failover mode, with real servers and simulated agents."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions-primary"
 
 
 class Agents(Background):
-    """What agents do by the Lease, as far as `up` goes by it: they promote who is appointed, and do as wished.
+    """Simulated agents that promote the Lease holder and carry out switchover requests.
 
-    `overtaking` takes the Lease in the place of who is wished for first, as where the holder dies in just that moment.
-    `unready`: who is wished for isn't ready in time at first, and the holder takes the Lease back.
+    If `usurper` is set, that member takes the Lease instead of the next switchover target, as if the holder had just
+    died. If `target_unready` is set, the next switchover fails and the holder takes the Lease back.
     """
 
     def __init__(self, env: GroupEnv) -> None:
@@ -46,16 +46,16 @@ class Agents(Background):
         self._env = env
         self._api = connect(env.fake.kubeconfig, None)
         self.promoted: list[Member] = []
-        self.overtaking: Member | None = None
-        self.unready = False
+        self.usurper: Member | None = None
+        self.target_unready = False
 
     def _run(self) -> None:
         while not self._ending.wait(0.05):
             # The holder may have been killed a moment ago.
             with suppress(ValkeyConnectionError):
-                self._turn()
+                self._step()
 
-    def _turn(self) -> None:
+    def _step(self) -> None:
         lease = read_primary_lease(self._api, "valkey", "sessions")
         if lease is None or lease.holder is None:
             return
@@ -75,29 +75,29 @@ class Agents(Background):
             dataset.ask(holder, "REPLICAOF", "NO", "ONE")
             self.promoted.append(holder)
         if lease.switchover_target is not None and lease.switchover_target != holder:
-            if self.unready:
-                self.unready = False
-                self._hold(HolderIdentity(lease.switchover_target, "token"), yielding=lease.holder)
-                self._hold(lease.holder)
+            if self.target_unready:
+                self.target_unready = False
+                self._set_holder(HolderIdentity(lease.switchover_target, "token"), previous=lease.holder)
+                self._set_holder(lease.holder)
                 return
-            heir, self.overtaking = self.overtaking or lease.switchover_target, None
-            dataset.await_listing(holder, heir)
-            dataset.ask(holder, "FAILOVER", "TO", dataset.servers[heir].host, PORT)
-            dataset.await_link(holder, to=heir)
-            for other in {FIRST, SECOND, THIRD} - {holder, heir}:
-                dataset.ask(other, "REPLICAOF", dataset.servers[heir].host, PORT)
-            self._hold(HolderIdentity(heir, "token"))
+            target, self.usurper = self.usurper or lease.switchover_target, None
+            dataset.await_listing(holder, target)
+            dataset.ask(holder, "FAILOVER", "TO", dataset.servers[target].host, PORT)
+            dataset.await_link(holder, to=target)
+            for other in {FIRST, SECOND, THIRD} - {holder, target}:
+                dataset.ask(other, "REPLICAOF", dataset.servers[target].host, PORT)
+            self._set_holder(HolderIdentity(target, "token"))
 
-    def _hold(self, seat: HolderIdentity, *, yielding: HolderIdentity | None = None) -> None:
+    def _set_holder(self, identity: HolderIdentity, *, previous: HolderIdentity | None = None) -> None:
         """Write the Lease with another holder."""
-        now = read_primary_lease(self._api, "valkey", "sessions")
-        assert now is not None
-        body = with_holder(now, seat, candidates=self._env.dataset.spec.members, previous_holder=yielding)
+        current = read_primary_lease(self._api, "valkey", "sessions")
+        assert current is not None
+        body = with_holder(current, identity, candidates=self._env.dataset.spec.members, previous_holder=previous)
         self._api.replace(primary_lease_path("valkey", "sessions"), body)
 
 
 def ignore_leases(env: GroupEnv, *members: Member) -> None:
-    """Their Pods are of the template of another architecture."""
+    """Give the Pods of `members` the template of an architecture without Lease failover."""
     for member in members:
         pod = env.fake.objects[f"/api/v1/namespaces/valkey/pods/sessions-{member}"]
         pod["spec"]["containers"] = [{"name": "agent", "env": [{"name": "VALKEY_ARCHITECTURE", "value": "failover"}]}]
@@ -105,13 +105,13 @@ def ignore_leases(env: GroupEnv, *members: Member) -> None:
 
 @pytest.fixture
 def env(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[GroupEnv]:
-    with group_env(fake, monkeypatch, 2) as made:
-        made.more |= {"automatic_failover_s": 10.0}
-        yield made
+    with group_env(fake, monkeypatch, 2) as created:
+        created.more |= {"automatic_failover_s": 10.0}
+        yield created
 
 
 @pytest.mark.core
-def test_the_first_holder_is_appointed_and_promoted_by_its_agent(env: GroupEnv) -> None:
+def test_first_holder_is_assigned_and_promoted_by_its_agent(env: GroupEnv) -> None:
     with Agents(env) as agents:
         outs = env.create()
     assert outs["phase"] == "Ready"
@@ -123,7 +123,7 @@ def test_the_first_holder_is_appointed_and_promoted_by_its_agent(env: GroupEnv) 
 
 
 @pytest.mark.core
-def test_a_roll_has_the_holder_hand_over(env: GroupEnv) -> None:
+def test_rollout_requests_switchover_from_holder(env: GroupEnv) -> None:
     with Agents(env):
         env.create()
         env.sets.declare("r2")
@@ -139,35 +139,35 @@ def test_a_roll_has_the_holder_hand_over(env: GroupEnv) -> None:
     assert env.endpoint_pods("rw") == ("sessions-s0-2",)
 
 
-def test_who_took_over_meanwhile_hands_on(env: GroupEnv) -> None:
-    """A wish is gone with the holder that it was told."""
+def test_switchover_is_requested_again_after_holder_changes(env: GroupEnv) -> None:
+    """A change of holder clears the switchover request."""
     with Agents(env) as agents:
         env.create()
-        agents.overtaking = THIRD
+        agents.usurper = THIRD
         assert env.update(primary_ordinal=1.0, timeout_s=30.0)["primary"] == "sessions-s0-1"
-        assert agents.overtaking is None
+        assert agents.usurper is None
     assert env.dataset.replication_info(SECOND)["role"] == "master"
 
 
-def test_a_handover_that_failed_is_wished_for_again(env: GroupEnv) -> None:
-    """The wish is gone with it, and the holder is the one that was asked already."""
+def test_failed_switchover_is_requested_again(env: GroupEnv) -> None:
+    """A failed switchover clears the request although the holder is unchanged."""
     with Agents(env) as agents:
         env.create()
-        agents.unready = True
+        agents.target_unready = True
         assert env.update(primary_ordinal=1.0, timeout_s=30.0)["primary"] == "sessions-s0-1"
-        assert not agents.unready
+        assert not agents.target_unready
 
 
-def test_a_wish_that_a_killed_run_left_is_taken_back(env: GroupEnv) -> None:
+def test_stale_switchover_request_is_removed(env: GroupEnv) -> None:
     with Agents(env):
         env.create()
-    notes = env.fake.objects[LEASE]["metadata"]["annotations"]
-    env.fake.objects[LEASE]["metadata"]["annotations"] = {**notes, SWITCHOVER_REQUEST_ANNOTATION: "sessions-s0-2"}
+    annotations = env.fake.objects[LEASE]["metadata"]["annotations"]
+    env.fake.objects[LEASE]["metadata"]["annotations"] = {**annotations, SWITCHOVER_REQUEST_ANNOTATION: "sessions-s0-2"}
     assert env.update()["primary"] == "sessions-s0-0"
     assert SWITCHOVER_REQUEST_ANNOTATION not in env.fake.objects[LEASE]["metadata"]["annotations"]
 
 
-def test_nobody_is_promoted_past_the_holder(env: GroupEnv) -> None:
+def test_update_promotes_no_replica_while_lease_is_held(env: GroupEnv) -> None:
     with Agents(env):
         env.create()
     env.dataset.kill(FIRST)
@@ -176,10 +176,10 @@ def test_nobody_is_promoted_past_the_holder(env: GroupEnv) -> None:
     assert {env.dataset.replication_info(member)["role"] for member in (SECOND, THIRD)} == {"slave"}
 
 
-def test_newer_writes_of_a_lost_primary_are_given_up_by_consent_alone(
+def test_lost_primary_with_newer_writes_requires_allow_data_loss(
     env: GroupEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Replicas that were cut off for long wait for it: nobody takes the Lease."""
+    """Replicas that were disconnected for long wait for the primary and do not take the Lease."""
     monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
     with Agents(env) as agents:
         env.create()
@@ -193,10 +193,10 @@ def test_newer_writes_of_a_lost_primary_are_given_up_by_consent_alone(
     assert env.dataset.replication_info(THIRD)["master_host"] == env.dataset.servers[SECOND].host
 
 
-def test_an_only_candidate_is_replaced_by_consent_and_when_no_node_has_its_pod(
+def test_sole_candidate_is_replaced_only_if_unscheduled_and_loss_allowed(
     env: GroupEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a lost node it may take writes for ever: nobody else may have the Lease."""
+    """A sole candidate has no write deadline, so on an unreachable node it may still accept writes."""
     monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
     with Agents(env):
         env.create()
@@ -204,18 +204,18 @@ def test_an_only_candidate_is_replaced_by_consent_and_when_no_node_has_its_pod(
     lease["metadata"]["annotations"] |= {CANDIDATES_ANNOTATION: "0"}
     env.dataset.kill(FIRST)
 
-    def holder(*, consent: bool) -> str:
+    def holder(*, allow_data_loss: bool) -> str:
         with pytest.raises(UpdateFailedError):
-            env.update(timeout_s=4.0, allow_data_loss=consent)
+            env.update(timeout_s=4.0, allow_data_loss=allow_data_loss)
         return str(env.fake.objects[LEASE]["spec"]["holderIdentity"])
 
-    assert holder(consent=True) == "sessions-s0-0"
+    assert holder(allow_data_loss=True) == "sessions-s0-0"
     env.fake.put(pod, unschedulable(0, 0, "no room"))
-    assert holder(consent=False) == "sessions-s0-0"
-    assert holder(consent=True) == ""
+    assert holder(allow_data_loss=False) == "sessions-s0-0"
+    assert holder(allow_data_loss=True) == ""
 
 
-def test_a_wish_that_nobody_fulfils_is_taken_back_and_told(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unanswered_switchover_request_is_withdrawn_and_fails(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(switchover, "SWITCHOVER_TIMEOUT_S", 1.0)
     with Agents(env):
         env.create()
@@ -224,9 +224,10 @@ def test_a_wish_that_nobody_fulfils_is_taken_back_and_told(env: GroupEnv, monkey
     assert "valkeyctl/primary-wish" not in env.fake.objects[LEASE]["metadata"]["annotations"]
 
 
-def test_a_primary_whose_agent_knows_no_lease_is_replaced_by_the_servers(env: GroupEnv) -> None:
-    """Back to this architecture from a change that was interrupted: its Pod is of the other one's template. The Lease
-    names it, as it was made the primary, and nobody keeps that: whoever comes next takes it anew.
+def test_primary_without_lease_support_is_switched_over_directly(env: GroupEnv) -> None:
+    """An interrupted architecture change was reverted, and the primary's Pod has the other template.
+
+    The Lease names it but is not renewed, so the update vacates the Lease.
     """
     with Agents(env):
         env.create()
@@ -245,16 +246,16 @@ def test_a_primary_whose_agent_knows_no_lease_is_replaced_by_the_servers(env: Gr
         (HolderIdentity(FIRST, "token"), (FIRST,)),
     ],
     ids=[
-        "held by nobody",
-        "held by one that ignores it",
-        "held by one that came back empty",
-        "held by an only candidate that came back empty",
+        "vacant",
+        "holder ignores Lease",
+        "holder restarted empty",
+        "sole candidate restarted empty",
     ],
 )
-def test_an_heir_whose_agent_knows_no_lease_is_promoted_here(
+def test_candidate_without_lease_support_is_promoted_directly(
     env: GroupEnv, monkeypatch: pytest.MonkeyPatch, holder: HolderIdentity | None, candidates: tuple[Member, ...]
 ) -> None:
-    """On the way to this architecture the primary is lost, while its replicas are of the former template still."""
+    """The primary is lost during a change to Lease failover, while the replicas still have the old template."""
     monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
     env.create(automatic_failover_s=None)
     written = env.dataset.write(FIRST, "before")
@@ -274,24 +275,24 @@ def test_an_heir_whose_agent_knows_no_lease_is_promoted_here(
     assert all(env.dataset.holds(member, written) for member in env.dataset.spec.members)
 
 
-def test_the_disk_of_a_silent_holder_is_given_up_by_consent_alone(
+def test_unreachable_holder_with_volume_requires_allow_data_loss(
     env: GroupEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also where the heir's agent knows no Lease."""
+    """This also applies if the candidate's agent does not use the Lease."""
     monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
     env.more |= {"persistent": True}
     with Agents(env):
         env.create()
     ignore_leases(env, SECOND, THIRD)
     env.dataset.kill(FIRST)
-    for consent, holder in ((False, "sessions-s0-0"), (True, "")):
+    for allow_data_loss, holder in ((False, "sessions-s0-0"), (True, "")):
         with pytest.raises(UpdateFailedError):
-            env.update(timeout_s=4.0, allow_data_loss=consent)
+            env.update(timeout_s=4.0, allow_data_loss=allow_data_loss)
         assert env.fake.objects[LEASE]["spec"]["holderIdentity"] == holder
 
 
-def test_a_lease_of_former_times_moves_no_role(env: GroupEnv) -> None:
-    """Nobody has kept it since an interrupted change of the architecture, and it names whom the role is to go to."""
+def test_stale_lease_does_not_block_switchover(env: GroupEnv) -> None:
+    """After an interrupted architecture change, the Lease is not renewed and already names the target."""
     with Agents(env):
         env.create()
     env.dataset.await_listing(FIRST, SECOND)
@@ -301,7 +302,7 @@ def test_a_lease_of_former_times_moves_no_role(env: GroupEnv) -> None:
     assert env.dataset.replication_info(FIRST)["role"] == "master"
 
 
-def test_without_it_the_lease_goes(env: GroupEnv) -> None:
+def test_disabling_lease_failover_deletes_lease(env: GroupEnv) -> None:
     with Agents(env):
         env.create()
     assert LEASE in env.fake.objects
@@ -309,27 +310,25 @@ def test_without_it_the_lease_goes(env: GroupEnv) -> None:
     assert LEASE not in env.fake.objects
 
 
-def test_a_holder_that_never_took_it_loses_it_before_it_decides_again(env: GroupEnv) -> None:
-    """It was given to a primary whose agent ignores it. Nobody renews it, so another agent would have taken it, and
-    made its own server a second primary.
-    """
+def test_assigned_but_never_acquired_lease_is_vacated(env: GroupEnv) -> None:
+    """The holder's agent ignores the Lease. Another agent would acquire it on expiry and create a second primary."""
     env.create(automatic_failover_s=None)
     api = connect(env.fake.kubeconfig, None)
     ensure_primary_lease(api, "valkey", "sessions", "acme/valkey/prod/sessions")
     lease = read_primary_lease(api, "valkey", "sessions")
     assert lease is not None
     env.fake.put(LEASE, with_holder(lease, HolderIdentity(FIRST), candidates=(FIRST, SECOND, THIRD)))
-    before, declaration = read_status(api, "valkey", "sessions"), parse_inputs(env.inputs())
-    vacate_stale_lease(api, declaration, before)
+    before, desired = read_status(api, "valkey", "sessions"), parse_inputs(env.inputs())
+    vacate_stale_lease(api, desired, before)
     assert env.fake.objects[LEASE]["spec"]["holderIdentity"] == ""
-    # One that has taken it keeps it.
+    # A holder that has acquired the Lease keeps it.
     env.fake.put(LEASE, with_holder(lease, HolderIdentity(FIRST, "token"), candidates=(FIRST, SECOND, THIRD)))
-    vacate_stale_lease(api, declaration, before)
+    vacate_stale_lease(api, desired, before)
     assert env.fake.objects[LEASE]["spec"]["holderIdentity"] == "sessions-s0-0/token"
 
 
-def test_who_is_promoted_without_it_keeps_the_role_when_the_change_is_taken_back(env: GroupEnv) -> None:
-    """The Lease would give it to the former primary, with what that had then."""
+def test_manual_promotion_survives_reenabling_lease_failover(env: GroupEnv) -> None:
+    """The old Lease would return the role to the former primary, which has stale data."""
     with Agents(env):
         env.create()
     env.dataset.kill(FIRST)
@@ -337,7 +336,7 @@ def test_who_is_promoted_without_it_keeps_the_role_when_the_change_is_taken_back
         env.update(automatic_failover_s=None, timeout_s=15.0)
     assert "master" in {env.dataset.replication_info(member)["role"] for member in (SECOND, THIRD)}
     assert env.fake.objects[LEASE]["spec"]["holderIdentity"] == ""
-    # Where an agent has promoted it, the Lease is as it was.
+    # A promotion by an agent would leave the old holder in the Lease.
     env.fake.objects[LEASE]["spec"]["holderIdentity"] = "sessions-s0-0/token"
     with pytest.raises(UpdateFailedError, match="s0-0"):
         env.update(timeout_s=6.0)

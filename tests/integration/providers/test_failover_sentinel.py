@@ -1,4 +1,4 @@
-"""The resource `PrimaryAssignment` with real Sentinels, which decide who is the primary."""
+"""`PrimaryAssignment` and `SentinelMonitor` with real Sentinels."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ CREDENTIALS = {"user": OPERATOR.user, "secretName": "sessions-sentinel", "key": 
 
 @dataclass
 class Sentinels:
-    """Sentinel processes, and the Pods that stand for them."""
+    """Sentinel processes and their Pod objects."""
 
     fake: FakeApi
     root: Path
@@ -46,8 +46,8 @@ class Sentinels:
     servers: dict[int, SentinelServer] = field(default_factory=dict[int, SentinelServer])
 
     def declare(self, replicas: int) -> None:
-        """Writes the StatefulSet, and has as many run."""
-        made = {
+        """Write the StatefulSet, and start or stop Sentinels to match `replicas`."""
+        created = {
             "metadata": {"name": "sessions-sentinel", "labels": LABELS},
             "spec": {
                 "replicas": replicas,
@@ -56,11 +56,11 @@ class Sentinels:
             },
             "status": {"updateRevision": "r1"},
         }
-        self.fake.put(f"{SETS}/sessions-sentinel", made)
+        self.fake.put(f"{SETS}/sessions-sentinel", created)
         for ordinal in range(replicas):
             if ordinal not in self.servers:
                 self._start(ordinal)
-        for ordinal in [known for known in self.servers if known >= replicas]:
+        for ordinal in [previous for previous in self.servers if previous >= replicas]:
             self.fake.remove(f"{PODS}/sessions-sentinel-{ordinal}")
             self.servers.pop(ordinal).kill()
 
@@ -74,7 +74,7 @@ class Sentinels:
         self.servers[ordinal] = server
         name = f"sessions-sentinel-{ordinal}"
         owner = {"kind": "StatefulSet", "name": "sessions-sentinel", "controller": True}
-        made = {
+        created = {
             "metadata": {
                 "name": name,
                 "generateName": "sessions-sentinel-",
@@ -90,20 +90,20 @@ class Sentinels:
                 "containerStatuses": [{"name": "sentinel", "state": {"running": {}}, "restartCount": 0}],
             },
         }
-        self.fake.put(f"{PODS}/{name}", made)
+        self.fake.put(f"{PODS}/{name}", created)
 
-    def named(self) -> set[str]:
-        """Whom they name as the primary, by address; "" for one that doesn't monitor it."""
+    def reported_primaries(self) -> set[str]:
+        """Return the primary addresses that the Sentinels report, with "" for one that does not monitor the group."""
         return {str(self._ask(ordinal, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME)) for ordinal in self.servers}
 
-    def tell(self, ordinal: int, *command: str | int) -> object:
-        """One command to one of them."""
+    def execute(self, ordinal: int, *command: str | int) -> object:
+        """Run a command on one Sentinel."""
         with self.servers[ordinal].client() as client:
             return client.execute_command(*command)
 
     def _ask(self, ordinal: int, *command: str) -> object:
-        found = self.tell(ordinal, *command)
-        return found[0] if isinstance(found, list) and found else ""
+        result = self.execute(ordinal, *command)
+        return result[0] if isinstance(result, list) and result else ""
 
     def close(self) -> None:
         for server in self.servers.values():
@@ -111,7 +111,7 @@ class Sentinels:
 
 
 def sentinel(replicas: int = 3) -> dict[str, Any]:
-    """As the components declare them. Numbers come as floats."""
+    """Return the `sentinel` input as the component builds it. Pulumi passes numbers as floats."""
     return {
         "name": NAME,
         "set": "sessions-sentinel",
@@ -130,16 +130,16 @@ def sentinel(replicas: int = 3) -> dict[str, Any]:
     }
 
 
-def keep_passwords(fake: FakeApi, operator: str) -> None:
-    """What the Sentinels' Secret holds from now on."""
-    told = {"operator": operator, "password": "for clients"}
-    data = {key: base64.b64encode(password.encode()).decode() for key, password in told.items()}
+def put_passwords(fake: FakeApi, operator: str) -> None:
+    """Write the Sentinels' Secret."""
+    passwords = {"operator": operator, "password": "for clients"}
+    data = {key: base64.b64encode(password.encode()).decode() for key, password in passwords.items()}
     fake.put("/api/v1/namespaces/valkey/secrets/sessions-sentinel", {"data": data})
 
 
 @contextmanager
 def monitored_by_sentinels(fake: FakeApi, env: GroupEnv, root: Path, line: str = "9.1") -> Iterator[Sentinels]:
-    keep_passwords(fake, str(OPERATOR.password))
+    put_passwords(fake, str(OPERATOR.password))
     sentinels = Sentinels(fake, root, line)
     try:
         sentinels.declare(3)
@@ -151,25 +151,25 @@ def monitored_by_sentinels(fake: FakeApi, env: GroupEnv, root: Path, line: str =
 
 @pytest.fixture
 def env(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[GroupEnv]:
-    with group_env(fake, monkeypatch, 2) as made:
-        yield made
+    with group_env(fake, monkeypatch, 2) as created:
+        yield created
 
 
 @pytest.fixture
 def sentinels(fake: FakeApi, env: GroupEnv, tmp_path: Path) -> Iterator[Sentinels]:
-    with monitored_by_sentinels(fake, env, tmp_path) as made:
-        yield made
+    with monitored_by_sentinels(fake, env, tmp_path) as created:
+        yield created
 
 
 def host(env: GroupEnv, member: Member) -> str:
     return env.dataset.servers[member].host
 
 
-def test_servers_are_formed_and_all_sentinels_monitor_them(env: GroupEnv, sentinels: Sentinels) -> None:
+def test_create_forms_group_monitored_by_all_sentinels(env: GroupEnv, sentinels: Sentinels) -> None:
     outs = env.create()
     assert outs["phase"] == "Ready"
     assert outs["primary"] == "sessions-s0-0"
-    assert sentinels.named() == {host(env, FIRST)}
+    assert sentinels.reported_primaries() == {host(env, FIRST)}
     assert outs["endpoints"]["primaryName"] == NAME
     assert outs["endpoints"]["sentinels"][0].startswith("sessions-sentinel-0.")
     assert {one["type"]: one["status"] for one in outs["conditions"]} == {
@@ -182,7 +182,7 @@ def test_servers_are_formed_and_all_sentinels_monitor_them(env: GroupEnv, sentin
 
 
 @pytest.mark.core
-def test_a_roll_hands_over_with_the_sentinels_and_loses_no_write(env: GroupEnv, sentinels: Sentinels) -> None:
+def test_rollout_switches_over_without_losing_writes(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create()
     env.sets.declare("r2")
     with Writer(env.dataset) as writer:
@@ -195,62 +195,62 @@ def test_a_roll_hands_over_with_the_sentinels_and_loses_no_write(env: GroupEnv, 
         f"s0-{ordinal}: replaced Pod" for ordinal in (2, 1, 0)
     ]
     assert outs["primary"] == "sessions-s0-1"
-    assert sentinels.named() == {host(env, SECOND)}
+    assert sentinels.reported_primaries() == {host(env, SECOND)}
     assert env.endpoint_pods("rw") == ("sessions-s0-1",)
     assert writer.lost(SECOND) == []
     assert env.changes(workload_revision="r2") is False
 
 
-def test_the_role_goes_to_where_it_is_declared(env: GroupEnv, sentinels: Sentinels) -> None:
+def test_pinned_primary_causes_switchover(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create()
     assert env.update(primary_ordinal=2.0)["primary"] == "sessions-s0-2"
-    assert sentinels.named() == {host(env, THIRD)}
+    assert sentinels.reported_primaries() == {host(env, THIRD)}
     assert env.endpoint_pods("rw") == ("sessions-s0-2",)
     assert env.changes(primary_ordinal=2.0) is False
 
 
-def test_a_failover_of_theirs_is_followed(env: GroupEnv, sentinels: Sentinels) -> None:
+def test_update_follows_sentinel_failover(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create()
     env.dataset.write(FIRST, "before")
     env.dataset.kill(FIRST)
     deadline = time.monotonic() + READY_S
-    while sentinels.named() & {host(env, FIRST), ""}:
+    while sentinels.reported_primaries() & {host(env, FIRST), ""}:
         assert time.monotonic() < deadline
         time.sleep(0.1)
     env.dataset.start(FIRST)
     outs = env.update()
     assert outs["phase"] == "Ready"
     assert outs["primary"] in ("sessions-s0-1", "sessions-s0-2")
-    now = Member(0, int(outs["primary"][-1]))
+    new_primary = Member(0, int(outs["primary"][-1]))
     assert env.endpoint_pods("rw") == (outs["primary"],)
-    assert env.dataset.ask(now, "DBSIZE") == 20
+    assert env.dataset.ask(new_primary, "DBSIZE") == 20
 
 
-def test_what_the_sentinels_can_not_decide_any_more_is_decided(env: GroupEnv, sentinels: Sentinels) -> None:
-    """Two don't know the name, the third would wait for long, no server is the primary, and none could be chosen."""
+def test_update_promotes_primary_if_sentinels_cannot(env: GroupEnv, sentinels: Sentinels) -> None:
+    """No server is a primary or eligible, two Sentinels lack the monitor, and the third has a long timeout."""
     env.create()
     env.dataset.write(FIRST, "kept")
     for member in (SECOND, THIRD):
         env.dataset.ask(member, "CONFIG", "SET", "replica-priority", 0)
     for ordinal in (0, 1):
-        sentinels.tell(ordinal, "SENTINEL", "REMOVE", NAME)
-    sentinels.tell(2, "SENTINEL", "SET", NAME, "quorum", 1, "down-after-milliseconds", 600_000)
+        sentinels.execute(ordinal, "SENTINEL", "REMOVE", NAME)
+    sentinels.execute(2, "SENTINEL", "SET", NAME, "quorum", 1, "down-after-milliseconds", 600_000)
     env.dataset.ask(FIRST, "REPLICAOF", "127.0.0.9", 7)
     outs = env.update()
     assert outs["phase"] == "Ready"
-    now = Member(0, int(outs["primary"][-1]))
-    assert sentinels.named() == {host(env, now)}
-    assert env.dataset.ask(now, "DBSIZE") == 20
+    new_primary = Member(0, int(outs["primary"][-1]))
+    assert sentinels.reported_primaries() == {host(env, new_primary)}
+    assert env.dataset.ask(new_primary, "DBSIZE") == 20
     assert env.changes() is False
 
 
-def test_sentinels_come_and_go_and_are_forgotten(env: GroupEnv, sentinels: Sentinels) -> None:
+def test_sentinels_scale_out_and_in(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create()
     sentinels.declare(5)
     outs = env.update(sentinel=sentinel(5))
     assert outs["phase"] == "Ready"
     assert len(sentinels.servers) == 5
-    assert sentinels.named() == {host(env, FIRST)}
+    assert sentinels.reported_primaries() == {host(env, FIRST)}
     sentinels.declare(3)
     outs = env.update(sentinel=sentinel(3))
     assert outs["phase"] == "Ready"
@@ -258,26 +258,24 @@ def test_sentinels_come_and_go_and_are_forgotten(env: GroupEnv, sentinels: Senti
 
 
 @pytest.mark.core
-def test_it_moves_to_replica_and_back_in_place(env: GroupEnv, sentinels: Sentinels) -> None:
+def test_architecture_changes_to_replica_and_back_in_place(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create()
     env.dataset.write(FIRST, "kept")
-    found = PrimaryAssignmentProvider().diff("id", env.outs, env.inputs(**TO_REPLICA))
-    assert (found.changes, found.replaces) == (True, [])
+    result = PrimaryAssignmentProvider().diff("id", env.outs, env.inputs(**TO_REPLICA))
+    assert (result.changes, result.replaces) == (True, [])
     outs = env.update(**TO_REPLICA)
     assert outs["phase"] == "Ready"
-    assert sentinels.named() == {""}, "they forgot it"
+    assert sentinels.reported_primaries() == {""}, "the monitor is removed"
     outs = env.update()
     assert outs["phase"] == "Ready"
-    assert sentinels.named() == {host(env, FIRST)}
+    assert sentinels.reported_primaries() == {host(env, FIRST)}
     assert env.dataset.ask(FIRST, "DBSIZE") == 20
 
 
-def test_sentinels_that_stay_and_can_not_be_told_end_an_up_as_any_failure_does(
-    env: GroupEnv, sentinels: Sentinels
-) -> None:
-    """They belong to others too, and would fail the dataset over still."""
-    referred = {**sentinel(), "own": False}
-    env.create(sentinel=referred)
+def test_update_fails_if_shared_sentinel_cannot_remove_monitor(env: GroupEnv, sentinels: Sentinels) -> None:
+    """A shared Sentinel keeps running, and would still fail the group over."""
+    shared = {**sentinel(), "own": False}
+    env.create(sentinel=shared)
     sentinels.servers[0].kill()
     with pytest.raises(UpdateFailedError, match=f"SENTINEL REMOVE {NAME} failed on sentinel-0") as raised:
         env.update(**TO_REPLICA)
@@ -286,57 +284,58 @@ def test_sentinels_that_stay_and_can_not_be_told_end_an_up_as_any_failure_does(
     assert "SENTINEL REMOVE" in status["failure"]
 
 
-def test_what_sentinels_know_of_an_earlier_time_counts_no_more(env: GroupEnv, sentinels: Sentinels) -> None:
-    """They weren't there when the dataset left them, and name the primary of that time."""
+def test_stale_sentinel_monitors_are_replaced(env: GroupEnv, sentinels: Sentinels) -> None:
+    """The Sentinels were down when monitoring ended, so they still report the old primary."""
     env.create()
-    away = {path: env.fake.objects[path] for path in list(env.fake.objects) if "/pods/sessions-sentinel-" in path}
-    for path in away:
+    sentinel_pods = {
+        path: env.fake.objects[path] for path in list(env.fake.objects) if "/pods/sessions-sentinel-" in path
+    }
+    for path in sentinel_pods:
         env.fake.remove(path)
     assert env.update(**TO_REPLICA, primary_ordinal=1.0)["primary"] == "sessions-s0-1"
-    for path, pod in away.items():
+    for path, pod in sentinel_pods.items():
         env.fake.put(path, pod)
     outs = env.update()
     assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-1")
     assert [line for line in env.applied_steps() if "(SENTINEL REMOVE)" in line] == [
         f"sentinel-0, sentinel-1, sentinel-2: stop monitoring {NAME} (SENTINEL REMOVE)"
     ]
-    assert sentinels.named() == {host(env, SECOND)}
+    assert sentinels.reported_primaries() == {host(env, SECOND)}
 
 
-def test_sentinels_that_were_deleted_with_their_secret_need_not_be_told(env: GroupEnv, sentinels: Sentinels) -> None:
+def test_deleted_sentinels_need_no_sentinel_remove(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create()
     for path in [path for path in env.fake.objects if "/sessions-sentinel" in path]:
         env.fake.remove(path)
     assert env.update(**TO_REPLICA)["phase"] == "Ready"
 
 
-def test_who_watched_it_is_known_as_long_as_it_is_paused(env: GroupEnv, sentinels: Sentinels) -> None:
-    """They are told when its Pods come back."""
+def test_monitor_is_removed_on_resume_after_change_while_paused(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create(persistent=True)
     env.sets.scale(0)
     env.update(**TO_REPLICA, persistent=True, paused=True)
     env.sets.scale(3)
     assert env.update(**TO_REPLICA, persistent=True)["phase"] == "Ready"
-    assert sentinels.named() == {""}
+    assert sentinels.reported_primaries() == {""}
 
 
-def test_sentinels_that_stay_forget_it_as_long_as_it_is_paused(env: GroupEnv, sentinels: Sentinels) -> None:
-    """Another instance that they watch may get its addresses, and they would fail that one over."""
+def test_shared_sentinels_stop_monitoring_while_paused(env: GroupEnv, sentinels: Sentinels) -> None:
+    """Another monitored group may reuse the Pod IPs, and the Sentinels would fail that one over."""
     shared: dict[str, Any] = {"sentinel": {**sentinel(), "own": False}, "persistent": True}
     env.create(**shared, primary_ordinal=1.0)
     env.sets.scale(0)
     env.update(**shared, paused=True)
-    assert sentinels.named() == {""}
+    assert sentinels.reported_primaries() == {""}
     env.sets.scale(3)
     outs = env.update(**shared)
     assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-1")
-    assert sentinels.named() == {host(env, SECOND)}
+    assert sentinels.reported_primaries() == {host(env, SECOND)}
 
 
-def test_a_single_member_is_watched_and_gets_replicas(env: GroupEnv, sentinels: Sentinels) -> None:
+def test_single_member_is_monitored_and_scales_out(env: GroupEnv, sentinels: Sentinels) -> None:
     env.sets.scale(1)
     assert env.create(replicas=0.0)["phase"] == "Ready"
-    assert sentinels.named() == {host(env, FIRST)}
+    assert sentinels.reported_primaries() == {host(env, FIRST)}
     assert env.endpoint_pods("ro") == ("sessions-s0-0",)
     assert env.changes(replicas=0.0) is False
     env.sets.scale(3)
@@ -344,7 +343,7 @@ def test_a_single_member_is_watched_and_gets_replicas(env: GroupEnv, sentinels: 
     assert env.endpoint_pods("ro") == ("sessions-s0-1", "sessions-s0-2")
 
 
-def set_declared(env: GroupEnv) -> dict[str, Any]:
+def monitor_inputs(env: GroupEnv) -> dict[str, Any]:
     return {
         **{key: env.inputs()[key] for key in ("kubeconfig", "transport", "owner", "namespace")},
         "set_name": "sessions-sentinel",
@@ -356,9 +355,7 @@ def set_declared(env: GroupEnv) -> dict[str, Any]:
     }
 
 
-def test_no_sentinel_is_evicted_where_another_is_lost_while_a_budget_refuses(
-    env: GroupEnv, sentinels: Sentinels
-) -> None:
+def test_sentinel_is_not_evicted_if_another_dies_during_pdb_wait(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create()
     env.fake.objects[f"{SETS}/sessions-sentinel"]["status"]["updateRevision"] = "r2"
     refused: list[str] = []
@@ -372,23 +369,23 @@ def test_no_sentinel_is_evicted_where_another_is_lost_while_a_budget_refuses(
 
     env.fake.budget = budget
     with pytest.raises(DeadlineExceededError, match="waiting for sentinel-0 to respond"):
-        SentinelMonitorProvider().create({**set_declared(env), "workload_revision": "r2", "timeout_s": 3.0})
+        SentinelMonitorProvider().create({**monitor_inputs(env), "workload_revision": "r2", "timeout_s": 3.0})
     assert refused == [f"{PODS}/sessions-sentinel-2"]
     assert refused[0] in env.fake.objects
 
 
-def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_password(
+def test_sentinel_set_diff_reports_template_label_and_password_changes(
     env: GroupEnv, sentinels: Sentinels, capsys: pytest.CaptureFixture[str]
 ) -> None:
     env.create()
-    declared = set_declared(env)
-    made = SentinelMonitorProvider().create(declared)
-    assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is False
+    current = monitor_inputs(env)
+    created = SentinelMonitorProvider().create(current)
+    assert SentinelMonitorProvider().diff("id", created.outs or {}, current).changes is False
 
-    newer = {**declared, "workload_revision": "r2"}
-    assert SentinelMonitorProvider().diff("id", made.outs or {}, newer).changes is True
+    newer = {**current, "workload_revision": "r2"}
+    assert SentinelMonitorProvider().diff("id", created.outs or {}, newer).changes is True
     assert "replace Sentinels: sentinel-2, then sentinel-1, then sentinel-0\n" in capsys.readouterr().err
-    # An `up` was killed when it had written the new template and replaced one. It is run again, or taken back.
+    # An update was interrupted after it replaced one Sentinel. It is then resumed or reverted.
     workload = env.fake.objects[f"{SETS}/sessions-sentinel"]
     replaced = env.fake.objects[f"{PODS}/sessions-sentinel-2"]["metadata"]
     for revision in ("r2", "r1"):
@@ -396,35 +393,35 @@ def test_the_set_waits_for_all_to_answer_and_is_started_anew_with_a_changed_pass
         workload["status"]["updateRevision"] = revision
         replaced["annotations"][REVISION_ANNOTATION] = replaced["labels"]["controller-revision-hash"] = "r2"
         if revision == "r2":
-            for asked, left in ((newer, "sentinel-1, then sentinel-0"), (declared, "sentinel-2")):
-                assert SentinelMonitorProvider().diff("id", made.outs or {}, asked).changes is True
-                assert f"replace Sentinels: {left}\n" in capsys.readouterr().err
+            for inputs, remaining in ((newer, "sentinel-1, then sentinel-0"), (current, "sentinel-2")):
+                assert SentinelMonitorProvider().diff("id", created.outs or {}, inputs).changes is True
+                assert f"replace Sentinels: {remaining}\n" in capsys.readouterr().err
     replaced["annotations"][REVISION_ANNOTATION] = replaced["labels"]["controller-revision-hash"] = "r1"
 
     del env.fake.objects[f"{PODS}/sessions-sentinel-1"]["metadata"]["labels"]["app.kubernetes.io/instance"]
-    assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is True
+    assert SentinelMonitorProvider().diff("id", created.outs or {}, current).changes is True
     assert (
         "restore selector labels of Pod sessions-sentinel-1: app.kubernetes.io/instance=sessions"
         in capsys.readouterr().err
     )
-    SentinelMonitorProvider().update("id", made.outs or {}, declared)
-    assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is False
-    keep_passwords(env.fake, "changed by hand")
-    assert SentinelMonitorProvider().diff("id", made.outs or {}, declared).changes is True
+    SentinelMonitorProvider().update("id", created.outs or {}, current)
+    assert SentinelMonitorProvider().diff("id", created.outs or {}, current).changes is False
+    put_passwords(env.fake, "changed by hand")
+    assert SentinelMonitorProvider().diff("id", created.outs or {}, current).changes is True
     line = "restart Sentinels to load the changed password: sentinel-2, then sentinel-1, then sentinel-0"
     assert line in capsys.readouterr().err
-    # None of them is before the servers let in who has the new one.
+    # No Sentinel restarts until all servers accept the new password.
     monitored_servers = {"volumes": [{"name": "sentinel", "secret": {"secretName": "sessions-sentinel"}}]}
     ports = {"containers": [{"name": "server", "ports": [{"name": "valkey", "containerPort": PORT}]}]}
     for member in (FIRST, SECOND, THIRD):
         env.fake.objects[f"{PODS}/sessions-{member}"]["spec"] |= {**monitored_servers, **ports}
     env.dataset.ask(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
-    with sentinel_set_of(declared).connect() as connections:
+    with sentinel_set_of(current).connect() as connections:
         assert connections.servers_rejecting_password() == ["sessions-s0-1", "sessions-s0-2"]
 
 
-def test_sentinels_alone_keep_an_instance_from_another_language(env: GroupEnv, sentinels: Sentinels) -> None:
-    """The first `up` came as far as these, and then the config got `tls`: no `up` could speak with them any more."""
+def test_running_sentinels_block_enabling_tls(env: GroupEnv, sentinels: Sentinels) -> None:
+    """The first update started only the Sentinels. With `tls` enabled, no update could connect to them."""
     for member in (FIRST, SECOND, THIRD):
         env.fake.objects[f"{PODS}/sessions-{member}"]["status"]["phase"] = "Pending"
     assert len(sentinels.servers) == 3
@@ -435,14 +432,12 @@ def test_sentinels_alone_keep_an_instance_from_another_language(env: GroupEnv, s
     assert PreflightProvider().check({}, {**inputs, "tls": None}).failures == []
 
 
-def test_sentinels_that_an_interrupted_up_brought_in_forget_it_before_anything_moves(
-    env: GroupEnv, sentinels: Sentinels
-) -> None:
-    """Pulumi's state knows nothing of them; they would make another one the primary as soon as the role leaves them."""
+def test_monitors_left_by_interrupted_update_are_removed(env: GroupEnv, sentinels: Sentinels) -> None:
+    """The monitors are not in Pulumi's state, and would react to a switchover with a failover."""
     env.create(**TO_REPLICA)
-    known = env.outs
+    previous = env.outs
     env.update()
-    assert sentinels.named() == {host(env, FIRST)}
-    env.outs = known
+    assert sentinels.reported_primaries() == {host(env, FIRST)}
+    env.outs = previous
     env.update(**TO_REPLICA)
-    assert sentinels.named() == {""}
+    assert sentinels.reported_primaries() == {""}

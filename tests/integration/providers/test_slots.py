@@ -1,4 +1,4 @@
-"""The topology resource end to end, but for Kubernetes and Pulumi: real servers, an API server in this process."""
+"""`SlotAssignment` and `ShardGuard`, with real servers and a fake API server."""
 
 from __future__ import annotations
 
@@ -37,30 +37,30 @@ from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentPro
 OWNER, PASSWORD = "acme/valkey/prod/sessions", "very-secret-password"
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
-DECLARED = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
+DESIRED_STATE = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
 SHARDS, REPLICAS = 3, 1
 
 
 @dataclass
 class ClusterEnv:
-    """Servers, the Pods that stand for them, and the resource."""
+    """Cluster nodes, their Pod objects, and helpers that call the `SlotAssignment` provider."""
 
     fake: FakeApi
     fleet: Fleet
 
-    def publish(self, *but: Member) -> None:
-        """Pods of all running servers, and StatefulSets."""
+    def publish(self, *excluded: Member) -> None:
+        """Write the StatefulSets, and the Pods of all running servers except `excluded`."""
         for shard in range(SHARDS):
-            made = workload(shard)
-            made["metadata"] |= {"uid": f"uid-{shard}", "namespace": "valkey"}
-            self.fake.put(f"{SETS}/sessions-s{shard}", made)
+            created = workload(shard)
+            created["metadata"] |= {"uid": f"uid-{shard}", "namespace": "valkey"}
+            self.fake.put(f"{SETS}/sessions-s{shard}", created)
         for member, endpoint in self.fleet.directory().items():
-            if member not in but:
+            if member not in excluded:
                 self.fake.put(f"{PODS}/{endpoint.pod}", pod(member.shard, member.ordinal, podIP=endpoint.address))
 
     def props(self, **more: Any) -> dict[str, Any]:
-        declared = {
+        inputs = {
             "kubeconfig": self.fake.kubeconfig,
             "transport": "direct",
             "owner": OWNER,
@@ -74,24 +74,24 @@ class ClusterEnv:
             "credentials": {"user": None, "secretName": "sessions-auth", "key": "password"},
             **more,
         }
-        checked = SlotAssignmentProvider().check({}, declared)
+        checked = SlotAssignmentProvider().check({}, inputs)
         assert checked.failures == []
         return checked.inputs
 
     def create(self, **more: Any) -> dict[str, Any]:
-        made = SlotAssignmentProvider().create(self.props(**more))
-        assert made.id == "valkey/sessions"
-        assert made.outs is not None
-        return made.outs
+        created = SlotAssignmentProvider().create(self.props(**more))
+        assert created.id == "valkey/sessions"
+        assert created.outs is not None
+        return created.outs
 
     def primary(self, outs: Mapping[str, Any], shard: int) -> Member:
-        """The member that has a shard's primary role."""
+        """Return the primary of `shard`."""
         return Member(shard, int(outs["primaries"][f"s{shard}"].rpartition("-")[2]))
 
-    def preview(self, capsys: pytest.CaptureFixture[str], outs: dict[str, Any], **declared: Any) -> list[str]:
-        """What a preview of another declaration says there is to do."""
+    def preview(self, capsys: pytest.CaptureFixture[str], outs: dict[str, Any], **inputs: Any) -> list[str]:
+        """Run `diff` with changed inputs, and return the planned steps that the preview prints."""
         capsys.readouterr()
-        checked = SlotAssignmentProvider().check(outs, {**self.props(), **declared})
+        checked = SlotAssignmentProvider().check(outs, {**self.props(), **inputs})
         assert SlotAssignmentProvider().diff("valkey/sessions", outs, checked.inputs).changes is True
         return [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do:")]
 
@@ -105,7 +105,7 @@ class ClusterEnv:
 
 @contextmanager
 def running(fake: FakeApi, line: str = "9.1", options: Mapping[str, str] | None = None) -> Iterator[ClusterEnv]:
-    """Servers that know nothing yet, and their password's Secret."""
+    """Start unconfigured cluster nodes, and write their password Secret."""
     encoded = base64.b64encode(PASSWORD.encode()).decode()
     fake.put(SECRET, {"data": {"password": encoded}})
     spec = Spec("sessions", SHARDS, REPLICAS, planned_layout(SHARDS))
@@ -116,12 +116,12 @@ def running(fake: FakeApi, line: str = "9.1", options: Mapping[str, str] | None 
 
 @pytest.fixture
 def env(fake: FakeApi) -> Iterator[ClusterEnv]:
-    with running(fake) as made:
-        yield made
+    with running(fake) as created:
+        yield created
 
 
 @pytest.mark.core
-def test_it_forms_tells_and_is_then_without_change(env: ClusterEnv, capsys: pytest.CaptureFixture[str]) -> None:
+def test_create_forms_cluster_and_second_diff_is_empty(env: ClusterEnv, capsys: pytest.CaptureFixture[str]) -> None:
     env.publish()
     outs = env.create()
     assert outs["phase"] == "Ready"
@@ -134,7 +134,7 @@ def test_it_forms_tells_and_is_then_without_change(env: ClusterEnv, capsys: pyte
     }
     assert outs["server_version"].startswith("9.1")
     assert outs["secret_name"] == "sessions-auth"  # noqa: S105 - a name
-    # What a drift check compares stays the same while nothing changes.
+    # Conditions have no volatile fields that a refresh would report as drift.
     assert all(set(condition) == {"type", "status", "reason"} for condition in outs["conditions"])
     assert SlotAssignmentProvider().read("valkey/sessions", outs).outs == outs
     assert SlotAssignmentProvider().diff("valkey/sessions", outs, env.props()).changes is False
@@ -155,16 +155,15 @@ def test_it_forms_tells_and_is_then_without_change(env: ClusterEnv, capsys: pyte
     assert base64.b64encode(PASSWORD.encode()).decode() not in everything
 
 
-def test_a_machine_that_is_busy_for_a_moment_is_no_drift(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On two busy cores five of six servers gave no answer within two seconds: a drift check was red."""
+def test_briefly_unresponsive_servers_are_not_drift(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     env.publish()
     outs = env.create()
-    looks = iter((True, False, True, False))
+    failures = iter((True, False, True, False))
 
-    def deaf_at_first(spec: Spec, endpoints: Any, dialer: Any, **named: Any) -> View:
-        return observe(spec, endpoints, DirectDialer(Credentials()) if next(looks) else dialer, **named)
+    def flaky_observe(spec: Spec, endpoints: Any, dialer: Any, **options: Any) -> View:
+        return observe(spec, endpoints, DirectDialer(Credentials()) if next(failures) else dialer, **options)
 
-    monkeypatch.setattr(topology, "observe", deaf_at_first)
+    monkeypatch.setattr(topology, "observe", flaky_observe)
     assert SlotAssignmentProvider().read("valkey/sessions", outs).outs == outs
     assert (
         SlotAssignmentProvider()
@@ -174,42 +173,42 @@ def test_a_machine_that_is_busy_for_a_moment_is_no_drift(env: ClusterEnv, monkey
     )
 
 
-def test_agents_are_told_what_is_declared_and_told_again_when_that_was_deleted(env: ClusterEnv) -> None:
+def test_desired_state_is_published_recreated_and_deleted(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create(persistent=True, takeover_after_s=60.0)
-    told = read_desired_state(connect(env.fake.kubeconfig, None), "valkey", "sessions")
-    assert told is not None
-    assert (told.owner, told.port) == (OWNER, PORT)
-    assert told.spec.formed, "now that it has been Ready"
-    assert (told.spec.persistent, told.spec.takeover_after_s) == (True, 60.0)
+    reported = read_desired_state(connect(env.fake.kubeconfig, None), "valkey", "sessions")
+    assert reported is not None
+    assert (reported.owner, reported.port) == (OWNER, PORT)
+    assert reported.spec.formed, "the cluster has been Ready"
+    assert (reported.spec.persistent, reported.spec.takeover_after_s) == (True, 60.0)
     inputs = env.props(persistent=True, takeover_after_s=60.0)
     assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is False
-    del env.fake.objects[DECLARED]
+    del env.fake.objects[DESIRED_STATE]
     assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is True
     SlotAssignmentProvider().update("valkey/sessions", outs, inputs)
-    assert read_desired_state(connect(env.fake.kubeconfig, None), "valkey", "sessions") == told
+    assert read_desired_state(connect(env.fake.kubeconfig, None), "valkey", "sessions") == reported
     SlotAssignmentProvider().delete("valkey/sessions", outs)
-    assert DECLARED not in env.fake.objects, "what is being destroyed is not healed"
+    assert DESIRED_STATE not in env.fake.objects, "agents must not reconcile a destroyed instance"
 
 
 @pytest.mark.core
-def test_what_was_changed_by_hand_is_seen_with_equal_inputs_and_put_back(env: ClusterEnv) -> None:
+def test_reset_node_is_detected_and_repaired(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create()
     replica = Member(1, 1) if outs["primaries"]["s1"] == "sessions-s1-0" else Member(1, 0)
     env.fleet.ask(replica, "CLUSTER", "RESET", "SOFT")
-    seen = SlotAssignmentProvider().read("valkey/sessions", outs).outs
-    assert seen is not None
-    assert seen["phase"] == "Degraded"
+    observed = SlotAssignmentProvider().read("valkey/sessions", outs).outs
+    assert observed is not None
+    assert observed["phase"] == "Degraded"
     inputs = env.props()
-    assert SlotAssignmentProvider().diff("valkey/sessions", seen, inputs).changes is True
-    healed = SlotAssignmentProvider().update("valkey/sessions", seen, inputs).outs
+    assert SlotAssignmentProvider().diff("valkey/sessions", observed, inputs).changes is True
+    healed = SlotAssignmentProvider().update("valkey/sessions", observed, inputs).outs
     assert healed is not None
     assert healed["phase"] == "Ready"
     assert healed["layout"] == outs["layout"]
 
 
-def test_a_pod_that_lost_a_label_gets_it_back(env: ClusterEnv) -> None:
+def test_missing_pod_label_is_restored(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create()
     labels = env.fake.objects[f"{PODS}/sessions-s1-1"]["metadata"]["labels"]
@@ -220,9 +219,7 @@ def test_a_pod_that_lost_a_label_gets_it_back(env: ClusterEnv) -> None:
     assert "restored selector labels of Pod sessions-s1-1: app.kubernetes.io/name=valkey" in env.status["done"]
 
 
-def test_a_preview_tells_what_the_slots_hold_that_will_move(
-    env: ClusterEnv, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_preview_reports_size_of_slot_migration(env: ClusterEnv, capsys: pytest.CaptureFixture[str]) -> None:
     env.publish()
     outs = env.create()
     layout = planned_layout(SHARDS)
@@ -233,22 +230,22 @@ def test_a_preview_tells_what_the_slots_hold_that_will_move(
     line = "to do: scale out 3 -> 4 shards: migrate 4,096 slots"
     counts = "slots per shard: s0 5461 -> 4096, s1 5461 -> 4096, s2 5462 -> 4096, s3 0 -> 4096"
     assert env.preview(capsys, outs, shards=4.0) == [f"{line} (120 keys, less than 1 MB); {counts}"]
-    # Nothing of it is in what Pulumi keeps: it would change with every key.
+    # Key counts are not stored in Pulumi's state, because every write would change them.
     assert "120" not in json.dumps(SlotAssignmentProvider().read("valkey/sessions", outs).outs)
 
-    silent = [env.fleet.servers[Member(1, ordinal)] for ordinal in (0, 1)]
-    for server in silent:
+    frozen = [env.fleet.servers[Member(1, ordinal)] for ordinal in (0, 1)]
+    for server in frozen:
         server.freeze()
     try:
-        told = env.preview(capsys, outs, shards=4.0)
+        reported = env.preview(capsys, outs, shards=4.0)
     finally:
-        for server in silent:
+        for server in frozen:
             server.thaw()
     size = "2,731 of them hold 80 keys, less than 1 MB; the primaries of the other 1,365 did not respond"
-    assert told == [f"{line} ({size}); {counts}"]
+    assert reported == [f"{line} ({size}); {counts}"]
 
 
-def test_a_preview_of_members_that_are_all_silent_ends_soon_and_says_so(
+def test_preview_reports_unknown_size_if_servers_are_unresponsive(
     env: ClusterEnv, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     env.publish()
@@ -256,61 +253,59 @@ def test_a_preview_of_members_that_are_all_silent_ends_soon_and_says_so(
     for server in env.fleet.servers.values():
         server.freeze()
     try:
-        told = env.preview(capsys, outs, shards=4.0)
+        reported = env.preview(capsys, outs, shards=4.0)
         monkeypatch.setattr(drift, "BRIEF_TIMEOUT_S", 0.3)
-        sooner = env.preview(capsys, outs, shards=4.0)
+        after_timeout = env.preview(capsys, outs, shards=4.0)
     finally:
         for server in env.fleet.servers.values():
             server.thaw()
-    assert "(size unknown: their primaries did not respond)" in told[0]
-    assert "(size unknown: the servers did not respond)" in sooner[0]
+    assert "(size unknown: their primaries did not respond)" in reported[0]
+    assert "(size unknown: the servers did not respond)" in after_timeout[0]
 
 
-def test_slots_that_an_interrupted_up_moved_are_told_with_equal_inputs(
-    env: ClusterEnv, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_preview_reports_slots_moved_by_interrupted_update(env: ClusterEnv, capsys: pytest.CaptureFixture[str]) -> None:
     env.publish()
     outs = env.create()
-    giver, taker = env.primary(outs, 0), env.primary(outs, 1)
-    write(env.fleet, giver, SlotSet.span(0, 9), 7)
-    env.fleet.ask(giver, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 9, "NODE", env.fleet.ids()[taker])
+    source, target = env.primary(outs, 0), env.primary(outs, 1)
+    write(env.fleet, source, SlotSet.span(0, 9), 7)
+    env.fleet.ask(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 9, "NODE", env.fleet.ids()[target])
     until = time.monotonic() + 20
-    while "0-9" not in str(env.fleet.ask(taker, "CLUSTER", "NODES")).split("myself")[1].split("\n")[0]:
+    while "0-9" not in str(env.fleet.ask(target, "CLUSTER", "NODES")).split("myself")[1].split("\n")[0]:
         assert time.monotonic() < until
         time.sleep(0.05)
-    told = env.preview(capsys, outs)
-    assert told == ["to do: restore the slot layout: migrate 10 slots (7 keys, less than 1 MB)"]
+    reported = env.preview(capsys, outs)
+    assert reported == ["to do: restore the slot layout: migrate 10 slots (7 keys, less than 1 MB)"]
 
 
-def test_a_node_timeout_that_was_changed_by_hand_is_seen_and_put_back(env: ClusterEnv) -> None:
+def test_node_timeout_drift_is_detected_and_reverted(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create()
     env.fleet.ask(Member(1, 1), "CONFIG", "SET", "cluster-node-timeout", "9000")
     inputs = env.props()
     assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is True
     SlotAssignmentProvider().update("valkey/sessions", outs, inputs)
-    told = env.fleet.ask(Member(1, 1), "CONFIG", "GET", "cluster-node-timeout")
-    assert told == ["cluster-node-timeout", str(NODE_TIMEOUT_MS)]
+    reported = env.fleet.ask(Member(1, 1), "CONFIG", "GET", "cluster-node-timeout")
+    assert reported == ["cluster-node-timeout", str(NODE_TIMEOUT_MS)]
 
 
-def test_slots_that_nobody_serves_are_seen_again_and_again_until_they_are_put_back(env: ClusterEnv) -> None:
+def test_unassigned_slots_are_reported_until_repaired(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create()
     for member in env.fleet.servers:
         env.fleet.ask(member, "CLUSTER", "DELSLOTSRANGE", "100", "200", "6000", "6000")
-    seen = outs
+    observed = outs
     for _ in range(2):  # A second refresh finds what the first one wrote.
-        seen = SlotAssignmentProvider().read("valkey/sessions", seen).outs or {}
-        assert seen["phase"] != "Ready"
-        assert seen["layout"]["s0"] == "0-99,201-5460"
+        observed = SlotAssignmentProvider().read("valkey/sessions", observed).outs or {}
+        assert observed["phase"] != "Ready"
+        assert observed["layout"]["s0"] == "0-99,201-5460"
     inputs = env.props()
-    assert SlotAssignmentProvider().diff("valkey/sessions", seen, inputs).changes is True
-    healed = SlotAssignmentProvider().update("valkey/sessions", seen, inputs).outs
+    assert SlotAssignmentProvider().diff("valkey/sessions", observed, inputs).changes is True
+    healed = SlotAssignmentProvider().update("valkey/sessions", observed, inputs).outs
     assert healed is not None
     assert healed == outs
 
 
-def test_a_pod_that_fits_nowhere_ends_it_at_its_deadline_with_name_and_reason(env: ClusterEnv) -> None:
+def test_unschedulable_pod_fails_at_deadline_with_reason(env: ClusterEnv) -> None:
     missing = Member(2, 1)
     env.publish(missing)
     env.fake.put(f"{PODS}/sessions-s2-1", unschedulable(2, 1, "0/3 nodes are available: 3 Insufficient cpu."))
@@ -318,9 +313,9 @@ def test_a_pod_that_fits_nowhere_ends_it_at_its_deadline_with_name_and_reason(en
     with pytest.raises(UpdateFailedError) as raised:
         env.create(timeout_s=6.0)
     assert 5 < time.monotonic() - began < TIMEOUT_S
-    told = str(raised.value)
-    assert "sessions-s2-1: PodUnschedulable (0/3 nodes are available: 3 Insufficient cpu.)" in told
-    assert PASSWORD not in told
+    reported = str(raised.value)
+    assert "sessions-s2-1: PodUnschedulable (0/3 nodes are available: 3 Insufficient cpu.)" in reported
+    assert PASSWORD not in reported
     assert "formed" not in env.status
     assert env.status["phase"] in ("Degraded", "Failed")
     assert "Insufficient cpu" in env.status["failure"]
@@ -333,15 +328,13 @@ def test_a_pod_that_fits_nowhere_ends_it_at_its_deadline_with_name_and_reason(en
     assert "Insufficient cpu" in warnings[0]["message"]
     assert not env.fake.objects[LEASE]["spec"]["holderIdentity"]
 
-    # With the Pod there, the next run completes it: under which ids is free, as nobody had slots (ADR 0009).
+    # With the Pod running, the next update completes. No node had slots, so any may become a primary (ADR 0009).
     env.publish()
     assert env.create()["phase"] == "Ready"
     assert "failure" not in env.status
 
 
-def test_pods_that_no_waiting_heals_end_it_before_the_deadline(
-    env: ClusterEnv, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_image_pull_failure_fails_before_deadline(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(pod_wait.STUCK_POD_TIMEOUT_S, "ImagePullBackOff", 1.0)
     monkeypatch.setattr(pod_wait, "POD_CHECK_INTERVAL_S", 0.2)
     env.publish(Member(0, 1))
@@ -353,7 +346,7 @@ def test_pods_that_no_waiting_heals_end_it_before_the_deadline(
     assert time.monotonic() - began < TIMEOUT_S
 
 
-def test_a_shard_that_never_started_is_taken_back(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shard_that_never_started_can_be_removed(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(pod_wait.STUCK_POD_TIMEOUT_S, "ImagePullBackOff", 0.0)
     monkeypatch.setattr(pod_wait, "POD_CHECK_INTERVAL_S", 0.0)
     env.publish()
@@ -361,7 +354,7 @@ def test_a_shard_that_never_started_is_taken_back(env: ClusterEnv, monkeypatch: 
     env.fake.put(f"{SETS}/sessions-s3", workload(3))
     stuck = pod(3, 0, podIP=None, containerStatuses=waiting("ImagePullBackOff", "no such image"))
     env.fake.put(f"{PODS}/sessions-s3-0", stuck)
-    # Something to do, so that it takes more than a look.
+    # Cause drift, so that the update needs more than one reconcile pass.
     env.fleet.ask(Member(0, 0), "CONFIG", "SET", "cluster-node-timeout", 9999)
     again = SlotAssignmentProvider().update("valkey/sessions", outs, env.props()).outs
     assert again is not None
@@ -371,7 +364,7 @@ def test_a_shard_that_never_started_is_taken_back(env: ClusterEnv, monkeypatch: 
     ShardGuardProvider().delete("id", {**env.props(), "shard": 3.0})
 
 
-def test_a_wrong_password_is_said_without_being_shown(env: ClusterEnv) -> None:
+def test_wrong_password_is_reported_but_not_leaked(env: ClusterEnv) -> None:
     env.publish()
     env.fake.put(SECRET, {"data": {"password": base64.b64encode(b"other-secret").decode()}})
     with pytest.raises(ValkeyctlError) as raised:
@@ -381,7 +374,7 @@ def test_a_wrong_password_is_said_without_being_shown(env: ClusterEnv) -> None:
 
 
 @pytest.mark.core
-def test_a_held_lease_names_its_holder_and_changes_nothing(env: ClusterEnv) -> None:
+def test_held_lease_fails_with_holder_and_changes_nothing(env: ClusterEnv) -> None:
     env.publish()
     held = {"holderIdentity": "ann@laptop", "leaseDurationSeconds": 10, "acquireTime": "2026-01-01T00:00:00Z"}
     env.fake.put(LEASE, {"spec": held})
@@ -403,7 +396,7 @@ def test_a_held_lease_names_its_holder_and_changes_nothing(env: ClusterEnv) -> N
     assert "cluster_known_nodes:1" in str(env.fleet.ask(Member(0, 0), "CLUSTER", "INFO"))
 
 
-def test_a_lease_that_is_lost_stops_it_and_the_next_run_finishes(env: ClusterEnv) -> None:
+def test_lost_lease_interrupts_update_and_next_run_finishes(env: ClusterEnv) -> None:
     missing = Member(2, 1)
     env.publish(missing)
 
@@ -424,7 +417,7 @@ def test_a_lease_that_is_lost_stops_it_and_the_next_run_finishes(env: ClusterEnv
 
 
 @pytest.mark.core
-def test_guards_hold_their_shards_until_the_instance_goes(env: ClusterEnv) -> None:
+def test_shard_guard_blocks_deletion_until_instance_is_destroyed(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create()
     guard = {key: value for key, value in outs.items() if key != "layout"} | {"shard": 1.0}
@@ -432,12 +425,12 @@ def test_guards_hold_their_shards_until_the_instance_goes(env: ClusterEnv) -> No
         ShardGuardProvider().delete("id", guard)
     SlotAssignmentProvider().delete("valkey/sessions", outs)
     ShardGuardProvider().delete("id", guard)
-    # A destroy that was given up half way: the next `up` takes the mark back.
+    # An update after an abandoned destroy clears the deletion mark.
     env.create()
     assert "destroying" not in env.status
     with pytest.raises(ShardStillNeededError):
         ShardGuardProvider().delete("id", guard)
-    # One that fails brings no topology into Pulumi's state, which could let the shards go: so they go without it.
+    # A failed create leaves no `SlotAssignment` in Pulumi's state to release the guards, so the mark must stay.
     SlotAssignmentProvider().delete("valkey/sessions", outs)
     env.fleet.stop(Member(1, 0), Member(1, 1))
     with pytest.raises(UpdateFailedError):
@@ -445,34 +438,34 @@ def test_guards_hold_their_shards_until_the_instance_goes(env: ClusterEnv) -> No
     ShardGuardProvider().delete("id", guard)
 
 
-def test_a_cluster_is_read_as_unreachable_when_nobody_answers(env: ClusterEnv) -> None:
+def test_refresh_reports_unreachable_if_no_server_responds(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create()
     for server in env.fleet.servers.values():
         server.freeze()
     try:
         began = time.monotonic()
-        seen = SlotAssignmentProvider().read("valkey/sessions", outs)
+        observed = SlotAssignmentProvider().read("valkey/sessions", outs)
         assert time.monotonic() - began < TIMEOUT_S
     finally:
         for server in env.fleet.servers.values():
             server.thaw()
-    assert seen.id == "valkey/sessions"
-    assert seen.outs is not None
-    assert seen.outs["phase"] == "Unreachable"
-    # What was known of the layout is not forgotten for that.
-    assert seen.outs["layout"] == outs["layout"]
+    assert observed.id == "valkey/sessions"
+    assert observed.outs is not None
+    assert observed.outs["phase"] == "Unreachable"
+    # The last known layout is kept.
+    assert observed.outs["layout"] == outs["layout"]
 
 
-def test_pods_of_others_with_our_labels_are_never_spoken_to(env: ClusterEnv) -> None:
+def test_foreign_pod_with_matching_labels_is_ignored(env: ClusterEnv) -> None:
     env.publish()
-    stranger = pod(0, 2, podIP="127.99.99.99")
-    stranger["metadata"]["ownerReferences"] = []
-    env.fake.put(f"{PODS}/sessions-s0-2", stranger)
+    foreign = pod(0, 2, podIP="127.99.99.99")
+    foreign["metadata"]["ownerReferences"] = []
+    env.fake.put(f"{PODS}/sessions-s0-2", foreign)
     assert env.create()["phase"] == "Ready"
 
 
-def test_the_status_of_the_instance_is_written_under_its_owner(env: ClusterEnv) -> None:
+def test_status_has_owner_annotation(env: ClusterEnv) -> None:
     env.publish()
     env.create()
     assert env.fake.objects[STATUS]["metadata"]["annotations"] == owned(OWNER)["metadata"]["annotations"]

@@ -20,18 +20,18 @@ BYTES = 10  # bytes of the replication stream per write
 class State(Enum):
     """The state of a member after the fault."""
 
-    RUNNING = "runs, in sync"
-    LAGGING = "runs, and its link had broken a while before"
-    UNSYNCED = "runs, and never had a whole copy"
-    EMPTY = "down, nothing on its disk"
-    SNAPSHOT = "down, with an old snapshot"
-    LOG = "down, with a log that lacks what was in memory"
-    FULL_LOG = "down, with all that it acknowledged"
-    REPLACED = "its Pod and disk were lost; another node is in its place"
-    ABSENT = "its Pod is gone for good"
+    RUNNING = "running, in sync"
+    LAGGING = "running, replication link broke earlier"
+    UNSYNCED = "running, never completed a full sync"
+    EMPTY = "down, empty disk"
+    RDB = "down, old RDB"
+    AOF = "down, AOF without the last writes"
+    COMPLETE_AOF = "down, AOF with all acknowledged writes"
+    REPLACED = "Pod and disk lost, replaced by a new node"
+    ABSENT = "Pod permanently gone"
 
 
-THE_TABLE = (State.RUNNING, State.EMPTY, State.SNAPSHOT, State.FULL_LOG, State.ABSENT)
+BASE_STATES = (State.RUNNING, State.EMPTY, State.RDB, State.COMPLETE_AOF, State.ABSENT)
 
 
 def node_id(member: Member) -> str:
@@ -50,21 +50,21 @@ def world_of(
     primary_snapshot: int = 40,
     replica_snapshot: int = 60,
     primary_ordinal: int = 0,
-    told_synced: bool | None = None,
+    recorded_synced: bool | None = None,
 ) -> World:
-    """Build the cluster right after the fault. `told_synced` is the sync state recorded for stopped replicas."""
+    """Build the cluster right after the fault. `recorded_synced` is the sync state recorded for stopped replicas."""
     shards = 1 + max(member.shard for member in states)
     primaries = {shard: node_id(Member(shard, primary_ordinal)) for shard in range(shards)}
     table = {shard: (primary, shard + 1) for shard, primary in primaries.items()}
     pods: dict[Member, Pod] = {}
     for member, state in states.items():
         primary = member.ordinal == primary_ordinal
-        pod = Pod(member, node_id(member), "" if primary else primaries[member.shard], dict(table), asked_at=None)
+        pod = Pod(member, node_id(member), "" if primary else primaries[member.shard], dict(table), requested_at=None)
         snapshot = primary_snapshot if primary else replica_snapshot
         log = WRITES - 5 if primary else WRITES - 4
         _apply_state(pod, state, snapshot=snapshot, log=log, complete=WRITES if primary else IN_SYNC)
         if not primary and state is not State.LAGGING and state is not State.UNSYNCED:
-            pod.synced = True if pod.up else told_synced
+            pod.synced = True if pod.up else recorded_synced
         pods[member] = pod
     world = World(pods)
     for member, state in states.items():
@@ -73,16 +73,16 @@ def world_of(
     return world
 
 
-def succeed(world: World, heir: Member, *, knows: Collection[Member], writes: int = 2 * WRITES) -> None:
-    """Rewrite history: the replica `heir` was promoted and accepted writes while its primary was away.
+def record_failover(world: World, successor: Member, *, knows: Collection[Member], writes: int = 2 * WRITES) -> None:
+    """Rewrite history: the replica `successor` was promoted and accepted writes while its primary was away.
 
     `knows` lists the members that learned of the failover. Running nodes gossip, so if one of them knows, all do. Nodes
     that voted know at least the new epoch.
     """
-    pod, shard = world.pods[heir], heir.shard
+    pod, shard = world.pods[successor], successor.shard
     epoch = 1 + max(other.current_epoch for other in world.pods.values())
     for voter in _voters(world, shard):
-        voter.heard_epoch = epoch
+        voter.seen_epoch = epoch
     former = world.by_id[pod.primary_id]
     former.remembers = frozenset(peer.member for peer in world.pods.values() if peer.primary_id == former.node_id)
     pod.primary_id, pod.synced, pod.linked_at = "", None, None
@@ -91,7 +91,7 @@ def succeed(world: World, heir: Member, *, knows: Collection[Member], writes: in
         pod.live = Copy(DataState(DataKind.IN_MEMORY, replication_id, writes * BYTES), writes)
     elif pod.disk.data.kind is not DataKind.NONE:
         pod.disk = Copy(replace(pod.disk.data, replication_id=replication_id, offset=writes * BYTES), writes)
-    for member in {heir, *knows}:
+    for member in {successor, *knows}:
         informed = world.pods[member]
         informed.table[shard] = (pod.node_id, epoch)
         if informed.primary_id == former.node_id:
@@ -120,7 +120,7 @@ def _apply_state(pod: Pod, state: State, *, snapshot: int, log: int, complete: i
     """Set the server state and data of `pod` according to `state`."""
     running = state in (State.RUNNING, State.LAGGING, State.UNSYNCED)
     pod.server = ProcessState.UP if running else ProcessState.DOWN
-    pod.asked_at = None if running else 1.0
+    pod.requested_at = None if running else 1.0
     pod.present = state is not State.ABSENT
     replication_id = stream(pod.member.shard)
     match state:
@@ -128,18 +128,18 @@ def _apply_state(pod: Pod, state: State, *, snapshot: int, log: int, complete: i
             pod.live, pod.linked_at = _live_copy(replication_id, complete), 0.0
         case State.LAGGING:
             pod.live, pod.synced, pod.linked_at = _live_copy(replication_id, LAGGING), False, -20.0
-        case State.SNAPSHOT:
+        case State.RDB:
             pod.disk = Copy(DataState(DataKind.RDB, replication_id, snapshot * BYTES, 500.0), snapshot)
-        case State.LOG:
+        case State.AOF:
             pod.disk = Copy(DataState(DataKind.AOF, written_at=1000.0 + log * 2), log)
-        case State.FULL_LOG:
+        case State.COMPLETE_AOF:
             pod.disk = Copy(DataState(DataKind.COMPLETE_AOF, written_at=1000.0 + complete), complete)
         case State.UNSYNCED | State.EMPTY | State.REPLACED | State.ABSENT:
             pass
 
 
-def _live_copy(place: str, writes: int) -> Copy:
-    return Copy(DataState(DataKind.IN_MEMORY, place, writes * BYTES), writes)
+def _live_copy(replication_id: str, writes: int) -> Copy:
+    return Copy(DataState(DataKind.IN_MEMORY, replication_id, writes * BYTES), writes)
 
 
 def _replace_node(world: World, member: Member) -> None:

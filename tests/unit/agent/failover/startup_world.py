@@ -24,7 +24,7 @@ NODE_TIMEOUT_S = 5.0
 VALID_S = 60.0  # a replica with older data is not elected: ten node timeouts plus a ping period
 RESTART_S = 1.0
 END_S = 1000.0
-REST_S = 75.0  # longer than any replica waits for another
+QUIET_S = 75.0  # longer than any replica waits for another
 
 
 @dataclass(frozen=True)
@@ -42,15 +42,15 @@ class Pod:
     Attributes:
         table: For each shard, the node ID of its owner and the config epoch.
         present: Whether the Pod exists.
-        mute: Whether the agent is unresponsive. Such an agent also permits no start.
+        agent_down: Whether the agent is unresponsive. Such an agent also permits no start.
         stuck_until: The server crashes while loading until this time.
-        asked_at: The time at which the server requested permission to start.
+        requested_at: The time at which the server requested permission to start.
         starting: Whether the agent has decided to start the server, and so no longer reports it as held.
-        promised_at: The time at which a replica last saw the server as held. The server must not start for
+        guaranteed_at: The time at which a replica last saw the server as held. The server must not start for
             `GUARANTEE_S` after that.
         warned: Whether the server began serving with a data loss warning.
         remembers: Members that were its replicas when it last ran, but no longer are.
-        heard_epoch: The highest epoch that it has seen, even if it does not know who won that election. A voter
+        seen_epoch: The highest epoch that it has seen, even if it does not know who won that election. A voter
             persists the epoch before it votes.
     """
 
@@ -62,25 +62,25 @@ class Pod:
     live: Copy = field(default_factory=Copy)
     server: ProcessState = ProcessState.DOWN
     present: bool = True
-    mute: bool = False
+    agent_down: bool = False
     synced: bool | None = None
     stuck_until: float = 0.0
-    asked_at: float | None = RESTART_S
+    requested_at: float | None = RESTART_S
     up_at: float = 0.0
     primary_down_at: float | None = None
     forced_at: float | None = None
-    heard_down_at: float | None = None
+    seen_down_at: float | None = None
     linked_at: float | None = None
     starting: bool = False
-    promised_at: float = -10.0
+    guaranteed_at: float = -10.0
     warned: bool = False
     remembers: frozenset[Member] = frozenset()
-    heard_epoch: int = 0
+    seen_epoch: int = 0
 
     @property
-    def tells(self) -> bool:
+    def responsive(self) -> bool:
         """Return whether the agent responds to its peers."""
-        return self.present and not self.mute
+        return self.present and not self.agent_down
 
     @property
     def up(self) -> bool:
@@ -90,7 +90,7 @@ class Pod:
     @property
     def current_epoch(self) -> int:
         """Return the highest known epoch. A voter grants no vote for an epoch that it has already seen."""
-        return max(self.heard_epoch, *(epoch for _, epoch in self.table.values()))
+        return max(self.seen_epoch, *(epoch for _, epoch in self.table.values()))
 
     @property
     def copy(self) -> Copy:
@@ -149,7 +149,7 @@ class World:
                 pause_s, before, since = 0.5, snapshot, self.now
             else:
                 pause_s = min(2 * pause_s, 5.0)
-                if self._is_idle() and (self.is_whole or self.now - since > REST_S):
+                if self._is_idle() and (self.is_whole or self.now - since > QUIET_S):
                     return
             self.now += pause_s
 
@@ -159,7 +159,9 @@ class World:
         return all(self.owner(shard) is not None for shard in range(len(self.layout)))
 
     def _is_idle(self) -> bool:
-        waiting = any(pod.present and pod.server is not ProcessState.UP and not pod.mute for pod in self.pods.values())
+        waiting = any(
+            pod.present and pod.server is not ProcessState.UP and not pod.agent_down for pod in self.pods.values()
+        )
         return not waiting and not self.arrivals
 
     def _snapshot(self) -> object:
@@ -179,8 +181,8 @@ class World:
     def _step(self) -> None:
         while self.arrivals and self.arrivals[0][0] <= self.now:
             pod = self.pods[self.arrivals.pop(0)[1]]
-            pod.present, pod.mute = True, False
-            pod.asked_at = self.now if pod.server is ProcessState.DOWN else None
+            pod.present, pod.agent_down = True, False
+            pod.requested_at = self.now if pod.server is ProcessState.DOWN else None
         for pod in self.pods.values():
             if pod.present and pod.server is ProcessState.LOADING and self.now >= pod.up_at:
                 self._finish_loading(pod)
@@ -188,11 +190,11 @@ class World:
         self._record_forks()
         self._replicate()
         self._elect()
-        deciding = [pod for pod in self.pods.values() if pod.tells and self._needs_decision(pod)]
+        deciding = [pod for pod in self.pods.values() if pod.responsive and self._needs_decision(pod)]
         if deciding:
-            statuses = {pod.member: self._member_status(pod) for pod in self.pods.values() if pod.tells}
+            statuses = {pod.member: self._member_status(pod) for pod in self.pods.values() if pod.responsive}
             for pod in deciding:
-                self._promise(statuses[pod.member], statuses)
+                self._record_guarantees(statuses[pod.member], statuses)
             for pod in deciding:
                 peer_statuses = {other: status for other, status in statuses.items() if other != pod.member}
                 self._agent(pod, statuses[pod.member], peer_statuses)
@@ -203,13 +205,13 @@ class World:
     def _needs_decision(self, pod: Pod) -> bool:
         """Return whether the agent has a decision to make: a start was requested, or its primary is down."""
         if pod.server is ProcessState.DOWN:
-            return pod.asked_at is not None and self.now >= pod.asked_at
+            return pod.requested_at is not None and self.now >= pod.requested_at
         primary = self.by_id.get(pod.primary_id)
         return pod.up and pod.primary_id != "" and (primary is None or not primary.up)
 
     def _finish_loading(self, pod: Pod) -> None:
         if self.now < pod.stuck_until:
-            pod.server, pod.asked_at = ProcessState.DOWN, self.now + RESTART_S
+            pod.server, pod.requested_at = ProcessState.DOWN, self.now + RESTART_S
             return
         pod.server, pod.live, pod.linked_at = ProcessState.UP, pod.disk, None
         if not pod.primary_id and pod.table[pod.member.shard][0] == pod.node_id:
@@ -222,9 +224,9 @@ class World:
     def _gossip(self) -> None:
         """Spread the highest epoch and the newest owners to running nodes. Shard members follow their new owner."""
         running = [pod for pod in self.pods.values() if pod.up]
-        heard_epoch = max((pod.current_epoch for pod in running), default=0)
+        seen_epoch = max((pod.current_epoch for pod in running), default=0)
         for pod in running:
-            pod.heard_epoch = heard_epoch
+            pod.seen_epoch = seen_epoch
         for shard in range(len(self.layout)):
             newest = max((pod.table[shard] for pod in running), key=lambda at: at[1], default=None)
             for pod in running:
@@ -233,7 +235,7 @@ class World:
                     pod.table[shard] = newest
                 if pod.member.shard == shard and pod.node_id != newest[0] and pod.primary_id != newest[0]:
                     pod.primary_id, pod.synced = newest[0], None
-                    pod.forced_at = pod.heard_down_at = None
+                    pod.forced_at = pod.seen_down_at = None
 
     def _replicate(self) -> None:
         for pod in self.pods.values():
@@ -241,7 +243,7 @@ class World:
             if primary is not None and primary.up and not primary.primary_id:
                 pod.live = primary.live
                 pod.synced, pod.linked_at = True, self.now
-                pod.primary_down_at = pod.forced_at = pod.heard_down_at = None
+                pod.primary_down_at = pod.forced_at = pod.seen_down_at = None
             elif pod.up and pod.primary_id and pod.primary_down_at is None:
                 pod.primary_down_at = self.now
 
@@ -272,11 +274,11 @@ class World:
         pod.live = _in_memory(pod.live)
         self.promoted.append((self.now, pod.member, how))
 
-    def _promise(self, asker: MemberStatus, tales: Mapping[Member, MemberStatus]) -> None:
+    def _record_guarantees(self, replica: MemberStatus, statuses: Mapping[Member, MemberStatus]) -> None:
         """Record that the replica `asker` saw its primary as held, and may act on that."""
-        for member, status in tales.items():
-            if status.held and asker.running and is_replica_of(asker, status.node_id):
-                self.pods[member].promised_at = self.now
+        for member, status in statuses.items():
+            if status.held and replica.running and is_replica_of(replica, status.node_id):
+                self.pods[member].guaranteed_at = self.now
 
     def _is_superseded(self, pod: Pod) -> bool:
         """Return whether a running node knows a newer owner of the shard, and so will demote this server."""
@@ -288,7 +290,7 @@ class World:
             shard = pod.member.shard
             if pod.warned or not (pod.up and self._may_serve(pod)):
                 continue
-            if any(other.tells and other.table[shard][1] > pod.table[shard][1] for other in self.pods.values()):
+            if any(other.responsive and other.table[shard][1] > pod.table[shard][1] for other in self.pods.values()):
                 self.forks.append((self.now, pod.member))
 
     def _may_serve(self, pod: Pod) -> bool:
@@ -305,42 +307,42 @@ class World:
                 if other != pod.member and not (pod.warned or self.pods[other].warned):
                     self.pairs.append((self.now, other, pod.member))
 
-    def _agent(self, pod: Pod, me: MemberStatus, told: Mapping[Member, MemberStatus]) -> None:
+    def _agent(self, pod: Pod, me: MemberStatus, peers: Mapping[Member, MemberStatus]) -> None:
         if pod.server is ProcessState.DOWN:
-            assert pod.asked_at is not None
-            verdict = decide(me, told, self.now - pod.asked_at)
-            pod.starting = isinstance(verdict, Start)
-            if isinstance(verdict, Start):
-                if self.now - pod.promised_at <= GUARANTEE_S:
+            assert pod.requested_at is not None
+            decision = decide(me, peers, self.now - pod.requested_at)
+            pod.starting = isinstance(decision, Start)
+            if isinstance(decision, Start):
+                if self.now - pod.guaranteed_at <= GUARANTEE_S:
                     return
                 if me.role is Role.PRIMARY and me.slots and not self._is_superseded(pod):
-                    self._record_serving(pod, warned=verdict.warning)
-                    pod.warned = verdict.warning
-                pod.server, pod.asked_at, pod.up_at = ProcessState.LOADING, None, self.now + 0.5
+                    self._record_serving(pod, warned=decision.warning)
+                    pod.warned = decision.warning
+                pod.server, pod.requested_at, pod.up_at = ProcessState.LOADING, None, self.now + 0.5
                 pod.starting = False
             else:
-                assert isinstance(verdict, Hold)
-                assert self.now - pod.asked_at < verdict.until_s
+                assert isinstance(decision, Hold)
+                assert self.now - pod.requested_at < decision.until_s
         else:
-            self._maybe_take_over(pod, me, told)
+            self._maybe_take_over(pod, me, peers)
 
-    def _maybe_take_over(self, pod: Pod, me: MemberStatus, told: Mapping[Member, MemberStatus]) -> None:
-        if pod.heard_down_at is None:
-            pod.heard_down_at = self.now
+    def _maybe_take_over(self, pod: Pod, me: MemberStatus, peers: Mapping[Member, MemberStatus]) -> None:
+        if pod.seen_down_at is None:
+            pod.seen_down_at = self.now
         forced_s = None if pod.forced_at is None else self.now - pod.forced_at
-        verdict = decide_takeover(me, told, self.now - pod.heard_down_at, forced_s=forced_s)
-        if not isinstance(verdict, Promote):
+        decision = decide_takeover(me, peers, self.now - pod.seen_down_at, forced_s=forced_s)
+        if not isinstance(decision, Promote):
             return
-        if verdict.option is FailoverOption.FORCE:
+        if decision.option is FailoverOption.FORCE:
             pod.forced_at = self.now
             if not self._majority() or self._is_superseded(pod):  # a stale claim gets no votes
                 return
-        self._record_serving(pod, warned=verdict.warning)
-        pod.warned = verdict.warning
-        self._promote(pod, verdict.option)
+        self._record_serving(pod, warned=decision.warning)
+        pod.warned = decision.warning
+        self._promote(pod, decision.option)
 
     def _record_serving(self, pod: Pod, *, warned: bool) -> None:
-        peers = [peer for peer in self.pods.values() if peer.tells and peer.member.shard == pod.member.shard]
+        peers = [peer for peer in self.pods.values() if peer.responsive and peer.member.shard == pod.member.shard]
         best = max(peer.copy.writes for peer in peers)
         self.served.append(Served(self.now, pod.member, pod.copy.writes, best, warned))
         if warned:

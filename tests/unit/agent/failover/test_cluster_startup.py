@@ -1,4 +1,4 @@
-"""When a server may start: each rule by itself."""
+"""The individual rules of the cluster startup gate."""
 
 from __future__ import annotations
 
@@ -37,44 +37,44 @@ OTHERS = (primary(live(), P1, server=ProcessState.UP), primary(live(), P2, serve
     [MemberStatus(P0), replica(NOTHING, server=ProcessState.DOWN), replace(primary(NOTHING), slots=EMPTY)],
     ids=["new node", "replica", "no slots"],
 )
-def test_who_serves_no_slots_starts_at_once(me: MemberStatus) -> None:
-    verdict = decide(me, by_member(replica(live())) if me.member == P0 else {}, 0.0)
-    assert isinstance(verdict, Start)
-    assert not verdict.warning
+def test_node_without_slots_starts_immediately(me: MemberStatus) -> None:
+    decision = decide(me, by_member(replica(live())) if me.member == P0 else {}, 0.0)
+    assert isinstance(decision, Start)
+    assert not decision.warning
 
 
 @pytest.mark.parametrize("data", [NOTHING, rdb(400), aof()], ids=str)
-def test_one_that_was_being_sent_its_first_keys_waits_like_an_owner_until_its_replica_has_taken_over(
+def test_importing_node_waits_until_its_replica_takes_over(
     data: DataState,
 ) -> None:
     me = replace(primary(data), slots=EMPTY, importing=SlotSet.span(7, 7))
     copy = replica(live())
     assert isinstance(decide(me, by_member(copy), 0.0), Hold)
-    heir = replace(promoted(copy), slots=EMPTY, importing=me.importing)
-    verdict = decide(me, by_member(heir), 0.0)
-    assert isinstance(verdict, Start)
-    assert (verdict.release_slots, verdict.new_primary_id) == (True, heir.node_id)
+    successor = replace(promoted(copy), slots=EMPTY, importing=me.importing)
+    decision = decide(me, by_member(successor), 0.0)
+    assert isinstance(decision, Start)
+    assert (decision.release_slots, decision.new_primary_id) == (True, successor.node_id)
 
 
 @pytest.mark.parametrize("data", [NOTHING, rdb(400), aof()], ids=str)
-def test_a_primary_waits_for_its_living_copy_in_sync(data: DataState) -> None:
-    verdict = decide(primary(data), by_member(replica(live())), 0.0)
-    assert isinstance(verdict, Hold)
-    assert "s0-1 (server up) has data (in memory at offset 970)" in str(verdict)
+def test_primary_waits_for_running_in_sync_replica(data: DataState) -> None:
+    decision = decide(primary(data), by_member(replica(live())), 0.0)
+    assert isinstance(decision, Hold)
+    assert "s0-1 (server up) has data (in memory at offset 970)" in str(decision)
 
 
 @pytest.mark.parametrize(("offset", "waits"), [(969, False), (970, True)])
-def test_a_primary_with_its_log_waits_for_no_copy_that_fell_behind(offset: int, *, waits: bool) -> None:
+def test_primary_with_aof_does_not_wait_for_lagging_replica(offset: int, *, waits: bool) -> None:
     assert isinstance(decide(primary(aof_with_offset(970)), by_member(replica(live(offset))), 0.0), Hold) == waits
 
 
-def test_a_primary_with_its_full_log_starts_at_once() -> None:
-    verdict = decide(primary(aof(full=True)), by_member(replica(live())), 0.0)
-    assert verdict == Start("no other member of its shard has newer data than the local data (fsynced AOF)")
+def test_primary_with_fsynced_aof_starts_immediately() -> None:
+    decision = decide(primary(aof(full=True)), by_member(replica(live())), 0.0)
+    assert decision == Start("no other member of its shard has newer data than the local data (fsynced AOF)")
 
 
 @pytest.mark.parametrize(
-    ("mine", "its", "waits"),
+    ("local", "remote", "waits"),
     [
         (rdb(400), rdb(401), True),
         (rdb(400), rdb(400), False),
@@ -97,12 +97,12 @@ def test_a_primary_with_its_full_log_starts_at_once() -> None:
     ],
     ids=str,
 )
-def test_what_is_on_two_disks_is_compared(mine: DataState, its: DataState, *, waits: bool) -> None:
-    verdict = decide(primary(mine), by_member(replica(its, server=ProcessState.DOWN)), 0.0)
-    assert isinstance(verdict, Hold) == waits
+def test_primary_waits_only_if_replica_disk_is_newer(local: DataState, remote: DataState, *, waits: bool) -> None:
+    decision = decide(primary(local), by_member(replica(remote, server=ProcessState.DOWN)), 0.0)
+    assert isinstance(decision, Hold) == waits
 
 
-def test_a_log_counts_as_newer_only_if_its_server_was_in_sync_to_the_end() -> None:
+def test_replica_aof_is_newer_only_if_replica_was_in_sync() -> None:
     later = aof(2000.0)
     for synced in (None, False):
         copy = replica(later, server=ProcessState.DOWN, synced=synced)
@@ -110,70 +110,70 @@ def test_a_log_counts_as_newer_only_if_its_server_was_in_sync_to_the_end() -> No
 
 
 @pytest.mark.parametrize(("offset", "waits"), [(401, True), (400, False), (70, False)])
-def test_a_copy_that_lagged_is_compared_by_its_offset(offset: int, *, waits: bool) -> None:
+def test_lagging_replica_is_compared_by_offset(offset: int, *, waits: bool) -> None:
     copy = replica(live(offset), synced=False)
     assert isinstance(decide(primary(rdb(400)), by_member(copy), 0.0), Hold) == waits
 
 
-def test_a_copy_on_the_last_run_s_stream_is_newer_than_a_snapshot_of_an_earlier_one() -> None:
-    mine = rdb(5000, replication_id="x" * 40)
-    assert isinstance(decide(primary(mine), by_member(replica(live(970))), 0.0), Hold)
-    assert isinstance(decide(primary(mine), by_member(replica(live(970), synced=False)), 0.0), Start)
+def test_in_sync_replica_is_newer_than_rdb_of_other_replication_id() -> None:
+    local = rdb(5000, replication_id="x" * 40)
+    assert isinstance(decide(primary(local), by_member(replica(live(970))), 0.0), Hold)
+    assert isinstance(decide(primary(local), by_member(replica(live(970), synced=False)), 0.0), Start)
 
 
-@pytest.mark.parametrize("kept", [NOTHING, rdb(), aof(), aof(full=True)], ids=str)
-def test_it_starts_once_another_owns_its_slots_whoever_tells(kept: DataState) -> None:
-    heir = promoted(replica(live()))
-    assert "s0-1 now owns its slots" in str(decide(primary(kept), by_member(heir), 0.0))
-    hearsay = replace(OTHERS[0], owners=(SlotOwner(heir.node_id, R0, 9, LAYOUT[0]),))
-    assert "s0-1 now owns its slots" in str(decide(primary(kept), by_member(hearsay), 0.0))
+@pytest.mark.parametrize("data", [NOTHING, rdb(), aof(), aof(full=True)], ids=str)
+def test_primary_starts_once_any_peer_reports_new_slot_owner(data: DataState) -> None:
+    successor = promoted(replica(live()))
+    assert "s0-1 now owns its slots" in str(decide(primary(data), by_member(successor), 0.0))
+    third_party = replace(OTHERS[0], owners=(SlotOwner(successor.node_id, R0, 9, LAYOUT[0]),))
+    assert "s0-1 now owns its slots" in str(decide(primary(data), by_member(third_party), 0.0))
 
 
 @pytest.mark.parametrize("epoch", [0, 1])
-def test_an_owner_of_its_slots_without_a_newer_epoch_is_no_heir(epoch: int) -> None:
+def test_slot_owner_without_newer_epoch_is_ignored(epoch: int) -> None:
     stale = replace(OTHERS[0], owners=(SlotOwner(node_id(R0), R0, epoch, LAYOUT[0]),))
     assert isinstance(decide(primary(NOTHING), by_member(stale), 0.0), Hold)
 
 
-def test_an_heir_of_some_slots_leaves_the_others_to_it() -> None:
-    taker = replace(OTHERS[0], slots=LAYOUT[1] | SlotSet.span(0, 9), config_epoch=9)
-    assert isinstance(decide(primary(NOTHING), by_member(taker, replica(live())), 0.0), Hold)
-    both = by_member(taker, replace(OTHERS[1], slots=LAYOUT[2] | SlotSet.span(10, 5460), config_epoch=10))
+def test_primary_waits_until_all_its_slots_have_new_owners() -> None:
+    new_owner = replace(OTHERS[0], slots=LAYOUT[1] | SlotSet.span(0, 9), config_epoch=9)
+    assert isinstance(decide(primary(NOTHING), by_member(new_owner, replica(live())), 0.0), Hold)
+    both = by_member(new_owner, replace(OTHERS[1], slots=LAYOUT[2] | SlotSet.span(10, 5460), config_epoch=10))
     assert isinstance(decide(primary(NOTHING), both, 0.0), Start)
 
 
-def test_its_own_newer_epoch_elsewhere_is_no_heir() -> None:
-    hearsay = replace(OTHERS[0], owners=(SlotOwner(node_id(P0), P0, 9, LAYOUT[0]),))
-    assert isinstance(decide(primary(NOTHING), by_member(hearsay, replica(live())), 0.0), Hold)
+def test_own_newer_epoch_reported_by_peer_is_not_a_new_owner() -> None:
+    third_party = replace(OTHERS[0], owners=(SlotOwner(node_id(P0), P0, 9, LAYOUT[0]),))
+    assert isinstance(decide(primary(NOTHING), by_member(third_party, replica(live())), 0.0), Hold)
 
 
-def test_who_does_not_tell_is_waited_for_and_named() -> None:
+def test_unresponsive_replica_is_awaited_and_named() -> None:
     me = primary(rdb(), replicas=(R0, R0B))
-    verdict = decide(me, by_member(replica(NOTHING)), DEFAULT_TIMEOUTS.absent_s - 0.1)
-    assert verdict == Hold("no status yet from s0-2", DEFAULT_TIMEOUTS.absent_s)
+    decision = decide(me, by_member(replica(NOTHING)), DEFAULT_TIMEOUTS.absent_s - 0.1)
+    assert decision == Hold("no status yet from s0-2", DEFAULT_TIMEOUTS.absent_s)
     late = decide(me, by_member(replica(NOTHING)), DEFAULT_TIMEOUTS.absent_s)
     assert isinstance(late, Start)
     assert late.warning
     assert "s0-2" in late.reason
 
 
-def test_without_a_replica_in_its_table_nobody_is_waited_for() -> None:
+def test_primary_without_replicas_starts_immediately() -> None:
     assert isinstance(decide(primary(NOTHING, replicas=()), {}, 0.0), Start)
 
 
-def test_a_replica_whose_name_nobody_knows_is_waited_for() -> None:
+def test_replica_with_unknown_hostname_is_awaited() -> None:
     me = replace(primary(NOTHING), shard_replicas=(ShardReplica(node_id(R0), None, node_id(P0)),))
     assert decide(me, {}, 0.0) == Hold(
         "no status yet from a replica with an unknown hostname", DEFAULT_TIMEOUTS.absent_s
     )
 
 
-def test_a_replica_of_another_is_no_copy() -> None:
-    stranger = replace(replica(live()), primary_id=node_id(P1))
-    assert isinstance(decide(primary(NOTHING), by_member(stranger), 0.0), Start)
+def test_replica_of_another_primary_is_ignored() -> None:
+    foreign = replace(replica(live()), primary_id=node_id(P1))
+    assert isinstance(decide(primary(NOTHING), by_member(foreign), 0.0), Start)
 
 
-def test_a_log_need_not_wait_for_the_silent_where_most_primaries_know_of_no_heir() -> None:
+def test_aof_shortens_wait_if_majority_reports_no_failover() -> None:
     me = primary(aof())
     assert isinstance(decide(me, by_member(*OTHERS), DEFAULT_TIMEOUTS.with_aof_s - 0.1), Hold)
     assert isinstance(decide(me, by_member(*OTHERS), DEFAULT_TIMEOUTS.with_aof_s), Start)
@@ -185,53 +185,51 @@ def test_a_log_need_not_wait_for_the_silent_where_most_primaries_know_of_no_heir
     assert isinstance(decide(primary(rdb()), by_member(*OTHERS), DEFAULT_TIMEOUTS.with_aof_s), Hold)
 
 
-def test_a_log_waits_longer_where_there_was_a_vote_of_which_nobody_knows_the_outcome() -> None:
-    """Its replica may have been elected, and have taken writes, before it became silent."""
+def test_aof_does_not_shorten_wait_after_election_with_unknown_result() -> None:
+    """The replica may have been elected and accepted writes before it became unreachable."""
     voted = replace(OTHERS[0], current_epoch=7)
     assert decide(primary(aof()), by_member(voted, OTHERS[1]), DEFAULT_TIMEOUTS.with_aof_s) == Hold(
         "no status yet from s0-1", DEFAULT_TIMEOUTS.absent_s
     )
     winner = replace(OTHERS[1], current_epoch=7, config_epoch=7)
     assert isinstance(decide(primary(aof()), by_member(voted, winner), DEFAULT_TIMEOUTS.with_aof_s), Start), (
-        "it was for another shard"
+        "the election was for another shard"
     )
     seen = replace(primary(aof()), current_epoch=7)
     assert isinstance(decide(seen, by_member(voted, OTHERS[1]), DEFAULT_TIMEOUTS.with_aof_s), Start), (
-        "it was while this one ran"
+        "the election happened while this server was running"
     )
 
 
 @pytest.mark.parametrize(
-    ("server", "patience_s"),
+    ("server", "timeout_s"),
     [
         (ProcessState.DOWN, DEFAULT_TIMEOUTS.stuck_s),
         (ProcessState.LOADING, DEFAULT_TIMEOUTS.loading_s),
         (ProcessState.UP, DEFAULT_TIMEOUTS.alive_s),
     ],
 )
-def test_newer_data_that_is_not_promoted_is_given_up_in_the_end_and_loudly(
-    server: ProcessState, patience_s: float
-) -> None:
+def test_primary_starts_with_warning_if_newer_replica_is_never_promoted(server: ProcessState, timeout_s: float) -> None:
     others = by_member(replica(rdb(900), server=server))
-    assert decide(primary(rdb(400)), others, patience_s - 0.1) == Hold(
+    assert decide(primary(rdb(400)), others, timeout_s - 0.1) == Hold(
         f"s0-1 (server {server}) has data (RDB at offset 900) that is newer than the local data (RDB at offset 400)",
-        patience_s,
+        timeout_s,
     )
-    late = decide(primary(rdb(400)), others, patience_s)
+    late = decide(primary(rdb(400)), others, timeout_s)
     assert isinstance(late, Start)
     assert late.warning
     assert "was not promoted" in late.reason
 
 
-def test_the_longest_wait_is_told_where_several_are_ahead() -> None:
+def test_longest_timeout_applies_if_several_replicas_are_ahead() -> None:
     me = primary(NOTHING, replicas=(R0, R0B))
     others = by_member(replica(rdb(), server=ProcessState.DOWN), replica(rdb(), R0B, server=ProcessState.LOADING))
-    verdict = decide(me, others, DEFAULT_TIMEOUTS.stuck_s)
-    assert isinstance(verdict, Hold)
-    assert verdict.until_s == DEFAULT_TIMEOUTS.loading_s
-    assert "s0-1" not in verdict.reason
+    decision = decide(me, others, DEFAULT_TIMEOUTS.stuck_s)
+    assert isinstance(decision, Hold)
+    assert decision.until_s == DEFAULT_TIMEOUTS.loading_s
+    assert "s0-1" not in decision.reason
 
 
 @pytest.mark.parametrize(("timeout_s", "absent_s"), [(0.5, 15.0), (2.0, 15.0), (5.0, 15.0), (15.0, 35.0)])
-def test_the_silent_are_waited_for_longer_than_an_election_takes(timeout_s: float, absent_s: float) -> None:
+def test_absent_timeout_exceeds_election_time(timeout_s: float, absent_s: float) -> None:
     assert Timeouts.for_node_timeout(timeout_s).absent_s == absent_s

@@ -1,4 +1,4 @@
-"""How a server starts where only `up` and the leading agent decide."""
+"""The startup role of a server in manual failover mode."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ TWO = group_state("o", "sessions", "replica", 2, formed=True)
 ALONE = group_state("o", "sessions", "replica", 0, formed=True)
 
 
-def follow(verdict: StartAs | Wait) -> Member | None:
-    assert isinstance(verdict, StartAs)
-    assert not verdict.writable
-    return verdict.replica_of
+def upstream_of(decision: StartAs | Wait) -> Member | None:
+    assert isinstance(decision, StartAs)
+    assert not decision.writable
+    return decision.replica_of
 
 
 @pytest.mark.parametrize(
-    ("told", "above"),
+    ("peers", "upstream"),
     [
         ({SECOND: primary(SECOND), THIRD: empty(THIRD)}, SECOND),
         ({SECOND: primary(SECOND), THIRD: primary(THIRD)}, None),
@@ -34,33 +34,33 @@ def follow(verdict: StartAs | Wait) -> Member | None:
     ],
 )
 @pytest.mark.parametrize("data", [NOTHING, LOG])
-def test_it_follows_who_is_the_primary_and_is_never_one_by_itself(
-    told: PeerStatuses, above: Member | None, data: DataState
+def test_server_starts_as_replica_of_unambiguous_primary(
+    peers: PeerStatuses, upstream: Member | None, data: DataState
 ) -> None:
-    assert follow(start_as(TWO, down(data=data), told, 0.0, was_replica=False)) == above
+    assert upstream_of(start_as(TWO, down(data=data), peers, 0.0, was_replica=False)) == upstream
 
 
-def test_those_that_are_silent_are_waited_for_only_for_a_moment() -> None:
+def test_unresponsive_peers_are_awaited_briefly() -> None:
     assert isinstance(start_as(TWO, down(), {}, 0.0, was_replica=False), Wait)
-    assert follow(start_as(TWO, down(), {}, PEER_WAIT_S, was_replica=False)) is None
+    assert upstream_of(start_as(TWO, down(), {}, PEER_WAIT_S, was_replica=False)) is None
 
 
-def test_before_the_first_up_nobody_is_waited_for() -> None:
-    assert follow(start_as(None, down(), {}, 0.0, was_replica=False)) is None
-    assert follow(start_as(replace(TWO, formed=False), down(), {}, 0.0, was_replica=False)) is None
+def test_unformed_group_starts_without_waiting() -> None:
+    assert upstream_of(start_as(None, down(), {}, 0.0, was_replica=False)) is None
+    assert upstream_of(start_as(replace(TWO, formed=False), down(), {}, 0.0, was_replica=False)) is None
 
 
-def test_the_only_member_needs_nobody() -> None:
-    verdict = start_as(ALONE, down(data=LOG), {}, 0.0, was_replica=False)
-    assert isinstance(verdict, StartAs)
-    assert verdict.writable
-    assert start_as(replace(ALONE, persistent=True), down(data=LOG), {}, 0.0, was_replica=False) == verdict
-    assert start_as(ALONE, down(), {}, 0.0, was_replica=False) == verdict  # without a volume nothing was to be kept
+def test_single_member_starts_writable() -> None:
+    decision = start_as(ALONE, down(data=LOG), {}, 0.0, was_replica=False)
+    assert isinstance(decision, StartAs)
+    assert decision.writable
+    assert start_as(replace(ALONE, persistent=True), down(data=LOG), {}, 0.0, was_replica=False) == decision
+    assert start_as(ALONE, down(), {}, 0.0, was_replica=False) == decision  # no volume, so no data was lost
 
 
-def test_the_only_member_waits_for_a_person_where_its_disk_was_lost() -> None:
-    assert follow(start_as(replace(ALONE, persistent=True), down(), {}, 0.0, was_replica=False)) is None
+def test_single_member_with_lost_volume_is_not_writable() -> None:
+    assert upstream_of(start_as(replace(ALONE, persistent=True), down(), {}, 0.0, was_replica=False)) is None
 
 
-def test_a_replica_whose_instance_shrank_meanwhile_is_no_primary() -> None:
-    assert follow(start_as(ALONE, down(data=LOG), {}, PEER_WAIT_S, was_replica=True)) is None
+def test_former_replica_is_not_writable_after_scale_in() -> None:
+    assert upstream_of(start_as(ALONE, down(data=LOG), {}, PEER_WAIT_S, was_replica=True)) is None

@@ -1,4 +1,4 @@
-"""What the agent of a dataset that Sentinels watch makes of the others' words."""
+"""`SentinelMode`: how the agent keeps the Sentinels from promoting a stale replica."""
 
 from __future__ import annotations
 
@@ -25,56 +25,56 @@ if TYPE_CHECKING:
 OLDER, NEWER = DataState(DataKind.AOF, written_at=1.0), DataState(DataKind.AOF, written_at=9.0)
 
 
-def test_one_answer_that_does_not_come_is_no_leave_to_be_promoted_with_older_data(
+def test_one_missed_peer_status_does_not_allow_stale_promotion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The primary's machine is lost, and a replica reads the newest data from its disk, which takes long."""
+    """The primary's node is lost, and the replica with the newest data is slow to load it."""
     loading = {THIRD: MemberStatus(THIRD, ProcessState.LOADING, data=NEWER, role=Role.REPLICA)}
-    told = dict(loading)
-    known = SimpleNamespace(
+    peers = dict(loading)
+    desired = SimpleNamespace(
         current=SimpleNamespace(formed=True, persistent=True, sentinel_config=None),
         members=(ME, SECOND, THIRD),
         others=(SECOND, THIRD),
         member_at=lambda _host: SECOND,
     )
-    parts = SimpleNamespace(
-        desired=known,
-        peers=SimpleNamespace(query=lambda _members, _timeout_s: dict(told)),
+    deps = SimpleNamespace(
+        desired=desired,
+        peers=SimpleNamespace(query=lambda _members, _timeout_s: dict(peers)),
         reporter=SimpleNamespace(
             current_or_placeholder=lambda: MemberStatus(ME, ProcessState.UP, data=OLDER, role=Role.REPLICA)
         ),
         log=Log(to=io.StringIO()),
     )
-    decider = SentinelMode(cast("sentinel.SentinelModeDeps", parts), lambda _deadline: "")
-    found = SentinelQuorum(tuple(SentinelReply(Address(f"s{n}"), Address("second"), 1, others=2) for n in range(3)), 3)
+    mode = SentinelMode(cast("sentinel.SentinelModeDeps", deps), lambda _deadline: "")
+    quorum = SentinelQuorum(tuple(SentinelReply(Address(f"s{n}"), Address("second"), 1, others=2) for n in range(3)), 3)
     now = 1000.0
     monkeypatch.setattr(sentinel, "time", SimpleNamespace(monotonic=lambda: now))
-    assert not decider._may_replace(found)
+    assert not mode._may_replace(quorum)
     now += 100.0
-    assert not decider._may_replace(found)
-    told.clear()
-    assert not decider._may_replace(found)
-    told.update(loading)
-    assert not decider._may_replace(found)
+    assert not mode._may_replace(quorum)
+    peers.clear()
+    assert not mode._may_replace(quorum)
+    peers.update(loading)
+    assert not mode._may_replace(quorum)
 
 
-def test_a_former_primary_is_passed_over_until_it_has_copied_its_successor(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It was promoted with its old data when its successor was lost for some seconds, and that one copied it."""
-    decider = SentinelMode(cast("sentinel.SentinelModeDeps", SimpleNamespace(log=None)), lambda _deadline: "")
-    told: list[int] = []
-    monkeypatch.setattr(decider, "_send", lambda _why, command: told.append(command[-1]))
-    monkeypatch.setattr(decider, "_query_if_due", lambda _pause_s: None)
+def test_former_primary_has_priority_zero_until_synced(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a short outage of the new primary could promote the old one with its stale data."""
+    mode = SentinelMode(cast("sentinel.SentinelModeDeps", SimpleNamespace(log=None)), lambda _deadline: "")
+    priorities: list[int] = []
+    monkeypatch.setattr(mode, "_send", lambda _why, command: priorities.append(command[-1]))
+    monkeypatch.setattr(mode, "_query_if_due", lambda _pause_s: None)
 
     def step(link: str, priority: int) -> None:
         info = f"role:slave\r\nmaster_link_status:{link}\r\nmaster_sync_in_progress:0\r\nslave_priority:{priority}\r\n"
-        decider._step_as_replica(ReplicationServerState(1, ServerPhase.SERVING, 0.0, 0.0, info=info.encode()))
+        mode._step_as_replica(ReplicationServerState(1, ServerPhase.SERVING, 0.0, 0.0, info=info.encode()))
 
     step("down", 100)
-    assert told == [], "a replica whose link breaks stays a candidate"
-    decider._confirmed_epoch = 3
+    assert priorities == [], "a replica whose link breaks stays a candidate"
+    mode._confirmed_epoch = 3
     step("down", 100)
     step("down", 0)
     step("down", 100)
-    assert told == [0], "once: it may be promoted later where nobody has more"
+    assert priorities == [0], "the priority is lowered only once, so a later promotion is possible"
     step("up", 0)
-    assert told == [0, 100]
+    assert priorities == [0, 100]

@@ -1,4 +1,4 @@
-"""The Sentinels are heard while DNS is away, and nobody is taken for another who has his former address."""
+"""`SentinelAddresses`: cached Sentinel IPs during DNS outages and address changes."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from valkeyctl.dataplane.model import Address
 HOSTS = ("sentinel-0.data.svc", "sentinel-1.data.svc")
 
 
-class Answers(socketserver.StreamRequestHandler):
-    """A Sentinel that knows nobody. Each command comes in one piece, and has a length before each of its words."""
+class SentinelHandler(socketserver.StreamRequestHandler):
+    """A Sentinel that monitors nothing. It reads two RESP lines per command argument."""
 
     def handle(self) -> None:
         unknown = b"-ERR No such master\r\n"
@@ -34,7 +34,7 @@ class Answers(socketserver.StreamRequestHandler):
 
 @contextmanager
 def sentinel(address: str, port: int = 0) -> Generator[int]:
-    with socketserver.ThreadingTCPServer((address, port), Answers) as server:
+    with socketserver.ThreadingTCPServer((address, port), SentinelHandler) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield int(server.socket.getsockname()[1])
         server.shutdown()
@@ -42,51 +42,53 @@ def sentinel(address: str, port: int = 0) -> Generator[int]:
 
 @pytest.fixture
 def dns(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
-    """What DNS says; nobody is found in an empty one."""
-    known: dict[str, str] = {}
+    """Patch DNS resolution, and return the mutable map of records."""
+    records: dict[str, str] = {}
     real = socket.getaddrinfo
 
     def find(host: str, *args: int, **more: int) -> object:
-        if host in HOSTS and host not in known:
-            raise socket.gaierror(socket.EAI_AGAIN, "DNS is away")
-        return real(known.get(host, host), *args, **more)
+        if host in HOSTS and host not in records:
+            raise socket.gaierror(socket.EAI_AGAIN, "DNS is unavailable")
+        return real(records.get(host, host), *args, **more)
 
     monkeypatch.setattr(socket, "getaddrinfo", find)
-    return known
+    return records
 
 
-def heard(places: SentinelAddresses, port: int) -> list[str]:
-    found = sentinel_client.query_all([Address(host, port) for host in HOSTS], "any", [b"secret"], places, timeout_s=5)
-    return [word.sentinel.host for word in found.replies]
+def responding(addresses: SentinelAddresses, port: int) -> list[str]:
+    quorum = sentinel_client.query_all(
+        [Address(host, port) for host in HOSTS], "any", [b"secret"], addresses, timeout_s=5
+    )
+    return [reply.sentinel.host for reply in quorum.replies]
 
 
-def test_they_are_heard_while_dns_is_away(dns: dict[str, str]) -> None:
-    places = SentinelAddresses()
+def test_cached_addresses_are_used_during_dns_outage(dns: dict[str, str]) -> None:
+    addresses = SentinelAddresses()
     with sentinel("127.0.0.61") as port, sentinel("127.0.0.62", port):
-        assert heard(places, port) == []
+        assert responding(addresses, port) == []
         dns |= dict(zip(HOSTS, ("127.0.0.61", "127.0.0.62"), strict=True))
-        assert heard(places, port) == list(HOSTS)
+        assert responding(addresses, port) == list(HOSTS)
         dns.clear()
-        assert heard(places, port) == list(HOSTS)
-        assert heard(SentinelAddresses(), port) == []
+        assert responding(addresses, port) == list(HOSTS)
+        assert responding(SentinelAddresses(), port) == []
 
 
-def test_who_moved_is_found_again(dns: dict[str, str]) -> None:
-    places = SentinelAddresses()
+def test_moved_sentinel_is_resolved_again(dns: dict[str, str]) -> None:
+    addresses = SentinelAddresses()
     dns[HOSTS[0]] = "127.0.0.61"
     with sentinel("127.0.0.61") as port:
-        assert heard(places, port) == [HOSTS[0]]
+        assert responding(addresses, port) == [HOSTS[0]]
     dns[HOSTS[0]] = "127.0.0.62"
     with sentinel("127.0.0.62", port):
-        assert heard(places, port) == []
+        assert responding(addresses, port) == []
         for _ in range(100):
-            if heard(places, port) == [HOSTS[0]]:
+            if responding(addresses, port) == [HOSTS[0]]:
                 return
-    pytest.fail("nobody looked for it again")
+    pytest.fail("the host was not resolved again")
 
 
-def test_one_that_has_the_former_address_of_another_counts_once(dns: dict[str, str]) -> None:
-    places = SentinelAddresses()
+def test_two_hosts_with_same_address_count_once(dns: dict[str, str]) -> None:
+    addresses = SentinelAddresses()
     dns |= dict.fromkeys(HOSTS, "127.0.0.61")
     with sentinel("127.0.0.61") as port:
-        assert len(heard(places, port)) == 1
+        assert len(responding(addresses, port)) == 1

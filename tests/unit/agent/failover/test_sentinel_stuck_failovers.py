@@ -1,4 +1,4 @@
-"""When Sentinels are told to give a failover up, and when to begin one."""
+"""`StuckFailovers`: aborting a stuck Sentinel failover, and requesting an overdue one."""
 
 from __future__ import annotations
 
@@ -21,43 +21,43 @@ from valkeyctl.agent.failover.sentinel_client import (
 from valkeyctl.dataplane.model import Address
 
 NAME = "test.ds"
-DECLARED_MS = 60_000
+FAILOVER_TIMEOUT_MS = 60_000
 
 
-def council(**said: bool) -> SentinelQuorum:
-    """Of three, the last of which says this."""
-    words = [SentinelReply(Address(f"s{n}"), Address("ds-s0-0"), 1, others=2) for n in range(2)]
-    return SentinelQuorum((*words, SentinelReply(Address("s2"), Address("ds-s0-0"), 1, others=2, **said)), 3)
+def quorum_of(**flags: bool) -> SentinelQuorum:
+    """Return the replies of three Sentinels. Only the last has `flags` set."""
+    replies = [SentinelReply(Address(f"s{n}"), Address("ds-s0-0"), 1, others=2) for n in range(2)]
+    return SentinelQuorum((*replies, SentinelReply(Address("s2"), Address("ds-s0-0"), 1, others=2, **flags)), 3)
 
 
 @dataclass
 class Sentinels:
-    """Who takes note of what he is told."""
+    """Fake Sentinels that record the commands that they receive."""
 
     refusal: str = ""
-    away: bool = False
+    unreachable: bool = False
     clock: float = 100.0
-    told: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
+    commands: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
 
-    def signed_in(self, at: Address) -> ServerConnection:
-        if self.away:
-            raise ConnectionRefusedError("nobody is there")
-        return cast("ServerConnection", _Line(self, at.host))
+    def connect(self, at: Address) -> ServerConnection:
+        if self.unreachable:
+            raise ConnectionRefusedError("connection refused")
+        return cast("ServerConnection", _Connection(self, at.host))
 
     def time(self) -> float:
         return self.clock
 
 
 @dataclass
-class _Line:
+class _Connection:
     sentinels: Sentinels
     host: str
 
     def execute(self, *commands: Command) -> list[ReplyError | bytes]:
-        self.sentinels.told += [(self.host, " ".join(map(str, command))) for command in commands]
+        self.sentinels.commands += [(self.host, " ".join(map(str, command))) for command in commands]
         return [ReplyError(self.sentinels.refusal) if self.sentinels.refusal else b"OK" for _ in commands]
 
-    def __enter__(self) -> _Line:
+    def __enter__(self) -> _Connection:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -70,72 +70,70 @@ def sentinels(monkeypatch: pytest.MonkeyPatch) -> Sentinels:
     return Sentinels()
 
 
-def made(sentinels: Sentinels) -> StuckFailovers:
-    return StuckFailovers(sentinels.signed_in, Log(), sentinels.time)
+def stuck_failovers(sentinels: Sentinels) -> StuckFailovers:
+    return StuckFailovers(sentinels.connect, Log(), sentinels.time)
 
 
-def test_one_that_stays_hopeless_is_given_up_and_its_timeout_set_back(sentinels: Sentinels) -> None:
-    told = made(sentinels)
+def test_stuck_failover_is_aborted_and_timeout_restored(sentinels: Sentinels) -> None:
+    failovers = stuck_failovers(sentinels)
     for stuck, seconds in (
         (True, STUCK_AFTER_S / 2),
         (False, 0.1),
         (True, STUCK_AFTER_S / 2),
         (True, STUCK_AFTER_S / 2),
     ):
-        told.abort_if_stuck(NAME, council(failing_over=True), DECLARED_MS, stuck=stuck)
-        assert sentinels.told == []
+        failovers.abort_if_stuck(NAME, quorum_of(failing_over=True), FAILOVER_TIMEOUT_MS, stuck=stuck)
+        assert sentinels.commands == []
         sentinels.clock += seconds
-    told.abort_if_stuck(NAME, council(failing_over=True), DECLARED_MS, stuck=True)
-    assert sentinels.told == [
+    failovers.abort_if_stuck(NAME, quorum_of(failing_over=True), FAILOVER_TIMEOUT_MS, stuck=True)
+    assert sentinels.commands == [
         ("s2", f"SENTINEL SET {NAME} failover-timeout {sentinel_client.ABORT_TIMEOUT_MS}"),
-        ("s2", f"SENTINEL SET {NAME} failover-timeout {DECLARED_MS}"),
+        ("s2", f"SENTINEL SET {NAME} failover-timeout {FAILOVER_TIMEOUT_MS}"),
     ]
 
 
-def _nothing(_told: StuckFailovers) -> None: ...
+def _nothing(_failovers: StuckFailovers) -> None: ...
 
 
 @pytest.mark.parametrize(
-    ("between", "found"),
+    ("between", "quorum"),
     [
-        pytest.param(_nothing, council(failing_over=True, objectively_down=True), id="they fail over"),
-        pytest.param(_nothing, council(), id="it isn't down any more"),
-        pytest.param(StuckFailovers.reset, council(objectively_down=True), id="there was a primary"),
+        pytest.param(_nothing, quorum_of(failing_over=True, objectively_down=True), id="failover in progress"),
+        pytest.param(_nothing, quorum_of(), id="primary recovered"),
+        pytest.param(StuckFailovers.reset, quorum_of(objectively_down=True), id="reset"),
     ],
 )
-def test_one_that_is_overdue_is_asked_for_once(
-    sentinels: Sentinels, between: Callable[[StuckFailovers], None], found: SentinelQuorum
+def test_overdue_failover_is_requested_once(
+    sentinels: Sentinels, between: Callable[[StuckFailovers], None], quorum: SentinelQuorum
 ) -> None:
-    told = made(sentinels)
-    told.start_if_overdue(NAME, council(objectively_down=True), lambda: True)
-    between(told)
+    failovers = stuck_failovers(sentinels)
+    failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: True)
+    between(failovers)
     sentinels.clock += OVERDUE_S
-    told.start_if_overdue(NAME, found, lambda: True)
-    assert sentinels.told == [], "the time begins anew"
-    told.start_if_overdue(NAME, council(objectively_down=True), lambda: True)
+    failovers.start_if_overdue(NAME, quorum, lambda: True)
+    assert sentinels.commands == [], "the timer restarts"
+    failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: True)
     sentinels.clock += OVERDUE_S
-    told.start_if_overdue(NAME, council(objectively_down=True), lambda: True)
-    told.start_if_overdue(NAME, council(objectively_down=True), lambda: True)
-    assert sentinels.told == [("s2", f"SENTINEL FAILOVER {NAME}")]
+    failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: True)
+    failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: True)
+    assert sentinels.commands == [("s2", f"SENTINEL FAILOVER {NAME}")]
 
 
-@pytest.mark.parametrize("trouble", [{"refusal": "NOGOODSLAVE No suitable replica to promote"}, {"away": True}])
-def test_a_sentinel_that_refuses_or_is_away_is_told_again_later(
-    sentinels: Sentinels, trouble: dict[str, str | bool]
-) -> None:
-    told = made(sentinels)
-    for name, value in trouble.items():
+@pytest.mark.parametrize("fault", [{"refusal": "NOGOODSLAVE No suitable replica to promote"}, {"unreachable": True}])
+def test_failover_request_is_retried_after_error(sentinels: Sentinels, fault: dict[str, str | bool]) -> None:
+    failovers = stuck_failovers(sentinels)
+    for name, value in fault.items():
         setattr(sentinels, name, value)
     for _ in range(4):
-        told.start_if_overdue(NAME, council(objectively_down=True), lambda: True)
+        failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: True)
         sentinels.clock += OVERDUE_S
-    assert len(sentinels.told) == (0 if sentinels.away else 2)
+    assert len(sentinels.commands) == (0 if sentinels.unreachable else 2)
 
 
-def test_whoever_asks_for_one_is_asked_whether_it_may(sentinels: Sentinels) -> None:
-    told = made(sentinels)
-    for may in (False, True):
-        told.start_if_overdue(NAME, council(objectively_down=True), lambda: pytest.fail("too early"))
+def test_overdue_failover_requires_caller_permission(sentinels: Sentinels) -> None:
+    failovers = stuck_failovers(sentinels)
+    for allowed in (False, True):
+        failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: pytest.fail("too early"))
         sentinels.clock += OVERDUE_S
-        told.start_if_overdue(NAME, council(objectively_down=True), lambda may=may: may)
-        assert len(sentinels.told) == int(may)
+        failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda allowed=allowed: allowed)
+        assert len(sentinels.commands) == int(allowed)

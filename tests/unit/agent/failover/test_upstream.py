@@ -1,4 +1,4 @@
-"""Whether a server may copy whoever answers where its node table has its primary."""
+"""`UpstreamVerifier`: a replica must not sync from another node that reuses its primary's IP address."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ UNKNOWN = "".join(line for line in AS_REPLICA.splitlines(keepends=True) if "myse
 
 
 class Server:
-    """One that says which node it is."""
+    """A fake server that answers `CLUSTER MYID` and records `primaryauth`."""
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
-        self.signs_in_with: str | bytes = b"secret"
+        self.primary_auth: str | bytes = b"secret"
 
     def execute(self, command: tuple[str | bytes, ...]) -> list[bytes]:
         if command[:3] == ("CONFIG", "SET", "primaryauth"):
-            self.signs_in_with = command[3]
+            self.primary_auth = command[3]
             return [b"OK"]
         assert command == ("CLUSTER", "MYID")
         return [self._node_id.encode()]
@@ -52,7 +52,7 @@ class Server:
 
 
 @pytest.mark.parametrize(
-    ("table", "there", "apart"),
+    ("table", "peer_id", "isolated"),
     [
         (AS_REPLICA, PRIMARY, False),
         (AS_REPLICA, OTHER, True),
@@ -62,29 +62,29 @@ class Server:
         ("", None, False),
         ("nonsense", None, False),
     ],
-    ids=["its primary", "another one", "nobody", "an unknown address", "a primary", "a new node", "nonsense"],
+    ids=["expected node", "other node", "unreachable", "unknown address", "primary", "new node", "malformed"],
 )
-def test_it_copies_nobody_until_its_primary_is_seen(
-    tmp_path: Path, table: str, there: str | None, *, apart: bool
+def test_replica_starts_isolated_until_primary_id_is_verified(
+    tmp_path: Path, table: str, peer_id: str | None, *, isolated: bool
 ) -> None:
     def connect(address: str, port: int) -> Server:
         assert (address, port) == ("10.0.0.2", 6379)
-        if there is None:
+        if peer_id is None:
             raise ConnectionRefusedError
-        return Server(there)
+        return Server(peer_id)
 
     environment = make_environment(tmp_path)
-    kept = AppliedConfig(environment.run)
-    kept.initialize(environment.config, environment.secret)
-    kept.set_isolated(isolated=not apart)
-    upstream = UpstreamVerifier(kept, FakeMonitor(), connect, lambda: connect("", 0), Log(to=io.StringIO()))  # type: ignore[arg-type]
+    config = AppliedConfig(environment.run)
+    config.initialize(environment.config, environment.secret)
+    config.set_isolated(isolated=not isolated)
+    upstream = UpstreamVerifier(config, FakeMonitor(), connect, lambda: connect("", 0), Log(to=io.StringIO()))  # type: ignore[arg-type]
     upstream.check_before_start(table)
-    assert kept.is_isolated == apart
-    assert (kept.primary_auth == b"secret") is not apart
+    assert config.is_isolated == isolated
+    assert (config.primary_auth == b"secret") is not isolated
 
 
 @pytest.mark.parametrize(
-    ("link", "flags", "there", "apart"),
+    ("link", "flags", "peer_id", "isolated"),
     [
         ("up", "master", OTHER, False),
         ("down", "master", PRIMARY, False),
@@ -96,37 +96,37 @@ def test_it_copies_nobody_until_its_primary_is_seen(
         ("up", "master,nofailover", OTHER, False),
     ],
 )
-def test_one_that_runs_copies_nobody_once_its_primary_is_lost(
-    tmp_path: Path, link: str, flags: str, there: str | None, *, apart: bool
+def test_running_replica_is_isolated_when_primary_is_lost(
+    tmp_path: Path, link: str, flags: str, peer_id: str | None, *, isolated: bool
 ) -> None:
-    """Where a machine was lost, the link counts as up until somebody else is at the address, who is copied at once."""
-    found = {"there": there}
+    """After a node is lost, the link stays up until another server gets the IP, and then a sync starts at once."""
+    current = {"peer_id": peer_id}
 
     def connect(_address: str, _port: int) -> Server:
-        if found["there"] is None:
+        if current["peer_id"] is None:
             raise ConnectionRefusedError
-        return Server(found["there"])
+        return Server(current["peer_id"])
 
     environment = make_environment(tmp_path)
-    kept = AppliedConfig(environment.run)
-    kept.initialize(environment.config, environment.secret)
+    config = AppliedConfig(environment.run)
+    config.initialize(environment.config, environment.secret)
     own = Server(ME)
     info = f"role:slave\r\nmaster_host:10.0.0.2\r\nmaster_port:6379\r\nmaster_link_status:{link}\r\n"
     nodes = AS_REPLICA.replace("two master", f"two {flags}")
     watch = FakeMonitor(ServerState(1, ServerPhase.SERVING, 0.0, 0.0, nodes=nodes.encode(), info=info.encode()))
-    room = iter([own])  # for one connection: clients whose primary is lost take the rest
+    connections = iter([own])  # only one connection is free; clients use the rest
 
     def own_server() -> Server:
-        for one in room:
+        for one in connections:
             return one
         raise PermissionError("max number of clients reached")
 
-    upstream = UpstreamVerifier(kept, watch, connect, own_server, Log(to=io.StringIO()))  # type: ignore[arg-type]
+    upstream = UpstreamVerifier(config, watch, connect, own_server, Log(to=io.StringIO()))  # type: ignore[arg-type]
     upstream.check()
-    assert kept.is_isolated == apart
-    assert (own.signs_in_with == b"secret") is not apart
+    assert config.is_isolated == isolated
+    assert (own.primary_auth == b"secret") is not isolated
 
-    found["there"] = PRIMARY
+    current["peer_id"] = PRIMARY
     upstream.check()
-    assert not kept.is_isolated
-    assert own.signs_in_with == b"secret"
+    assert not config.is_isolated
+    assert own.primary_auth == b"secret"

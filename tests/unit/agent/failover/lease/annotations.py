@@ -7,7 +7,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.primary_lease import SWITCHOVER_REQUEST_ANNOTATION
 
 
-def wish(world: World, member: Member) -> None:
+def request_switchover(world: World, member: Member) -> None:
     """Request a switchover to `member`."""
     annotate(world, SWITCHOVER_REQUEST_ANNOTATION, member)
 

@@ -32,17 +32,17 @@ class Server:
         log: The writes that the server has, in order.
         stream: The replication ID.
         second: The previous replication ID, and the number of writes at which it ended.
-        placed: Whether the server has a replication offset.
-        handing_to: The target of a running `FAILOVER TO`.
-        stepped_back: Whether the server has already demoted itself in that `FAILOVER TO`.
+        has_offset: Whether the server has a replication offset.
+        switchover_target: The target of a running `FAILOVER TO`.
+        demoted: Whether the server has already demoted itself in that `FAILOVER TO`.
         inbox: Commands received while frozen. They run `late_ticks` ticks after the thaw, even if the sender has given
             up, so other clients may be served first.
-        heard: The time at which each replica was last connected.
+        last_connected: The time at which each replica was last connected.
         good: The number of replicas that were connected recently.
         refuses: Whether the server rejects writes. It notices `disk_full` only when it writes, so a new process does
             not know yet.
         weight: Bytes of the replication stream per write. Above 1, replicas report their offsets only periodically.
-        said: The number of writes at the last such report.
+        acked: The number of writes at the last such report.
         stuck: Whether this replica receives nothing although its link is up.
         listed: The connected replicas, with the number of writes that each has.
         logged_at: The time of the last write to the AOF.
@@ -59,25 +59,25 @@ class Server:
     linked: bool = False
     was_linked: bool = False
     followed: bool = False
-    placed: bool = False
+    has_offset: bool = False
     alive: bool = True
     frozen: bool = False
-    handing_to: Member | None = None
-    stepped_back: bool = False
+    switchover_target: Member | None = None
+    demoted: bool = False
     late_ticks: int = 0
     disk_full: bool = False
     refuses: bool = False
     good: int = 0
     weight: int = 1
-    said: int = 0
+    acked: int = 0
     stuck: bool = False
-    heard: dict[Member, float] = field(default_factory=dict[Member, float])
+    last_connected: dict[Member, float] = field(default_factory=dict[Member, float])
     inbox: list[Sequence[Command]] = field(default_factory=list[Sequence[Command]])
 
     @property
     def writable(self) -> bool:
         """Return whether the server would accept a write now, ignoring disk errors."""
-        return self.alive and not self.frozen and not self.replica and self.handing_to is None
+        return self.alive and not self.frozen and not self.replica and self.switchover_target is None
 
     @property
     def is_primary(self) -> bool:
@@ -95,14 +95,14 @@ class Server:
                 self.promote()
                 return b"OK"
             case ["REPLICAOF", host, _]:
-                if self.handing_to is not None:
+                if self.switchover_target is not None:
                     return ReplyError("ERR REPLICAOF not allowed while failing over.")
                 self._follow(host)
                 return b"OK"
             case ["FAILOVER", "TO", host, *_]:
                 if self.replica:
                     return ReplyError("ERR FAILOVER is not valid when server is a replica.")
-                self.handing_to = _member(host)
+                self.switchover_target = _member(host)
                 return b"OK"
             case _:
                 return ReplyError(f"ERR unknown command {command}")
@@ -111,7 +111,7 @@ class Server:
         """Become a primary with a new replication ID, as `REPLICAOF NO ONE` does."""
         if self.replica:
             self.second, self.stream = (self.stream, len(self.log)), new_stream()
-            self.replica, self.upstream, self.linked, self.placed = False, None, False, True
+            self.replica, self.upstream, self.linked, self.has_offset = False, None, False, True
 
     def _follow(self, host: str) -> None:
         if not self.replica:
@@ -121,7 +121,7 @@ class Server:
     def take(self, write: int) -> None:
         """Accept a client's write."""
         self.log.append(write)
-        self.placed = True
+        self.has_offset = True
         self.refuses = self.disk_full
 
     def tick(self, others: dict[Member, Server], reaches: Reaches) -> None:
@@ -136,8 +136,8 @@ class Server:
                     self.do(command)
         if self.replica and self.upstream is not None:
             self._replicate(others.get(self.upstream), reaches)
-        if self.handing_to is not None:
-            self._advance_switchover(others.get(self.handing_to), reaches)
+        if self.switchover_target is not None:
+            self._advance_switchover(others.get(self.switchover_target), reaches)
 
     def _replicate(self, primary: Server | None, reaches: Reaches) -> None:
         reachable = (
@@ -149,26 +149,26 @@ class Server:
             writes = not new_link and len(self.log) != len(primary.log)  # a full sync only writes to memory
             self.refuses = self.disk_full and (self.refuses or writes)
             self.log, self.stream, self.second = list(primary.log), primary.stream, primary.second
-            self.was_linked = self.placed = primary.followed = True
+            self.was_linked = self.has_offset = primary.followed = True
 
-    def _advance_switchover(self, heir: Server | None, reaches: Reaches) -> None:
-        reachable = heir is not None and heir.alive and not heir.frozen and reaches(self.member, heir.member)
-        if not self.stepped_back:
-            if reachable and heir is not None and heir.upstream == self.member and heir.linked:
-                heir.log = list(self.log)
-                self.replica, self.upstream, self.linked, self.stepped_back = True, heir.member, False, True
+    def _advance_switchover(self, target: Server | None, reaches: Reaches) -> None:
+        reachable = target is not None and target.alive and not target.frozen and reaches(self.member, target.member)
+        if not self.demoted:
+            if reachable and target is not None and target.upstream == self.member and target.linked:
+                target.log = list(self.log)
+                self.replica, self.upstream, self.linked, self.demoted = True, target.member, False, True
             else:
-                self.handing_to = None  # timed out before demoting itself
-        elif reachable and heir is not None:
-            heir.promote()
-            self.handing_to, self.stepped_back = None, False
+                self.switchover_target = None  # timed out before demoting itself
+        elif reachable and target is not None:
+            target.promote()
+            self.switchover_target, self.demoted = None, False
 
     @property
     def info(self) -> bytes:
         """Return the output of `INFO`."""
         state = "no-failover"
-        if self.handing_to is not None:
-            state = "failover-in-progress" if self.stepped_back else "waiting-for-sync"
+        if self.switchover_target is not None:
+            state = "failover-in-progress" if self.demoted else "waiting-for-sync"
         fields = {
             "redis_version": "7.2.4",
             "run_id": self.run_id,
@@ -179,7 +179,7 @@ class Server:
             "role": "slave" if self.replica else "master",
             "master_failover_state": state,
             "master_replid": self.stream,
-            "master_repl_offset": str(self.weight * len(self.log) + 2 if self.placed else 0),
+            "master_repl_offset": str(self.weight * len(self.log) + 2 if self.has_offset else 0),
             "master_replid2": self.second[0] or "0" * 40,
             "second_repl_offset": str(self.weight * self.second[1] + 3 if self.second[0] else -1),
             "repl_backlog_active": str(int(self.followed)),
@@ -197,7 +197,7 @@ class Server:
             if not self.linked:
                 fields["master_link_down_since_seconds"] = "1" if self.was_linked else "-1"
         for number, (replica, writes) in enumerate(self.listed.items()):
-            offset = self.weight * (min(self.said, writes) if self.weight > 1 else writes) + 2
+            offset = self.weight * (min(self.acked, writes) if self.weight > 1 else writes) + 2
             fields[f"slave{number}"] = f"ip={host_of(replica)},port={PORT},state=online,offset={offset},lag=0"
         return "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
 

@@ -1,4 +1,4 @@
-"""Who may take over while agents stop or begin to fail over, and who gets the Lease from an only candidate."""
+"""The Lease's candidate list while automatic failover is being enabled or disabled."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, Wo
 from valkeyctl.kube.primary_lease import DATA_LOSS_ANNOTATION, HolderIdentity, parse_primary_lease, with_holder
 
 
-def test_who_stands_still_is_in_nobody_s_way(world: World) -> None:
-    """One after the other hears that agents don't fail over any more; then somebody else moves the role."""
-    world.pods[ZERO].still = True
+def test_primary_is_not_fenced_while_failover_is_being_disabled(world: World) -> None:
+    """The agents disable failover one by one, and then an external `FAILOVER TO` moves the primary."""
+    world.pods[ZERO].failover_disabled = True
     world.run(30.0)
     assert world.primary == ZERO, world.logs()
-    world.pods[ONE].still = True
+    world.pods[ONE].failover_disabled = True
     world.servers[ZERO].do(("FAILOVER", "TO", "s0-1.test", "6379"))
     world.run(30.0)
     assert world.primary == ONE, world.logs()
     world.freeze_agent(ONE, 60.0)
     world.run(30.0)
-    assert world.primary == ONE, "it isn't fenced any more"
+    assert world.primary == ONE, "the primary is no longer fenced"
 
 
-def test_a_holder_that_stands_still_and_dies_is_not_taken_over_from(world: World) -> None:
-    world.pods[ZERO].still = True
+def test_no_failover_from_dead_holder_with_failover_disabled(world: World) -> None:
+    world.pods[ZERO].failover_disabled = True
     world.run(10.0)
     world.pods[ZERO].dead_until = world.now + 1000
     world.kill_server(ZERO)
@@ -36,13 +36,13 @@ def test_a_holder_that_stands_still_and_dies_is_not_taken_over_from(world: World
 
 
 @pytest.mark.parametrize("persistent", [False, True])
-def test_an_only_candidate_that_comes_back_empty_gives_the_lease_to_who_has_the_data(*, persistent: bool) -> None:
-    """A change to another way of failing over is begun, the holder's node is lost, and the change is taken back."""
-    with closing(only_candidate(persistent=persistent)) as world:
+def test_sole_candidate_restarting_empty_passes_lease_to_replica(*, persistent: bool) -> None:
+    """A change of failover mode starts, the holder's node is lost, and the change is reverted."""
+    with closing(sole_candidate_world(persistent=persistent)) as world:
         copied = set(world.servers[TWO].log)
         world.lose_node(ZERO)
         world.disks.pop(ZERO, None)
-        without_automatic_failover(world, still=False)
+        set_failover_disabled(world, failover_disabled=False)
         world.run(2 * DURATION_S)
         assert world.primary in (ONE, TWO), world.logs()
         world.run(10.0)
@@ -50,8 +50,8 @@ def test_an_only_candidate_that_comes_back_empty_gives_the_lease_to_who_has_the_
         assert copied <= set(world.servers[world.primary].log)
 
 
-def test_who_is_leaving_and_has_the_data_is_given_the_lease_too() -> None:
-    """It is no candidate any more, and hands the role on."""
+def test_departing_member_with_newest_data_gets_lease() -> None:
+    """The departing member is no longer a candidate, so it then switches over."""
     with closing(World(3)) as world:
         world.run(5.0)
         world.cuts |= {frozenset((ZERO, ONE)), frozenset((ONE, TWO))}
@@ -65,24 +65,24 @@ def test_who_is_leaving_and_has_the_data_is_given_the_lease_too() -> None:
         assert copied <= set(world.servers[world.primary].log)
 
 
-def test_consent_makes_no_second_primary_beside_an_only_candidate_that_lives() -> None:
-    """Its time for writes has no end, and nobody else knows whether it is dead. The world itself raises."""
-    with closing(only_candidate()) as world:
+def test_accepting_data_loss_does_not_replace_live_sole_candidate() -> None:
+    """A sole candidate has no write deadline and may be alive. The simulation raises on two primaries."""
+    with closing(sole_candidate_world()) as world:
         world.cut_off(ZERO)
         world.cut_from_api.add(ZERO)
-        world.pods[ONE].still = world.pods[TWO].still = False
+        world.pods[ONE].failover_disabled = world.pods[TWO].failover_disabled = False
         annotate(world, DATA_LOSS_ANNOTATION, ZERO)
         world.run(10 * DURATION_S)
         assert world.primary == ZERO, world.logs()
 
 
-def test_an_only_candidate_that_is_gone_for_good_is_replaced_by_an_appointed_one() -> None:
-    """`up` does that by a person's consent, as soon as no node has the holder's Pod."""
-    with closing(only_candidate()) as world:
+def test_lost_sole_candidate_is_replaced_by_assigned_holder() -> None:
+    """`pulumi up` does this with `allowDataLoss`, once the holder's Pod is on no node."""
+    with closing(sole_candidate_world()) as world:
         copied = set(world.servers[TWO].log)
         world.lose_node(ZERO)
         world.pods[ZERO].dead_until = world.pods[ZERO].restart_at = float("inf")
-        without_automatic_failover(world, still=False)
+        set_failover_disabled(world, failover_disabled=False)
         world.run(5 * DURATION_S)
         assert world.primary is None, world.logs()
         lease = parse_primary_lease(world.lease, "t")
@@ -92,16 +92,16 @@ def test_an_only_candidate_that_is_gone_for_good_is_replaced_by_an_appointed_one
         assert copied <= set(world.servers[world.primary].log)
 
 
-def only_candidate(*, persistent: bool = False) -> World:
-    """All have heard that agents don't fail over any more, and the holder has written that nobody else may."""
+def sole_candidate_world(*, persistent: bool = False) -> World:
+    """Return a group with failover disabled, in which the holder is the only candidate."""
     world = World(3, persistent=persistent)
     world.run(5.0)
-    without_automatic_failover(world, still=True)
+    set_failover_disabled(world, failover_disabled=True)
     world.run(5.0)
     assert parse_primary_lease(world.lease, "t").candidates == {ZERO}, world.logs()
     return world
 
 
-def without_automatic_failover(world: World, *, still: bool) -> None:
+def set_failover_disabled(world: World, *, failover_disabled: bool) -> None:
     for pod in world.pods.values():
-        pod.still = still
+        pod.failover_disabled = failover_disabled

@@ -1,4 +1,4 @@
-"""A server whose disk refuses writes gives the role to one that takes them, where there is one."""
+"""Switchover away from a primary that refuses writes because its disk is full."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from contextlib import closing
 
 import pytest
 
-from tests.unit.agent.failover.lease.annotations import wish
+from tests.unit.agent.failover.lease.annotations import request_switchover
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
 
 
-def test_a_primary_whose_disk_refuses_writes_hands_over_without_a_loss(world: World) -> None:
+def test_primary_with_full_disk_switches_over_without_data_loss(world: World) -> None:
     world.longest_gap_s = 0.0
     world.fill_disk(ZERO)
     world.run(8.0)
@@ -20,7 +20,7 @@ def test_a_primary_whose_disk_refuses_writes_hands_over_without_a_loss(world: Wo
     assert world.longest_gap_s < 3.0
 
 
-def test_the_role_goes_past_a_replica_whose_disk_refuses_writes_too(world: World) -> None:
+def test_switchover_skips_replica_with_full_disk(world: World) -> None:
     world.fill_disk(ONE)
     world.fill_disk(ZERO)
     world.run(8.0)
@@ -28,50 +28,50 @@ def test_the_role_goes_past_a_replica_whose_disk_refuses_writes_too(world: World
 
 
 @pytest.mark.parametrize("without_api", [False, True])
-def test_where_no_disk_takes_writes_the_role_stays_until_one_does(world: World, without_api: bool) -> None:  # noqa: FBT001
+def test_primary_stays_until_a_disk_has_space(world: World, without_api: bool) -> None:  # noqa: FBT001
     for member in (ZERO, ONE, TWO):
         world.fill_disk(member)
     if without_api:
         world.cut_from_api |= {ZERO, ONE, TWO}
-    moves = world.moves
+    transitions = world.transitions
     world.run(60.0)
-    assert (world.primary, world.moves) == (ZERO, moves), world.logs()
-    world.mend_disk(TWO)
+    assert (world.primary, world.transitions) == (ZERO, transitions), world.logs()
+    world.free_disk(TWO)
     world.cut_from_api.clear()
     world.run(8.0)
     assert world.primary == TWO, world.logs()
 
 
-def test_full_disks_do_not_send_the_role_round_and_round(world: World) -> None:
-    """A server that has started again says that its disk is well, until it writes."""
+def test_full_disks_do_not_cause_endless_switchovers(world: World) -> None:
+    """A restarted server reports a healthy disk until its first write."""
     for member in (ZERO, ONE, TWO):
         world.fill_disk(member)
-    moves = world.moves
+    transitions = world.transitions
     for _ in range(25):
         for member in {ZERO, ONE, TWO} - {world.primary}:
             world.kill_server(member)
         world.run(10.0)
     assert world.primary is not None
-    assert moves < world.moves <= moves + 3, world.logs()
+    assert transitions < world.transitions <= transitions + 3, world.logs()
 
 
-def test_no_wish_moves_the_role_to_who_would_refuse_writes(world: World) -> None:
+def test_switchover_request_to_full_disk_is_ignored(world: World) -> None:
     world.fill_disk(TWO)
-    moves = world.moves
-    wish(world, TWO)
+    transitions = world.transitions
+    request_switchover(world, TWO)
     world.run(10.0)
-    assert (world.primary, world.moves) == (ZERO, moves), world.logs()
+    assert (world.primary, world.transitions) == (ZERO, transitions), world.logs()
 
 
-def test_a_primary_that_leaves_prefers_a_replica_that_takes_writes(world: World) -> None:
+def test_stopping_primary_prefers_replica_with_free_disk(world: World) -> None:
     world.fill_disk(ONE)
-    world.pods[ZERO].arbiter.switchover_deadline = world.now + 8.0
+    world.pods[ZERO].controller.switchover_deadline = world.now + 8.0
     world.run(8.0)
     assert world.primary == TWO, world.logs()
 
 
-def test_a_copy_whose_disk_is_full_leaves_the_role_to_who_has_the_writes_on_its_own() -> None:
-    """It would refuse writes, and started again it would have what was written until its disk was full."""
+def test_replica_with_full_disk_waits_for_persistent_primary() -> None:
+    """The replica would refuse writes, and after a restart it would lack those since its disk filled up."""
     with closing(World(2, persistent=True)) as world:
         world.run(5.0)
         world.fill_disk(ONE)

@@ -1,4 +1,4 @@
-"""The role goes to who has the newest writes: that copy is waited for, until a person gives it up."""
+"""Promotion of the member with the newest data, which is awaited unless data loss is accepted."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, Wo
 from valkeyctl.kube.primary_lease import DATA_LOSS_ANNOTATION
 
 
-def test_a_primary_that_is_back_with_its_log_comes_before_a_copy_that_fell_behind() -> None:
-    """The link stood, and ten megabytes a second waited to be sent over it."""
+def test_restarted_primary_with_aof_wins_over_lagging_replica() -> None:
+    """The replication link stays up while 10 MiB per second queue up on it."""
     with closing(World(2, persistent=True)) as world:
-        world.logging = True
+        world.aof = True
         world.write_heavily()
         world.run(5.0)
         world.servers[ONE].stuck = True
@@ -23,10 +23,10 @@ def test_a_primary_that_is_back_with_its_log_comes_before_a_copy_that_fell_behin
         assert set(world.acknowledged) <= set(world.servers[ZERO].log)
 
 
-def test_who_was_given_the_lease_and_ended_before_it_took_a_write_is_not_the_last_primary() -> None:
-    """Seen: all Pods were killed at once, and the primary had just given the Lease to one that ended before it did."""
+def test_holder_that_never_accepted_writes_is_not_last_primary() -> None:
+    """All Pods are killed just after the Lease was passed to a member that had already stopped."""
     with closing(World(3, persistent=True)) as world:
-        world.logging = True
+        world.aof = True
         world.run(15.0)
         holder, other = world.primary, ONE if world.primary != ONE else TWO
         assert holder is not None
@@ -42,9 +42,9 @@ def test_who_was_given_the_lease_and_ended_before_it_took_a_write_is_not_the_las
         assert written <= set(world.servers[other].log)
 
 
-def test_a_log_that_lacks_nothing_comes_before_replicas_to_which_the_last_writes_were_not_sent() -> None:
+def test_fsynced_aof_wins_over_replicas_missing_last_writes() -> None:
     with closing(World(3, persistent=True)) as world:
-        world.logging = world.always = True
+        world.aof = world.fsync_always = True
         world.run(15.0)
         holder = world.primary
         assert holder is not None
@@ -63,8 +63,8 @@ def test_a_log_that_lacks_nothing_comes_before_replicas_to_which_the_last_writes
         assert written <= set(world.servers[holder].log)
 
 
-def test_a_replica_that_was_cut_off_for_long_waits_for_the_newer_disk() -> None:
-    with closing(parted_for(600.0)) as world:
+def test_long_disconnected_replica_waits_for_primary_disk() -> None:
+    with closing(partitioned_for(600.0)) as world:
         world.run(60.0)
         assert world.primary is None, world.logs()
         world.cuts.clear()
@@ -73,14 +73,14 @@ def test_a_replica_that_was_cut_off_for_long_waits_for_the_newer_disk() -> None:
         assert not set(world.acknowledged) - set(world.servers[ZERO].log)
 
 
-def test_one_that_was_cut_off_for_a_moment_takes_over() -> None:
-    with closing(parted_for(20.0)) as world:
+def test_briefly_disconnected_replica_is_promoted() -> None:
+    with closing(partitioned_for(20.0)) as world:
         world.run(DURATION_S + 5.0)
         assert world.primary == ONE, world.logs()
 
 
-def test_a_replica_that_was_cut_off_takes_over_from_an_empty_disk() -> None:
-    with closing(parted_for(600.0)) as world:
+def test_disconnected_replica_is_promoted_if_primary_disk_is_empty() -> None:
+    with closing(partitioned_for(600.0)) as world:
         world.run(30.0)
         del world.disks[ZERO]
         world.cuts.clear()
@@ -88,7 +88,7 @@ def test_a_replica_that_was_cut_off_takes_over_from_an_empty_disk() -> None:
         assert world.primary == ONE, world.logs()
 
 
-def test_who_has_more_and_does_not_reach_the_api_server_is_waited_for_one_term_more(world: World) -> None:
+def test_best_replica_without_api_access_is_awaited_for_limited_time(world: World) -> None:
     world.servers[TWO].log.append(world.acknowledged[-1] + 1)
     world.pods[ZERO].restart_at = world.pods[ZERO].dead_until = float("inf")
     world.kill_server(ZERO)
@@ -97,8 +97,8 @@ def test_who_has_more_and_does_not_reach_the_api_server_is_waited_for_one_term_m
     assert world.primary == ONE, world.logs()
 
 
-def test_newer_writes_can_be_given_up() -> None:
-    with closing(parted_for(600.0)) as world:
+def test_data_loss_annotation_allows_promoting_stale_replica() -> None:
+    with closing(partitioned_for(600.0)) as world:
         world.run(30.0)
         assert world.primary is None, world.logs()
         annotate(world, DATA_LOSS_ANNOTATION, ZERO)
@@ -107,8 +107,8 @@ def test_newer_writes_can_be_given_up() -> None:
         assert DATA_LOSS_ANNOTATION not in world.lease["metadata"]["annotations"]
 
 
-def test_a_copy_that_still_loads_is_not_given_up_with_the_lost_one() -> None:
-    """Nor because its agent starts again meanwhile."""
+def test_data_loss_annotation_does_not_skip_loading_replica() -> None:
+    """This also holds if the loading replica's agent restarts."""
     with closing(World(3, persistent=True)) as world:
         world.run(5.0)
         world.cut_off(ONE)
@@ -129,11 +129,11 @@ def test_a_copy_that_still_loads_is_not_given_up_with_the_lost_one() -> None:
         world.loading.clear()
         world.run(DURATION_S + 10.0)
         assert world.primary == TWO, world.logs()
-        assert len(set(world.acknowledged) - set(world.servers[TWO].log)) <= 2, "what was under way"
+        assert len(set(world.acknowledged) - set(world.servers[TWO].log)) <= 2, "only in-flight writes are lost"
 
 
-def parted_for(seconds: float) -> World:
-    """Two members on disks: the primary took writes for so long that its replica hasn't, and is away for a minute."""
+def partitioned_for(seconds: float) -> World:
+    """Return two persistent members that were partitioned for `seconds`. The primary is then down for a minute."""
     world = World(2, persistent=True)
     world.run(5.0)
     assert world.settled(), world.logs()

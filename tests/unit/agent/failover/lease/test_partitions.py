@@ -1,4 +1,4 @@
-"""Who has the role while members, or the API server, are cut off: by promises, and where writes can be taken."""
+"""Network partitions between members and from the API server, including failsafe mode."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from contextlib import closing
 
 import pytest
 
-from tests.unit.agent.failover.lease.world import DURATION_S, MOST_LAG_S, ONE, TICK_S, TWO, ZERO, World
+from tests.unit.agent.failover.lease.world import DURATION_S, MAX_LAG_S, ONE, TICK_S, TWO, ZERO, World
 from valkeyctl.dataplane.model import Member
 
 
-def test_without_the_api_server_the_primary_goes_on_by_promises(world: World) -> None:
+def test_failsafe_keeps_primary_during_api_outage(world: World) -> None:
     world.longest_gap_s = 0.0
     world.cut_from_api |= {ZERO, ONE, TWO}
     world.run(60.0)
@@ -21,7 +21,7 @@ def test_without_the_api_server_the_primary_goes_on_by_promises(world: World) ->
     assert world.primary == ZERO
 
 
-def test_a_primary_that_is_cut_from_the_api_server_alone_goes_on_too(world: World) -> None:
+def test_failsafe_keeps_primary_that_alone_lost_api_access(world: World) -> None:
     world.longest_gap_s = 0.0
     world.cut_from_api |= {ZERO}
     world.run(60.0)
@@ -29,7 +29,7 @@ def test_a_primary_that_is_cut_from_the_api_server_alone_goes_on_too(world: Worl
     assert world.longest_gap_s == 0.0
 
 
-def test_without_the_api_server_and_one_promise_it_stops(world: World) -> None:
+def test_primary_stops_writes_if_one_failsafe_grant_is_missing(world: World) -> None:
     world.cut_from_api |= {ZERO, ONE, TWO}
     world.freeze_agent(TWO, 60.0)
     world.run(DURATION_S + 5.0)
@@ -41,7 +41,7 @@ def test_without_the_api_server_and_one_promise_it_stops(world: World) -> None:
     assert set(world.acknowledged) <= set(world.servers[world.primary].log)
 
 
-def test_a_primary_that_is_cut_off_from_everything_stops(world: World) -> None:
+def test_fully_isolated_primary_is_replaced(world: World) -> None:
     world.cut_from_api |= {ZERO}
     world.cuts |= {frozenset((ZERO, ONE)), frozenset((ZERO, TWO))}
     world.run(DURATION_S + 5.0)
@@ -51,50 +51,50 @@ def test_a_primary_that_is_cut_off_from_everything_stops(world: World) -> None:
     assert world.settled(), world.logs()
 
 
-def test_a_primary_that_only_the_api_server_reaches_gives_its_role_to_the_others(world: World) -> None:
-    """It refuses writes without replicas, and renewed its Lease for as long as that lasted."""
+def test_primary_partitioned_from_replicas_releases_lease(world: World) -> None:
+    """`min-replicas-to-write` blocks its writes, so it must not keep renewing the Lease."""
     world.longest_gap_s, cut_at = 0.0, world.acknowledged[-1]
     world.cut_off(ZERO)
     world.run(DURATION_S + 8.0)
     assert world.primary in (ONE, TWO), world.logs()
     assert world.longest_gap_s < DURATION_S + 2.0
-    moves = world.moves
+    transitions = world.transitions
     world.run(60.0)
     world.cuts.clear()
     world.run(10.0)
     assert world.settled(), world.logs()
-    assert world.moves == moves, world.logs()
+    assert world.transitions == transitions, world.logs()
     assert world.primary is not None
     lost = set(world.acknowledged) - set(world.servers[world.primary].log)
-    assert lost <= set(range(cut_at, cut_at + round(MOST_LAG_S / TICK_S) + 1)), "a server permits no more"
+    assert lost <= set(range(cut_at, cut_at + round(MAX_LAG_S / TICK_S) + 1)), "min-replicas-max-lag bounds the loss"
 
 
 @pytest.mark.parametrize("seconds", [1.0, 4.0, 8.0])
-def test_a_short_cut_between_the_pods_moves_nothing(world: World, seconds: float) -> None:
-    moves = world.moves
+def test_short_partition_causes_no_failover(world: World, seconds: float) -> None:
+    transitions = world.transitions
     for _ in range(5):
         world.cut_off(ZERO)
         world.run(seconds)
         world.cuts.clear()
         world.run(3.0)
-    assert (world.primary, world.moves) == (ZERO, moves), world.logs()
+    assert (world.primary, world.transitions) == (ZERO, transitions), world.logs()
 
 
-def test_a_primary_whose_replicas_are_gone_keeps_the_role(world: World) -> None:
-    moves = world.moves
+def test_primary_keeps_lease_when_replicas_are_down(world: World) -> None:
+    transitions = world.transitions
     for member in (ONE, TWO):
         world.pods[member].dead_until = world.pods[member].restart_at = world.now + 60.0
         world.kill_server(member)
         world.pods[member].restart_at = world.now + 60.0
     world.run(50.0)
-    assert (world.primary, world.moves) == (ZERO, moves), world.logs()
+    assert (world.primary, world.transitions) == (ZERO, transitions), world.logs()
     world.run(20.0)
     assert world.settled(), world.logs()
-    assert (world.primary, world.moves) == (ZERO, moves), world.logs()
+    assert (world.primary, world.transitions) == (ZERO, transitions), world.logs()
 
 
 @pytest.mark.parametrize(
-    ("members", "least_replicas", "apart"),
+    ("members", "min_replicas", "isolated"),
     [
         (2, 0, {ZERO}),
         (2, 1, {ZERO}),
@@ -105,33 +105,31 @@ def test_a_primary_whose_replicas_are_gone_keeps_the_role(world: World) -> None:
         (5, 2, {ZERO, TWO, ONE}),
     ],
 )
-def test_the_role_stays_where_nobody_could_take_writes_instead(
-    members: int, least_replicas: int, apart: set[Member]
-) -> None:
-    with closing(World(members, least_replicas=least_replicas)) as world:
+def test_no_failover_if_other_side_cannot_accept_writes(members: int, min_replicas: int, isolated: set[Member]) -> None:
+    with closing(World(members, min_replicas=min_replicas)) as world:
         world.run(5.0)
-        moves = world.moves
-        part(world, apart if len(apart) < members else set())
-        if len(apart) == members:
-            for member in apart:
+        transitions = world.transitions
+        partition(world, isolated if len(isolated) < members else set())
+        if len(isolated) == members:
+            for member in isolated:
                 world.cut_off(member)
         world.run(60.0)
-        assert (world.primary, world.moves) == (ZERO, moves), world.logs()
+        assert (world.primary, world.transitions) == (ZERO, transitions), world.logs()
 
 
-def test_the_role_goes_to_the_side_that_has_enough_replicas() -> None:
-    with closing(World(5, least_replicas=2)) as world:
+def test_failover_goes_to_side_with_enough_replicas() -> None:
+    with closing(World(5, min_replicas=2)) as world:
         world.run(5.0)
-        part(world, {ZERO, ONE})
-        world.run(40.0)  # here agents that ask at the same time don't hear each other
+        partition(world, {ZERO, ONE})
+        world.run(40.0)  # simulated agents that query simultaneously miss each other
         assert world.primary in {Member(0, ordinal) for ordinal in (2, 3, 4)}, world.logs()
 
 
-def test_replicas_that_were_cut_off_long_before_the_last_one_do_not_get_the_role() -> None:
-    """What the others took since would be lost, though all of them have it."""
+def test_long_partitioned_replicas_are_not_promoted() -> None:
+    """Promoting them would lose writes that were replicated on the primary's side."""
     with closing(World(4)) as world:
         world.run(5.0)
-        part(world, {ZERO, ONE})
+        partition(world, {ZERO, ONE})
         world.run(20.0)
         world.kill_server(ONE)
         world.pods[ONE].restart_at = world.pods[ONE].dead_until = world.now + 40.0
@@ -143,13 +141,13 @@ def test_replicas_that_were_cut_off_long_before_the_last_one_do_not_get_the_role
         assert set(world.acknowledged) <= set(world.servers[ZERO].log)
 
 
-def part(world: World, side: set[Member]) -> None:
-    """Cut some members' Pods off from all others."""
+def partition(world: World, side: set[Member]) -> None:
+    """Partition the members in `side` from all others."""
     world.cuts |= {frozenset((one, other)) for one in side for other in set(world.pods) - side}
 
 
-def test_nobody_takes_over_within_a_promise(world: World) -> None:
-    """The API server comes back for the others alone: they see a Lease that ran out long ago, and have promised."""
+def test_no_failover_before_failsafe_grant_expires(world: World) -> None:
+    """Only the replicas regain API access. They see an expired Lease, but their grants are still valid."""
     world.cut_from_api |= {ZERO, ONE, TWO}
     world.run(30.0)
     world.cut_from_api -= {ONE, TWO}
@@ -158,7 +156,7 @@ def test_nobody_takes_over_within_a_promise(world: World) -> None:
     assert world.primary in (ONE, TWO), world.logs()
 
 
-def test_a_promise_outlives_the_agent_that_gave_it(world: World) -> None:
+def test_failsafe_grant_survives_agent_restart(world: World) -> None:
     world.cut_from_api |= {ZERO, ONE, TWO}
     world.run(30.0)
     for member in (ONE, TWO):

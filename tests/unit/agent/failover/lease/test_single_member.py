@@ -1,4 +1,4 @@
-"""A member without replicas needs nobody's promise and waits for no Lease, until it isn't alone any more."""
+"""Lease failover with a single member, which needs neither failsafe grants nor Lease expiry."""
 
 from __future__ import annotations
 
@@ -8,24 +8,24 @@ from dataclasses import replace
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, ZERO, World
 
 
-def test_a_single_member_needs_nobody() -> None:
+def test_single_member_needs_neither_agent_nor_api_server() -> None:
     with closing(World(1)) as world:
         world.run(5.0)
         assert world.primary == ZERO
         world.freeze_agent(ZERO, 30.0)
         world.run(30.0)
-        assert world.primary == ZERO, "nobody could take over, so nothing ends"
+        assert world.primary == ZERO, "a single member is not fenced"
         world.cut_from_api.add(ZERO)
         world.kill_server(ZERO)
         world.run(10.0)
         assert world.primary == ZERO, world.logs()
 
 
-def test_the_pod_that_takes_the_place_of_the_only_one_goes_on_at_once() -> None:
-    """It is another seat, and waited for a whole Lease that nobody held any more."""
+def test_replacement_pod_does_not_wait_for_lease_expiry() -> None:
+    """The new Pod has a different holder identity."""
     with closing(World(1)) as world:
         world.run(5.0)
-        world.pods[ZERO].arbiter.switchover_deadline = world.now + 5.0
+        world.pods[ZERO].controller.switchover_deadline = world.now + 5.0
         world.kill_server(ZERO)
         world.pods[ZERO].restart_at = float("inf")
         world.run(1.0)
@@ -35,21 +35,21 @@ def test_the_pod_that_takes_the_place_of_the_only_one_goes_on_at_once() -> None:
         assert world.lease["spec"]["holderIdentity"] == world.pods[ZERO].me.identity("t")
 
 
-def test_the_only_one_goes_on_also_where_its_pod_stays_after_all() -> None:
-    """A container that is started again is asked to hand over, too; and the API server may be away by then."""
+def test_single_member_resumes_after_releasing_lease_without_api() -> None:
+    """A container restart also triggers a switchover, and the API server may be unreachable afterward."""
     with closing(World(1)) as world:
         world.run(5.0)
-        world.pods[ZERO].arbiter.switchover_deadline = world.now + 5.0
+        world.pods[ZERO].controller.switchover_deadline = world.now + 5.0
         world.kill_server(ZERO)
         world.pods[ZERO].restart_at = world.now + 2.0
         world.run(1.6)
-        assert world.lease["spec"]["holderIdentity"] == "t-s0-0", "it has given the Lease away"
+        assert world.lease["spec"]["holderIdentity"] == "t-s0-0", "the Lease is released"
         world.cut_from_api.add(ZERO)
         world.run(3.0)
         assert world.primary == ZERO, world.logs()
 
 
-def test_a_member_that_is_added_ends_being_alone() -> None:
+def test_adding_replica_enables_fencing_and_failover() -> None:
     with closing(World(2)) as world:
         world.spec = replace(world.spec, replicas=0)
         world.run(5.0)

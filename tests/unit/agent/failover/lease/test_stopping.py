@@ -1,4 +1,4 @@
-"""A primary that is about to stop without a replica to hand over to, and that is busy just then."""
+"""Shutdown of a busy primary that has no replica to switch over to."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ from valkeyctl.dataplane.model import Endpoint
 BUSY_S = 2.0
 
 
-class Busy:
-    """The own server, which takes writes, and answers nobody until `thaw` is called."""
+class BusyServer:
+    """A local primary that times out until `thaw` is called."""
 
     def __init__(self) -> None:
         self.server = Server(ONE, "r", replica=False)
         self.watch = FakeMonitor()
         self.watch.set_phase(ServerPhase.UNRESPONSIVE)
-        self._answers = False
+        self._responsive = False
 
     def execute(self, *commands: Command) -> list[Reply]:
-        if not self._answers:
+        if not self._responsive:
             raise TimeoutError
         return [self.server.do(command) for command in commands]
 
@@ -41,16 +41,16 @@ class Busy:
         pass
 
     def thaw(self) -> None:
-        self._answers = True
+        self._responsive = True
         self.watch.set_phase(ServerPhase.SERVING, info=b"role:master\n")
 
 
-def primacy_of(folder: Path, busy: Busy, fence: str) -> LeaseFailover:
-    """Of an agent that has just begun, and finds `fence` written."""
-    here = make_environment(folder)
-    (here.run / FENCE_FILE).write_text(fence)
+def lease_failover(folder: Path, busy: BusyServer, fence: str) -> LeaseFailover:
+    """Return the `LeaseFailover` of a new agent whose fence file contains `fence`."""
+    environment = make_environment(folder)
+    (environment.run / FENCE_FILE).write_text(fence)
     return LeaseFailover(
-        here,
+        environment,
         Log(),
         duration_s=10,
         watch=busy.watch,
@@ -63,31 +63,31 @@ def primacy_of(folder: Path, busy: Busy, fence: str) -> LeaseFailover:
         failover_disabled=lambda: False,
         disk_problem=lambda _state: "",
         loaded=DataState,
-        api=lambda: pytest.fail("nobody asks the API server"),
+        api=lambda: pytest.fail("unexpected API request"),
     )
 
 
-def hand_over(primacy: LeaseFailover) -> None:
-    assert primacy.switch_over(time.monotonic() + 10.0) == "switchover skipped: no replica is in sync"
+def switch_over(failover: LeaseFailover) -> None:
+    assert failover.switch_over(time.monotonic() + 10.0) == "switchover skipped: no replica is in sync"
 
 
 @pytest.mark.parametrize(
-    "stop", [hand_over, LeaseFailover.prepare_shutdown], ids=["nobody takes over", "all members are paused"]
+    "stop", [switch_over, LeaseFailover.prepare_shutdown], ids=["no switchover target", "instance paused"]
 )
-def test_it_takes_no_more_writes_before_it_saves(tmp_path: Path, stop: Callable[[LeaseFailover], None]) -> None:
-    """Else watchdog.sh ends it in the middle of that, when the time for its writes is over."""
-    busy = Busy()
-    primacy = primacy_of(tmp_path, busy, f"primary {int((boot_time() + 60) * 100)}\n")
+def test_busy_primary_is_demoted_before_shutdown(tmp_path: Path, stop: Callable[[LeaseFailover], None]) -> None:
+    """Otherwise watchdog.sh would kill the server during its final save, when the write deadline passes."""
+    busy = BusyServer()
+    failover = lease_failover(tmp_path, busy, f"primary {int((boot_time() + 60) * 100)}\n")
     timer = threading.Timer(BUSY_S, busy.thaw)
     timer.start()
-    stop(primacy)
+    stop(failover)
     timer.join()
     assert not busy.server.writable
     assert (tmp_path / "run" / FENCE_FILE).read_text() == "replica\n"
 
 
-def test_one_that_may_take_no_writes_is_not_waited_for(tmp_path: Path) -> None:
-    """It has nothing to hand over, and may hang for good."""
-    primacy, began_at = primacy_of(tmp_path, Busy(), "replica\n"), time.monotonic()
-    assert primacy.switch_over(began_at + LONG_WAIT_S) == "switchover skipped: the server is unresponsive"
+def test_unresponsive_replica_is_not_awaited(tmp_path: Path) -> None:
+    """A replica needs no switchover, and may hang forever."""
+    failover, began_at = lease_failover(tmp_path, BusyServer(), "replica\n"), time.monotonic()
+    assert failover.switch_over(began_at + LONG_WAIT_S) == "switchover skipped: the server is unresponsive"
     assert time.monotonic() - began_at < TIMEOUT_S

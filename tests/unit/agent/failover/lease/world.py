@@ -1,8 +1,8 @@
 """A deterministic simulation of Lease failover: servers, watchdogs, an API server, a network and one clock.
 
 The `LeaseController`s are real and write real files, but their threads run in turn. Any blocking call may take
-arbitrarily long: `World.pausing` is the probability that an agent freezes at such a point. The simulation raises
-`TwoPrimaries` as soon as two servers accept writes.
+arbitrarily long: `World.pause_probability` is the probability that an agent freezes at such a point. The simulation
+raises `TwoPrimariesError` as soon as two servers accept writes.
 """
 
 from __future__ import annotations
@@ -38,17 +38,17 @@ from valkeyctl.kube.primary_lease import HolderIdentity
 
 TICK_S = 0.2
 POLL_TIMEOUT_S = 0.5
-DECLARED = "/api/v1/namespaces/n/configmaps/t-declared"
+DESIRED_STATE_PATH = "/api/v1/namespaces/n/configmaps/t-declared"
 WATCHDOG_S = 0.4
 """Seconds by which the watchdog may act late, in addition to one tick."""
 DURATION_S = 10
-OBJECTS = 1000
+VERSION_STEP = 1000
 ZERO, ONE, TWO = (Member(0, ordinal) for ordinal in range(3))
-MOST_LAG_S = 5.0
+MAX_LAG_S = 5.0
 """Maximum time since a replica was last connected for it to count as good (`min-replicas-max-lag`)."""
 
 
-class TwoPrimaries(AssertionError):  # noqa: N818 - named after the violation
+class TwoPrimariesError(AssertionError):
     """Two servers accepted writes at the same time."""
 
 
@@ -63,7 +63,7 @@ class Link:
     def execute(self, *commands: Command) -> list[Reply]:
         """Run commands and return their replies. The agent may freeze before sending and before reading."""
         self.world.pause(self.by)
-        self.world.before_asking(self.by, commands)
+        self.world.before_command(self.by, commands)
         if not self.server.alive:
             raise ConnectionResetError
         if self.server.frozen:
@@ -104,7 +104,7 @@ class Watch:
         else:
             replicas = {m: o for m, o in self.world.servers.items() if o.alive and o.upstream == self.member}
             server.listed = {m: len(o.log) for m, o in replicas.items() if o.linked}
-            min_replicas = self.world.least_replicas
+            min_replicas = self.world.min_replicas
             self.state = ReplicationServerState(
                 self.number, ServerPhase.SERVING, now, now, info=server.info, min_replicas=min_replicas
             )
@@ -126,8 +126,8 @@ class Api:
 
     def find(self, path: str) -> dict[str, Any] | None:
         self.world.waits_for_api(self.by)
-        if path == DECLARED:
-            return {"data": {KEY: render_desired_state(self.world.declared)}}
+        if path == DESIRED_STATE_PATH:
+            return {"data": {KEY: render_desired_state(self.world.desired_state)}}
         return self.world.lease or None
 
     def replace(self, _path: str, body: dict[str, Any]) -> dict[str, Any]:
@@ -135,7 +135,7 @@ class Api:
         if outcome == "lost":
             raise ApiUnreachableError("no answer")
         written = self.world.put(body)
-        self.world.after_writing(self.by)
+        self.world.after_lease_write(self.by)
         if outcome == "slow":
             self.world.wait_in_request(1.5)
         return written
@@ -153,9 +153,9 @@ class Pod:
     busy: bool = False
     in_request: bool = False
     restart_at: float = float("inf")
-    looked_at: float = float("-inf")
-    plain: bool = False
-    still: bool = False
+    polled_at: float = float("-inf")
+    without_lease: bool = False
+    failover_disabled: bool = False
     log: io.StringIO = field(default_factory=io.StringIO)
 
     def __post_init__(self) -> None:
@@ -177,7 +177,7 @@ class Pod:
             log=log,
             on_change=lambda: None,  # type: ignore[arg-type,return-value]
         )
-        self.arbiter = LeaseController(
+        self.controller = LeaseController(
             "t",
             self.me,
             timing,
@@ -186,7 +186,7 @@ class Pod:
             connect=self._connect,  # type: ignore[arg-type]
             endpoint_of=endpoint_of,
             spec=lambda: world.spec,
-            failover_disabled=lambda: self.still,
+            failover_disabled=lambda: self.failover_disabled,
             disk_problem=lambda state: disk_problem(state.fields),
             loaded=lambda: world.loaded(self.member),
             fence=self.fence,
@@ -202,8 +202,8 @@ class Pod:
 
     @property
     def awake(self) -> bool:
-        """Return whether the HA loop is running. A `plain` Pod has no HA loop and no watchdog."""
-        return not self.plain and self.world.now >= max(self.frozen_until, self.dead_until)
+        """Return whether the HA loop is running. A `without_lease` Pod has no HA loop and no watchdog."""
+        return not self.without_lease and self.world.now >= max(self.frozen_until, self.dead_until)
 
     def query(self, own: LeaseSection, members: frozenset[Member]) -> Mapping[Member, LeaseSection]:
         """Exchange `LeaseSection` with the reachable `members`, and return their replies."""
@@ -212,7 +212,7 @@ class Pod:
         for member in sorted(members):
             other = self.world.pods.get(member)
             if other is not None and other.awake and not other.busy and self.world.reaches(self.member, member):
-                replies[member] = over_the_wire(other.arbiter.handle_peer_status(over_the_wire(own)))
+                replies[member] = over_the_wire(other.controller.handle_peer_status(over_the_wire(own)))
         self.world.pause(self.member)
         return replies
 
@@ -224,12 +224,12 @@ class Pod:
         server = world.servers.get(self.member)
         if server is None or not server.alive:
             self._restart()
-        if world.now - self.looked_at >= (POLL_TIMEOUT_S if self.watch.state.serving else TICK_S):
+        if world.now - self.polled_at >= (POLL_TIMEOUT_S if self.watch.state.serving else TICK_S):
             self.watch.refresh(0)
-            self.looked_at = world.now
+            self.polled_at = world.now
         self.busy = True
         try:
-            self.arbiter.enforce_deadline()
+            self.controller.enforce_deadline()
             if not self.in_request:
                 self.busy, self.in_request = False, True
                 try:
@@ -239,14 +239,14 @@ class Pod:
                 if self.busy or not self.awake:
                     return
                 self.busy = True
-            self.arbiter.run_pass()
+            self.controller.run_pass()
         finally:
             self.busy = False
 
     def watchdog(self) -> None:
         """Simulate watchdog.sh: kill a primary whose fence expired, as late as the script could."""
         world, server = self.world, self.world.servers.get(self.member)
-        if server is None or not server.alive or self.plain:
+        if server is None or not server.alive or self.without_lease:
             return
         role, *until = (self.run / FENCE_FILE).read_text().split()
         if role == "primary" and world.now * 100 >= int(until[0]) + WATCHDOG_S * 100:
@@ -257,7 +257,7 @@ class Pod:
         if world.now < self.restart_at:
             return
         self.restart_at = float("inf")
-        self.arbiter.shutting_down = False
+        self.controller.shutting_down = False
         self.fence.disarm()
         observed = self.lease_client.observed
         holder = observed.lease.holder.member if observed is not None and observed.lease.holder is not None else None
@@ -283,7 +283,7 @@ class World:
         seed: Seed for scheduling and random faults.
         persistent: Whether servers keep their data across restarts.
         durations: Lease duration in seconds from each member's Pod template, by ordinal.
-        least_replicas: `min-replicas-to-write`. Defaults to the value that `pulumi up` configures.
+        min_replicas: `min-replicas-to-write`. Defaults to the value that `pulumi up` configures.
     """
 
     def __init__(
@@ -293,17 +293,17 @@ class World:
         *,
         persistent: bool = False,
         durations: Sequence[int] = (DURATION_S,) * 5,
-        least_replicas: int | None = None,
+        min_replicas: int | None = None,
     ) -> None:
         self.durations = durations
-        self.least_replicas = int(members > 2) if least_replicas is None else least_replicas
+        self.min_replicas = int(members > 2) if min_replicas is None else min_replicas
         self.now = 1000.0
-        self.root = Path(tempfile.mkdtemp(prefix="arbiters-"))
+        self.root = Path(tempfile.mkdtemp(prefix="lease-failover-"))
         self.random = random.Random(seed)  # noqa: S311 - not used for secrets
-        self.pausing = 0.0
+        self.pause_probability = 0.0
         self.spec = ReplicationSpec("t", members - 1, formed=True, persistent=persistent)
         self.persistent = persistent
-        self.declared = group_state("o", "t", "replica", members - 1, automatic_failover_s=DURATION_S)
+        self.desired_state = group_state("o", "t", "replica", members - 1, automatic_failover_s=DURATION_S)
         self.lease: dict[str, Any] = {
             "metadata": {"name": "t-primary", "uid": "1", "resourceVersion": "1", "annotations": {}},
             "spec": {"holderIdentity": "t-s0-0", "leaseDurationSeconds": DURATION_S, "leaseTransitions": 0},
@@ -322,16 +322,16 @@ class World:
         self.disks: dict[Member, list[int]] = {}
         self.pods: dict[Member, Pod] = {}
         self.weight = 1
-        self.logging = self.always = False
+        self.aof = self.fsync_always = False
         self.acknowledged: list[int] = []
         self.refused_since: float | None = None
         self.longest_gap_s = 0.0
         self.lossy = False
-        self.before_asking: Callable[[Member, Sequence[Command]], None] = lambda _by, _commands: None
+        self.before_command: Callable[[Member, Sequence[Command]], None] = lambda _by, _commands: None
         self.before_connecting: Callable[[Member], None] = lambda _by: None
-        self.after_writing: Callable[[Member], None] = lambda _by: None
+        self.after_lease_write: Callable[[Member], None] = lambda _by: None
         self._writes = itertools.count(1)
-        self._versions = itertools.count(2, OBJECTS)
+        self._versions = itertools.count(2, VERSION_STEP)
         self._restored = itertools.count(1)
         self._snapshot = self.lease
         self._runs = itertools.count(1)
@@ -375,8 +375,8 @@ class World:
             pod.busy = was_busy
 
     def pause(self, member: Member) -> None:
-        """Freeze the agent of `member` for a random time, with probability `pausing`."""
-        if self._depth < 3 and self.random.random() < self.pausing:
+        """Freeze the agent of `member` for a random time, with probability `pause_probability`."""
+        if self._depth < 3 and self.random.random() < self.pause_probability:
             self.pass_time(self.random.choice((0.3, 2.0, 6.0, 9.4, 11.0, 25.0)), frozen=member)
 
     def waits_for_api(self, member: Member, body: dict[str, Any] | None = None) -> str:
@@ -391,7 +391,7 @@ class World:
         if member in self.cut_from_api:
             self.wait_in_request(2.0)
             raise ApiUnreachableError("no answer")
-        if self._depth < 3 and self.random.random() < self.pausing:
+        if self._depth < 3 and self.random.random() < self.pause_probability:
             outcome = self.random.choice(("slow", "lost", "late"))
             if outcome == "late" and body is not None:
                 self.delayed.append((self.now + self.random.choice((1.0, 5.0, 12.0, 30.0)), body))
@@ -440,7 +440,7 @@ class World:
         """
         self.lease = self._snapshot
         version = int(self.lease["metadata"]["resourceVersion"])
-        self._versions = itertools.count(version + next(self._restored), OBJECTS)
+        self._versions = itertools.count(version + next(self._restored), VERSION_STEP)
 
     def _try_put(self, body: dict[str, Any]) -> None:
         with suppress(ApiConflictError):
@@ -468,7 +468,7 @@ class World:
             server.tick(self.servers, self.reaches)
             server.logged_at = self.now if len(server.log) != previous_length else server.logged_at
             if self.now % 1.0 < TICK_S / 2:
-                server.said = len(server.log)
+                server.acked = len(server.log)
         self._count_replicas()
         self.check()
         self._write()
@@ -481,14 +481,14 @@ class World:
             replicas = {
                 m: replica for m, replica in self.servers.items() if replica.alive and replica.upstream == member
             }
-            server.heard |= {m: self.now for m, replica in replicas.items() if replica.linked}
-            server.good = sum(self.now - server.heard.get(m, 0.0) <= MOST_LAG_S for m in replicas)
+            server.last_connected |= {m: self.now for m, replica in replicas.items() if replica.linked}
+            server.good = sum(self.now - server.last_connected.get(m, 0.0) <= MAX_LAG_S for m in replicas)
 
     def _write(self) -> None:
         """Simulate a client that sends a write to every server."""
         accepted = False
         for server in self.servers.values():
-            if server.writable and not server.refuses and server.good >= self.least_replicas:
+            if server.writable and not server.refuses and server.good >= self.min_replicas:
                 write = next(self._writes)
                 server.take(write)
                 server.logged_at = self.now
@@ -501,10 +501,10 @@ class World:
             self.longest_gap_s = max(self.longest_gap_s, self.now - self.refused_since)
 
     def check(self) -> None:
-        """Raise `TwoPrimaries` if more than one server is writable."""
+        """Raise `TwoPrimariesError` if more than one server is writable."""
         primaries = [member for member, server in self.servers.items() if server.writable]
         if len(primaries) > 1:
-            raise TwoPrimaries(f"{primaries} at {self.now}\n{self.logs()}")
+            raise TwoPrimariesError(f"{primaries} at {self.now}\n{self.logs()}")
 
     def reaches(self, one: Member, other: Member) -> bool:
         return one == other or frozenset((one, other)) not in self.cuts
@@ -517,8 +517,8 @@ class World:
         server = Server(member, f"run{next(self._runs)}", upstream=follow, weight=self.weight)
         if disk is not None:
             server.log = list(disk)
-            if not self.logging:
-                server.stream, server.placed = self._disk_streams[member], True
+            if not self.aof:
+                server.stream, server.has_offset = self._disk_streams[member], True
             else:
                 server.loaded_from = server.logged_at = self._logged_at.get(member, 0.0)
         server.disk_full = member in self.full
@@ -527,9 +527,9 @@ class World:
     def loaded(self, member: Member) -> DataState:
         """Return the disk metadata that the agent read when the server started."""
         server = self.servers[member]
-        if not self.logging or server.was_linked or not server.loaded_from:
+        if not self.aof or server.was_linked or not server.loaded_from:
             return DataState()
-        return DataState(DataKind.COMPLETE_AOF if self.always else DataKind.AOF, written_at=server.loaded_from)
+        return DataState(DataKind.COMPLETE_AOF if self.fsync_always else DataKind.AOF, written_at=server.loaded_from)
 
     def write_heavily(self) -> None:
         """Make each write take 2 MiB of the replication stream from now on, i.e. 10 MiB per second."""
@@ -561,7 +561,7 @@ class World:
         self.full.add(member)
         self.servers[member].disk_full = self.servers[member].refuses = True
 
-    def mend_disk(self, member: Member) -> None:
+    def free_disk(self, member: Member) -> None:
         """Free space on the disk of `member`. The server recovers by itself."""
         self.full.discard(member)
         self.servers[member].disk_full = self.servers[member].refuses = False
@@ -603,11 +603,11 @@ class World:
 
     def heal(self) -> None:
         """Clear partitions, freezes, full disks and random pauses."""
-        self.pausing = 0.0
+        self.pause_probability = 0.0
         self.cut_from_api.clear()
         self.cuts.clear()
         for member, pod in self.pods.items():
-            self.mend_disk(member)
+            self.free_disk(member)
             pod.frozen_until = min(pod.frozen_until, self.now)
             self.thaw_server(member)
 
@@ -618,7 +618,7 @@ class World:
         return writable[0] if writable else None
 
     @property
-    def moves(self) -> int:
+    def transitions(self) -> int:
         """Return how often the Lease changed its holder."""
         return int(self.lease["spec"]["leaseTransitions"])
 
