@@ -11,11 +11,11 @@ from tests.unit.kube.fake_api import Object
 from tests.unit.operations.fake_dry_run_node import Status, ended
 
 
-def real_server(line: str, folder: Path) -> Status:
+def real_server(version: str, folder: Path) -> Status:
     """Return a function that runs the container and returns its status, with the end of its output on failure."""
     tools = folder / "bin"
     tools.mkdir()
-    (tools / "valkey-server").symlink_to(binary(line))
+    (tools / "valkey-server").symlink_to(binary(version))
     (tools / "valkey-cli").symlink_to(binary("8.1").with_name("valkey-cli"))
 
     def run(spec: Object) -> Object:

@@ -42,7 +42,7 @@ def servers(fake: FakeApi, fleet: Fleet) -> Fleet:
     return fleet
 
 
-def props(fake: FakeApi, line: str, settings: dict[str, str]) -> dict[str, Any]:
+def props(fake: FakeApi, minor: str, settings: dict[str, str]) -> dict[str, Any]:
     return {
         "kubeconfig": fake.kubeconfig,
         "transport": "direct",
@@ -52,14 +52,14 @@ def props(fake: FakeApi, line: str, settings: dict[str, str]) -> dict[str, Any]:
         "objects": [],
         "former_owners": [],
         "settings": settings,
-        "version": f"{line}.2",
+        "version": f"{minor}.2",
         "port": float(PORT),
         "credentials": {"user": None, "secretName": "sessions-auth", "key": "password"},
     }
 
 
-def update_settings(fake: FakeApi, line: str, settings: dict[str, str]) -> None:
-    PreflightProvider().update("valkey/sessions", props(fake, line, BEFORE), props(fake, line, settings))
+def update_settings(fake: FakeApi, minor: str, settings: dict[str, str]) -> None:
+    PreflightProvider().update("valkey/sessions", props(fake, minor, BEFORE), props(fake, minor, settings))
 
 
 def config_set_calls(fleet: Fleet) -> int:

@@ -67,7 +67,7 @@ def run_preflight(env: GroupEnv, **more: Any) -> bool:
 
 def takes_writes(env: GroupEnv, member: Member) -> bool:
     """Return whether `PUBLISH` succeeds. It times out while writes are paused."""
-    with env.dataset.client(member) as client:
+    with env.group.client(member) as client:
         client.connection_pool.connection_kwargs["socket_timeout"] = 0.5
         with suppress(valkey.TimeoutError):
             client.publish("channel", "x")
@@ -229,7 +229,7 @@ def test_sentinel_set_is_only_checked_for_ownership(env: GroupEnv, fake: FakeApi
 @pytest.mark.core
 def test_scale_in_switches_over_from_departing_primary(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
     env.create(primary_ordinal=2.0)
-    with Writer(env.dataset) as writer:
+    with Writer(env.group) as writer:
         writer.await_more()
         assert run_preflight(env, replicas=1.0)
         writer.await_more()
@@ -267,21 +267,21 @@ def test_scale_in_keeps_primary_that_remains(env: GroupEnv) -> None:
 def test_scale_in_is_blocked_without_remaining_in_sync_replica(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 1.0)
     env.create(primary_ordinal=2.0)
-    env.dataset.kill(FIRST)
+    env.group.kill(FIRST)
     with pytest.raises(BlockedError, match="no replica was removed") as raised:
         run_preflight(env, replicas=0.0)
     assert "`replicas: 0`" in str(raised.value)
-    assert env.dataset.replication_info(THIRD)["role"] == "master"
+    assert env.group.replication_info(THIRD)["role"] == "master"
 
 
 def test_scale_in_first_attaches_detached_remaining_replica(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     """The replica started without a primary, and its agent cannot reconcile during the update."""
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 10.0)
     env.create(primary_ordinal=2.0)
-    env.dataset.kill(FIRST)
-    env.dataset.start(FIRST)
+    env.group.kill(FIRST)
+    env.group.start(FIRST)
     assert run_preflight(env, replicas=0.0)
-    assert env.dataset.replication_info(FIRST)["role"] == "master"
+    assert env.group.replication_info(FIRST)["role"] == "master"
 
 
 def test_replicas_scale_in_and_out(env: GroupEnv) -> None:
@@ -304,7 +304,7 @@ def test_replicas_scale_in_and_out(env: GroupEnv) -> None:
 @pytest.mark.core
 def test_pause_stops_writes_before_pods_are_deleted(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
     env.create(persistent=True)
-    env.dataset.write(FIRST, "kept")
+    env.group.write(FIRST, "kept")
     assert run_preflight(env, paused=True)
     output = capsys.readouterr().err
     assert "to do: stop all 3 Pods; the data stays on their 3 volumes" in output
@@ -325,7 +325,7 @@ def test_pause_without_aof_enables_save_on_shutdown(env: GroupEnv) -> None:
     env.create(persistent=True)
     assert run_preflight(env, paused=True, settings={"appendonly": "no", "shutdown-on-sigterm": "save"})
     for member in (FIRST, SECOND, THIRD):
-        assert env.dataset.ask(member, "CONFIG", "GET", "shutdown-on-sigterm") == ["shutdown-on-sigterm", "save"]
+        assert env.group.ask(member, "CONFIG", "GET", "shutdown-on-sigterm") == ["shutdown-on-sigterm", "save"]
 
 
 def test_pause_is_blocked_until_aof_is_enabled(env: GroupEnv) -> None:
@@ -363,7 +363,7 @@ def test_paused_group_has_no_endpoints_and_keeps_its_primary(env: GroupEnv) -> N
     """
     env.create(persistent=True)
     env.sets.scale(0)
-    moved = Endpoint(SECOND, "sessions-s0-1", "", env.dataset.servers[SECOND].address, PORT)
+    moved = Endpoint(SECOND, "sessions-s0-1", "", env.group.servers[SECOND].address, PORT)
     write_endpoints(connect(env.fake.kubeconfig, None), "valkey", "sessions", DesiredEndpoints(rw=(moved,)))
     outs = env.update(persistent=True, paused=True)
     assert outs["primary"] == "sessions-s0-1"

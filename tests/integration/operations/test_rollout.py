@@ -90,7 +90,7 @@ def rollout_envs(
     fake: FakeApi,
     shards: int,
     replicas: int,
-    line: str = "9.1",
+    version: str = "9.1",
     nodes: Mapping[str, str] | None = None,
     *,
     volumes: bool = False,
@@ -98,7 +98,7 @@ def rollout_envs(
     fake.put(SECRET, {"data": {"password": base64.b64encode(PASSWORD.encode()).decode()}})
     spec = Spec("sessions", shards, replicas, planned_layout(shards))
     options = {"appendonly": "yes"} if volumes else {}
-    with Fleet(spec, line, options, password=PASSWORD, namespace="valkey") as fleet:
+    with Fleet(spec, version, options, password=PASSWORD, namespace="valkey") as fleet:
         fleet.start()
         sets = StatefulSets(fake, fleet, volumes=volumes)
         sets.nodes.update(nodes or {})

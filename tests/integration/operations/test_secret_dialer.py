@@ -27,9 +27,9 @@ def put_password(fake: FakeApi, password: str) -> None:
 def test_dialer_uses_old_or_new_password_per_server(fake: FakeApi) -> None:
     put_password(fake, "former")
     reference = {"user": None, "secretName": "sessions-auth", "key": "password"}
-    with ReplicationGroup(spec_of(1), "9.1", password="former") as dataset:  # noqa: S106 - of these servers alone
-        dataset.start()
-        endpoints = dataset.directory()
+    with ReplicationGroup(spec_of(1), "9.1", password="former") as group:  # noqa: S106 - of these servers alone
+        group.start()
+        endpoints = group.directory()
         dialer = dialer_by_secret(DIRECT, connect(fake.kubeconfig, None), "valkey", reference, instance="sessions")
 
         def authenticates(member: Member) -> bool:
@@ -37,7 +37,7 @@ def test_dialer_uses_old_or_new_password_per_server(fake: FakeApi) -> None:
                 return bool(client.execute_command("PING"))
 
         assert authenticates(FIRST)
-        dataset.ask(SECOND, "CONFIG", "SET", "requirepass", "changed")
+        group.ask(SECOND, "CONFIG", "SET", "requirepass", "changed")
         with pytest.raises(AuthFailedError):
             authenticates(SECOND)
         put_password(fake, "changed")

@@ -35,7 +35,7 @@ class GroupEnv:
     """A replication group with its Pods, the resource's outputs, and a simulated StatefulSet controller."""
 
     fake: FakeApi
-    dataset: ReplicationGroup
+    group: ReplicationGroup
     sets: StatefulSets
     outs: dict[str, Any] = field(default_factory=dict[str, Any])
     more: dict[str, Any] = field(default_factory=dict[str, Any])
@@ -48,7 +48,7 @@ class GroupEnv:
             "namespace": "valkey",
             "instance": "sessions",
             "architecture": "replica",
-            "replicas": float(self.dataset.spec.replicas),
+            "replicas": float(self.group.spec.replicas),
             "port": float(PORT),
             "timeout_s": 60.0,
             "credentials": {"user": None, "secretName": "sessions-auth", "key": "password"},
@@ -88,30 +88,32 @@ class GroupEnv:
 
     def roles(self) -> dict[Member, str]:
         """Return the role that each server reports."""
-        return {member: str(self.dataset.replication_info(member)["role"]) for member in self.dataset.servers}
+        return {member: str(self.group.replication_info(member)["role"]) for member in self.group.servers}
 
 
-def named_by_address(monkeypatch: pytest.MonkeyPatch, dataset: ReplicationGroup) -> None:
+def named_by_address(monkeypatch: pytest.MonkeyPatch, group: ReplicationGroup) -> None:
     """Patch `pod_host` to return server IP addresses, because Pod DNS names do not resolve here."""
 
     def host(_instance: str, _namespace: str, pod: str) -> str:
         member = Member(0, int(pod.rpartition("-")[2]))
-        return dataset.servers[member].host if member in dataset.servers else pod
+        return group.servers[member].host if member in group.servers else pod
 
     monkeypatch.setattr(discovery, "pod_host", host)
     monkeypatch.setattr(desired_state, "pod_host", host)
 
 
 @contextmanager
-def group_env(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, replicas: int, line: str = "9.1") -> Iterator[GroupEnv]:
+def group_env(
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, replicas: int, version: str = "9.1"
+) -> Iterator[GroupEnv]:
     fake.put(SECRET, {"data": {"password": base64.b64encode(PASSWORD.encode()).decode()}})
-    with ReplicationGroup(spec_of(replicas), line, password=PASSWORD) as dataset:
-        named_by_address(monkeypatch, dataset)
-        dataset.start()
-        sets = StatefulSets(fake, dataset)
+    with ReplicationGroup(spec_of(replicas), version, password=PASSWORD) as group:
+        named_by_address(monkeypatch, group)
+        group.start()
+        sets = StatefulSets(fake, group)
         sets.declare("r1")
-        for member in dataset.spec.members:
+        for member in group.spec.members:
             sets.publish(member, "r1")
         # The controller thread must outlive the test: the servers that it starts are killed when the thread exits.
         with sets:
-            yield GroupEnv(fake, dataset, sets)
+            yield GroupEnv(fake, group, sets)

@@ -100,7 +100,7 @@ def test_rollout_replaces_pods_in_order_without_losing_writes(
         "to do: replace Pods: s0-2, then s0-1, then switch over from s0-0 to s0-1, then s0-0"
     ]
     env.sets.declare("r2")
-    with Writer(env.dataset) as writer:
+    with Writer(env.group) as writer:
         writer.await_more()
         outs = env.update(workload_revision="r2")
         writer.await_more()
@@ -127,7 +127,7 @@ def test_rollout_replans_if_replica_is_lost_during_pdb_wait(env: GroupEnv) -> No
         if refused:
             return ""
         refused.append(path)
-        env.dataset.ask(SECOND, "REPLICAOF", UNUSED_ADDRESS, 1)
+        env.group.ask(SECOND, "REPLICAOF", UNUSED_ADDRESS, 1)
         return "The disruption budget sessions needs 2 healthy pods and has 2 currently"
 
     env.fake.budget = budget
@@ -197,16 +197,16 @@ def test_rollout_switches_over_directly_to_requested_target(env: GroupEnv, capsy
 @pytest.mark.core
 def test_replica_with_data_is_promoted_if_primary_restarts_empty(env: GroupEnv) -> None:
     env.create()
-    env.dataset.write(FIRST, "before")
-    env.dataset.kill(FIRST)
+    env.group.write(FIRST, "before")
+    env.group.kill(FIRST)
     assert env.changes() is True
     env.sets.publish(SECOND, "r1")
-    env.dataset.start(FIRST)
+    env.group.start(FIRST)
     outs = env.update()
     assert outs["phase"] == "Ready"
     assert outs["primary"] in ("sessions-s0-1", "sessions-s0-2")
     new_primary = Member(0, int(outs["primary"][-1]))
-    assert env.dataset.ask(new_primary, "DBSIZE") == 20
+    assert env.group.ask(new_primary, "DBSIZE") == 20
 
 
 def remove_label(env: GroupEnv, member: Member) -> None:
@@ -236,18 +236,18 @@ def test_forbidden_label_patch_fails_fast_with_kubectl_command(env: GroupEnv) ->
 
 def test_rw_service_follows_promotion_while_old_primary_is_down(env: GroupEnv) -> None:
     env.create()
-    env.dataset.kill(FIRST)
+    env.group.kill(FIRST)
     with pytest.raises(UpdateFailedError, match="s0-0"):
         env.update(timeout_s=MEMBER_TIMEOUT_S + 3)
     (new_primary,) = env.endpoint_pods("rw")
     assert new_primary in ("sessions-s0-1", "sessions-s0-2")
-    assert env.dataset.replication_info(Member(0, int(new_primary[-1])))["role"] == "master"
+    assert env.group.replication_info(Member(0, int(new_primary[-1])))["role"] == "master"
 
 
 def test_old_primary_returning_during_update_becomes_replica(env: GroupEnv) -> None:
     """The old primary was only partitioned, so it still has the primary role."""
     env.create()
-    env.dataset.servers[FIRST].freeze()
+    env.group.servers[FIRST].freeze()
     with ThreadPoolExecutor(1) as pool:
         up = pool.submit(env.update)
         deadline = time.monotonic() + READY_S
@@ -258,18 +258,18 @@ def test_old_primary_returning_during_update_becomes_replica(env: GroupEnv) -> N
         primaries = json.loads(env.fake.objects[STATUS]["data"]["primaries"])
         assert primaries == {"s0": new_primary}, "the promotion is recorded in case the update is interrupted"
         promoted = Member(0, int(new_primary[-1]))
-        with env.dataset.client(promoted) as client:
+        with env.group.client(promoted) as client:
             client.set("acknowledged", "kept")
-        env.dataset.servers[FIRST].thaw()
+        env.group.servers[FIRST].thaw()
         assert up.result()["primary"] == new_primary
     assert env.roles()[FIRST] == "slave"
-    assert env.dataset.holds(promoted, {"acknowledged": "kept"})
+    assert env.group.holds(promoted, {"acknowledged": "kept"})
 
 
 def _restart_all_empty(env: GroupEnv) -> None:
-    members = env.dataset.spec.members
-    env.dataset.kill(*members)
-    env.dataset.start()
+    members = env.group.spec.members
+    env.group.kill(*members)
+    env.group.start()
     for member in members:
         env.sets.publish(member, "r1")
 
@@ -283,7 +283,7 @@ def test_empty_volumes_are_accepted_if_group_had_no_keys(env: GroupEnv) -> None:
 
 def test_empty_volumes_fail_update_if_group_had_keys(env: GroupEnv) -> None:
     env.create(persistent=True)
-    env.dataset.write(FIRST, "before")
+    env.group.write(FIRST, "before")
     env.update(persistent=True)
     assert "empty" not in env.fake.objects[STATUS]["data"]
     _restart_all_empty(env)

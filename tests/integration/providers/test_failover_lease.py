@@ -59,20 +59,20 @@ class Agents(Background):
         lease = read_primary_lease(self._api, "valkey", "sessions")
         if lease is None or lease.holder is None:
             return
-        holder, dataset = lease.holder.member, self._env.dataset
+        holder, group = lease.holder.member, self._env.group
         if lease.data_loss_accepted_for == holder:
-            taken = with_holder(lease, HolderIdentity(SECOND, "token"), candidates=dataset.spec.members)
+            taken = with_holder(lease, HolderIdentity(SECOND, "token"), candidates=group.spec.members)
             self._api.replace(primary_lease_path("valkey", "sessions"), taken)
-            dataset.ask(SECOND, "REPLICAOF", "NO", "ONE")
+            group.ask(SECOND, "REPLICAOF", "NO", "ONE")
             self.promoted.append(SECOND)
             return
-        if holder not in dataset.directory():
+        if holder not in group.directory():
             return
         if (
-            dataset.replication_info(holder)["role"] == "slave"
-            and dataset.replication_info(holder)["master_host"] == UNUSED_ADDRESS
+            group.replication_info(holder)["role"] == "slave"
+            and group.replication_info(holder)["master_host"] == UNUSED_ADDRESS
         ):
-            dataset.ask(holder, "REPLICAOF", "NO", "ONE")
+            group.ask(holder, "REPLICAOF", "NO", "ONE")
             self.promoted.append(holder)
         if lease.switchover_target is not None and lease.switchover_target != holder:
             if self.target_unready:
@@ -81,18 +81,18 @@ class Agents(Background):
                 self._set_holder(lease.holder)
                 return
             target, self.usurper = self.usurper or lease.switchover_target, None
-            dataset.await_listing(holder, target)
-            dataset.ask(holder, "FAILOVER", "TO", dataset.servers[target].host, PORT)
-            dataset.await_link(holder, to=target)
+            group.await_listing(holder, target)
+            group.ask(holder, "FAILOVER", "TO", group.servers[target].host, PORT)
+            group.await_link(holder, to=target)
             for other in {FIRST, SECOND, THIRD} - {holder, target}:
-                dataset.ask(other, "REPLICAOF", dataset.servers[target].host, PORT)
+                group.ask(other, "REPLICAOF", group.servers[target].host, PORT)
             self._set_holder(HolderIdentity(target, "token"))
 
     def _set_holder(self, identity: HolderIdentity, *, previous: HolderIdentity | None = None) -> None:
         """Write the Lease with another holder."""
         current = read_primary_lease(self._api, "valkey", "sessions")
         assert current is not None
-        body = with_holder(current, identity, candidates=self._env.dataset.spec.members, previous_holder=previous)
+        body = with_holder(current, identity, candidates=self._env.group.spec.members, previous_holder=previous)
         self._api.replace(primary_lease_path("valkey", "sessions"), body)
 
 
@@ -127,7 +127,7 @@ def test_rollout_requests_switchover_from_holder(env: GroupEnv) -> None:
     with Agents(env):
         env.create()
         env.sets.declare("r2")
-        with Writer(env.dataset) as writer:
+        with Writer(env.group) as writer:
             writer.await_more()
             outs = env.update(workload_revision="r2")
             writer.await_more()
@@ -146,7 +146,7 @@ def test_switchover_is_requested_again_after_holder_changes(env: GroupEnv) -> No
         agents.usurper = THIRD
         assert env.update(primary_ordinal=1.0, timeout_s=30.0)["primary"] == "sessions-s0-1"
         assert agents.usurper is None
-    assert env.dataset.replication_info(SECOND)["role"] == "master"
+    assert env.group.replication_info(SECOND)["role"] == "master"
 
 
 def test_failed_switchover_is_requested_again(env: GroupEnv) -> None:
@@ -170,10 +170,10 @@ def test_stale_switchover_request_is_removed(env: GroupEnv) -> None:
 def test_update_promotes_no_replica_while_lease_is_held(env: GroupEnv) -> None:
     with Agents(env):
         env.create()
-    env.dataset.kill(FIRST)
+    env.group.kill(FIRST)
     with pytest.raises(UpdateFailedError, match="a primary is elected"):
         env.update(timeout_s=2.0)
-    assert {env.dataset.replication_info(member)["role"] for member in (SECOND, THIRD)} == {"slave"}
+    assert {env.group.replication_info(member)["role"] for member in (SECOND, THIRD)} == {"slave"}
 
 
 def test_lost_primary_with_newer_writes_requires_allow_data_loss(
@@ -183,14 +183,14 @@ def test_lost_primary_with_newer_writes_requires_allow_data_loss(
     monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
     with Agents(env) as agents:
         env.create()
-        env.dataset.kill(FIRST)
+        env.group.kill(FIRST)
         with pytest.raises(UpdateFailedError, match=r"s0-0 may have unreplicated writes.*`allowDataLoss: true`"):
             env.update(timeout_s=5.0)
         assert agents.promoted == [FIRST]
         with pytest.raises(UpdateFailedError, match="s0-0: wait until it responds"):
             env.update(timeout_s=5.0, allow_data_loss=True)
         assert agents.promoted == [FIRST, SECOND]
-    assert env.dataset.replication_info(THIRD)["master_host"] == env.dataset.servers[SECOND].host
+    assert env.group.replication_info(THIRD)["master_host"] == env.group.servers[SECOND].host
 
 
 def test_sole_candidate_is_replaced_only_if_unscheduled_and_loss_allowed(
@@ -202,7 +202,7 @@ def test_sole_candidate_is_replaced_only_if_unscheduled_and_loss_allowed(
         env.create()
     lease, pod = env.fake.objects[LEASE], "/api/v1/namespaces/valkey/pods/sessions-s0-0"
     lease["metadata"]["annotations"] |= {CANDIDATES_ANNOTATION: "0"}
-    env.dataset.kill(FIRST)
+    env.group.kill(FIRST)
 
     def holder(*, allow_data_loss: bool) -> str:
         with pytest.raises(UpdateFailedError):
@@ -233,7 +233,7 @@ def test_primary_without_lease_support_is_switched_over_directly(env: GroupEnv) 
         env.create()
     ignore_leases(env, FIRST)
     assert env.update(primary_ordinal=1.0)["primary"] == "sessions-s0-1"
-    assert env.dataset.replication_info(SECOND)["role"] == "master"
+    assert env.group.replication_info(SECOND)["role"] == "master"
     assert env.fake.objects[LEASE]["spec"]["holderIdentity"] == ""
 
 
@@ -258,7 +258,7 @@ def test_candidate_without_lease_support_is_promoted_directly(
     """The primary is lost during a change to Lease failover, while the replicas still have the old template."""
     monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
     env.create(automatic_failover_s=None)
-    written = env.dataset.write(FIRST, "before")
+    written = env.group.write(FIRST, "before")
     ignore_leases(env, SECOND, THIRD)
     if holder is not None:
         api = connect(env.fake.kubeconfig, None)
@@ -272,7 +272,7 @@ def test_candidate_without_lease_support_is_promoted_directly(
     outs = env.update(workload_revision="r2")
     assert outs["phase"] == "Ready"
     assert set(env.sets.revisions().values()) == {"r2"}
-    assert all(env.dataset.holds(member, written) for member in env.dataset.spec.members)
+    assert all(env.group.holds(member, written) for member in env.group.spec.members)
 
 
 def test_unreachable_holder_with_volume_requires_allow_data_loss(
@@ -284,7 +284,7 @@ def test_unreachable_holder_with_volume_requires_allow_data_loss(
     with Agents(env):
         env.create()
     ignore_leases(env, SECOND, THIRD)
-    env.dataset.kill(FIRST)
+    env.group.kill(FIRST)
     for allow_data_loss, holder in ((False, "sessions-s0-0"), (True, "")):
         with pytest.raises(UpdateFailedError):
             env.update(timeout_s=4.0, allow_data_loss=allow_data_loss)
@@ -295,11 +295,11 @@ def test_stale_lease_does_not_block_switchover(env: GroupEnv) -> None:
     """After an interrupted architecture change, the Lease is not renewed and already names the target."""
     with Agents(env):
         env.create()
-    env.dataset.await_listing(FIRST, SECOND)
-    env.dataset.ask(FIRST, "FAILOVER", "TO", env.dataset.servers[SECOND].host, PORT)
-    env.dataset.await_link(FIRST, to=SECOND)
+    env.group.await_listing(FIRST, SECOND)
+    env.group.ask(FIRST, "FAILOVER", "TO", env.group.servers[SECOND].host, PORT)
+    env.group.await_link(FIRST, to=SECOND)
     assert env.update(primary_ordinal=0.0, timeout_s=30.0)["primary"] == "sessions-s0-0"
-    assert env.dataset.replication_info(FIRST)["role"] == "master"
+    assert env.group.replication_info(FIRST)["role"] == "master"
 
 
 def test_disabling_lease_failover_deletes_lease(env: GroupEnv) -> None:
@@ -331,10 +331,10 @@ def test_manual_promotion_survives_reenabling_lease_failover(env: GroupEnv) -> N
     """The old Lease would return the role to the former primary, which has stale data."""
     with Agents(env):
         env.create()
-    env.dataset.kill(FIRST)
+    env.group.kill(FIRST)
     with pytest.raises(UpdateFailedError, match="s0-0"):
         env.update(automatic_failover_s=None, timeout_s=15.0)
-    assert "master" in {env.dataset.replication_info(member)["role"] for member in (SECOND, THIRD)}
+    assert "master" in {env.group.replication_info(member)["role"] for member in (SECOND, THIRD)}
     assert env.fake.objects[LEASE]["spec"]["holderIdentity"] == ""
     # A promotion by an agent would leave the old holder in the Lease.
     env.fake.objects[LEASE]["spec"]["holderIdentity"] = "sessions-s0-0/token"

@@ -42,7 +42,7 @@ class Sentinels:
 
     fake: FakeApi
     root: Path
-    line: str
+    version: str
     servers: dict[int, SentinelServer] = field(default_factory=dict[int, SentinelServer])
 
     def declare(self, replicas: int) -> None:
@@ -66,7 +66,7 @@ class Sentinels:
 
     def _start(self, ordinal: int) -> None:
         directory = Path(tempfile.mkdtemp(dir=self.root))
-        server = SentinelServer(self.line, "", new_address(), directory, {}, sentinel_id=fixed_id(ordinal))
+        server = SentinelServer(self.version, "", new_address(), directory, {}, sentinel_id=fixed_id(ordinal))
         server.start()
         server.await_ping()
         with server.client() as client:
@@ -138,9 +138,9 @@ def put_passwords(fake: FakeApi, operator: str) -> None:
 
 
 @contextmanager
-def monitored_by_sentinels(fake: FakeApi, env: GroupEnv, root: Path, line: str = "9.1") -> Iterator[Sentinels]:
+def monitored_by_sentinels(fake: FakeApi, env: GroupEnv, root: Path, version: str = "9.1") -> Iterator[Sentinels]:
     put_passwords(fake, str(OPERATOR.password))
-    sentinels = Sentinels(fake, root, line)
+    sentinels = Sentinels(fake, root, version)
     try:
         sentinels.declare(3)
         env.more |= {"architecture": "failover", "sentinel": sentinel()}
@@ -162,7 +162,7 @@ def sentinels(fake: FakeApi, env: GroupEnv, tmp_path: Path) -> Iterator[Sentinel
 
 
 def host(env: GroupEnv, member: Member) -> str:
-    return env.dataset.servers[member].host
+    return env.group.servers[member].host
 
 
 def test_create_forms_group_monitored_by_all_sentinels(env: GroupEnv, sentinels: Sentinels) -> None:
@@ -185,7 +185,7 @@ def test_create_forms_group_monitored_by_all_sentinels(env: GroupEnv, sentinels:
 def test_rollout_switches_over_without_losing_writes(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create()
     env.sets.declare("r2")
-    with Writer(env.dataset) as writer:
+    with Writer(env.group) as writer:
         writer.await_more()
         outs = env.update(workload_revision="r2")
         writer.await_more()
@@ -211,36 +211,36 @@ def test_pinned_primary_causes_switchover(env: GroupEnv, sentinels: Sentinels) -
 
 def test_update_follows_sentinel_failover(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create()
-    env.dataset.write(FIRST, "before")
-    env.dataset.kill(FIRST)
+    env.group.write(FIRST, "before")
+    env.group.kill(FIRST)
     deadline = time.monotonic() + READY_S
     while sentinels.reported_primaries() & {host(env, FIRST), ""}:
         assert time.monotonic() < deadline
         time.sleep(0.1)
-    env.dataset.start(FIRST)
+    env.group.start(FIRST)
     outs = env.update()
     assert outs["phase"] == "Ready"
     assert outs["primary"] in ("sessions-s0-1", "sessions-s0-2")
     new_primary = Member(0, int(outs["primary"][-1]))
     assert env.endpoint_pods("rw") == (outs["primary"],)
-    assert env.dataset.ask(new_primary, "DBSIZE") == 20
+    assert env.group.ask(new_primary, "DBSIZE") == 20
 
 
 def test_update_promotes_primary_if_sentinels_cannot(env: GroupEnv, sentinels: Sentinels) -> None:
     """No server is a primary or eligible, two Sentinels lack the monitor, and the third has a long timeout."""
     env.create()
-    env.dataset.write(FIRST, "kept")
+    env.group.write(FIRST, "kept")
     for member in (SECOND, THIRD):
-        env.dataset.ask(member, "CONFIG", "SET", "replica-priority", 0)
+        env.group.ask(member, "CONFIG", "SET", "replica-priority", 0)
     for ordinal in (0, 1):
         sentinels.execute(ordinal, "SENTINEL", "REMOVE", NAME)
     sentinels.execute(2, "SENTINEL", "SET", NAME, "quorum", 1, "down-after-milliseconds", 600_000)
-    env.dataset.ask(FIRST, "REPLICAOF", "127.0.0.9", 7)
+    env.group.ask(FIRST, "REPLICAOF", "127.0.0.9", 7)
     outs = env.update()
     assert outs["phase"] == "Ready"
     new_primary = Member(0, int(outs["primary"][-1]))
     assert sentinels.reported_primaries() == {host(env, new_primary)}
-    assert env.dataset.ask(new_primary, "DBSIZE") == 20
+    assert env.group.ask(new_primary, "DBSIZE") == 20
     assert env.changes() is False
 
 
@@ -260,7 +260,7 @@ def test_sentinels_scale_out_and_in(env: GroupEnv, sentinels: Sentinels) -> None
 @pytest.mark.core
 def test_architecture_changes_to_replica_and_back_in_place(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create()
-    env.dataset.write(FIRST, "kept")
+    env.group.write(FIRST, "kept")
     result = PrimaryAssignmentProvider().diff("id", env.outs, env.inputs(**TO_REPLICA))
     assert (result.changes, result.replaces) == (True, [])
     outs = env.update(**TO_REPLICA)
@@ -269,7 +269,7 @@ def test_architecture_changes_to_replica_and_back_in_place(env: GroupEnv, sentin
     outs = env.update()
     assert outs["phase"] == "Ready"
     assert sentinels.reported_primaries() == {host(env, FIRST)}
-    assert env.dataset.ask(FIRST, "DBSIZE") == 20
+    assert env.group.ask(FIRST, "DBSIZE") == 20
 
 
 def test_update_fails_if_shared_sentinel_cannot_remove_monitor(env: GroupEnv, sentinels: Sentinels) -> None:
@@ -415,7 +415,7 @@ def test_sentinel_set_diff_reports_template_label_and_password_changes(
     ports = {"containers": [{"name": "server", "ports": [{"name": "valkey", "containerPort": PORT}]}]}
     for member in (FIRST, SECOND, THIRD):
         env.fake.objects[f"{PODS}/sessions-{member}"]["spec"] |= {**monitored_servers, **ports}
-    env.dataset.ask(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
+    env.group.ask(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
     with sentinel_set_of(current).connect() as connections:
         assert connections.servers_rejecting_password() == ["sessions-s0-1", "sessions-s0-2"]
 

@@ -104,12 +104,12 @@ class ClusterEnv:
 
 
 @contextmanager
-def running(fake: FakeApi, line: str = "9.1", options: Mapping[str, str] | None = None) -> Iterator[ClusterEnv]:
+def running(fake: FakeApi, version: str = "9.1", options: Mapping[str, str] | None = None) -> Iterator[ClusterEnv]:
     """Start unconfigured cluster nodes, and write their password Secret."""
     encoded = base64.b64encode(PASSWORD.encode()).decode()
     fake.put(SECRET, {"data": {"password": encoded}})
     spec = Spec("sessions", SHARDS, REPLICAS, planned_layout(SHARDS))
-    with Fleet(spec, line, options or {}, password=PASSWORD) as fleet:
+    with Fleet(spec, version, options or {}, password=PASSWORD) as fleet:
         fleet.start()
         yield ClusterEnv(fake, fleet)
 
