@@ -79,7 +79,7 @@ class Namespace:
     def reply(self, pod: str, host: str, *command: str, port: int = 6379) -> str:
         """Send a command (default: PING) from `pod` to `host`. Return the reply, the error, or TIMED_OUT on timeout."""
         cli = ["timeout", "2", "valkey-cli", "-h", host, "-p", str(port), *(command or ("PING",))]
-        result = self.kube.execute_again(self.name, pod, cli)
+        result = self.kube.execute_with_retry(self.name, pod, cli)
         return TIMED_OUT if result.code == 124 else result.out.strip() or result.err.partition("\n")[0]
 
     def wait_for_reply(self, expected: str, pod: str, host: str, *command: str) -> None:
