@@ -1,4 +1,4 @@
-"""Who the agent is, out of its environment."""
+"""Tests of parsing the agent's environment variables."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from valkeyctl.agent.env import read_environment
 from valkeyctl.dataplane.model import Address, Member
 
-GIVEN = {
+VARIABLES = {
     "POD_NAME": "sessions-s2-1",
     "POD_NAMESPACE": "data",
     "POD_IP": "10.1.2.3",
@@ -16,36 +16,36 @@ GIVEN = {
 }
 
 
-def test_what_the_pod_template_gives() -> None:
-    place = read_environment(GIVEN)
-    assert place.member == Member(2, 1)
-    assert place.domain == "sessions-headless.data.svc"
-    assert place.host_of(Member(0, 0)) == "sessions-s0-0.sessions-headless.data.svc"
-    assert (place.client_port, place.agent_port) == (6379, 9379)
-    assert not place.json_log
+def test_pod_variables_are_parsed() -> None:
+    env = read_environment(VARIABLES)
+    assert env.member == Member(2, 1)
+    assert env.domain == "sessions-headless.data.svc"
+    assert env.host_of(Member(0, 0)) == "sessions-s0-0.sessions-headless.data.svc"
+    assert (env.client_port, env.agent_port) == (6379, 9379)
+    assert not env.json_log
 
 
-def test_each_cluster_has_a_port_of_its_own_for_the_bus() -> None:
-    """Who is given an address that was another cluster's node's finds nobody there."""
-    places = [
-        {**GIVEN, "INSTANCE": name, "POD_NAME": f"{name}-s2-1", "POD_NAMESPACE": namespace}
+def test_each_instance_has_its_own_bus_port() -> None:
+    """A Pod that reuses the IP of another cluster's node must not receive that cluster's bus traffic."""
+    environments = [
+        {**VARIABLES, "INSTANCE": name, "POD_NAME": f"{name}-s2-1", "POD_NAMESPACE": namespace}
         for name in ("sessions", "carts")
         for namespace in ("data", "staging")
     ]
-    ports = {read_environment(place).bus_port for place in places}
+    ports = {read_environment(env).bus_port for env in environments}
     assert len(ports) == 4
-    # Kubernetes takes 30000 to 32767 for nodes, Linux those above for connections.
+    # NodePorts use 30000 to 32767, and Linux ephemeral ports lie above.
     assert all(20_000 <= port < 30_000 for port in ports)
 
 
-@pytest.mark.parametrize("name", sorted(GIVEN))
-def test_names_what_is_missing(name: str) -> None:
+@pytest.mark.parametrize("name", sorted(VARIABLES))
+def test_missing_variable_is_named(name: str) -> None:
     with pytest.raises(ValueError, match=f"{name} is missing"):
-        read_environment({**GIVEN, name: ""})
+        read_environment({**VARIABLES, name: ""})
 
 
 @pytest.mark.parametrize(
-    ("changed", "why"),
+    ("changed", "message"),
     [
         ({"POD_NAME": "other-s0-0"}, "not a Pod of the instance"),
         ({"POD_NAME": "sessions-s0"}, "not a Pod of the instance"),
@@ -54,9 +54,9 @@ def test_names_what_is_missing(name: str) -> None:
         ({"AGENT_LOG": "xml"}, "text or json"),
     ],
 )
-def test_refuses_what_makes_no_sense(changed: dict[str, str], why: str) -> None:
-    with pytest.raises(ValueError, match=why):
-        read_environment({**GIVEN, **changed})
+def test_invalid_value_is_rejected(changed: dict[str, str], message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        read_environment({**VARIABLES, **changed})
 
 
 @pytest.mark.parametrize(
@@ -69,28 +69,33 @@ def test_refuses_what_makes_no_sense(changed: dict[str, str], why: str) -> None:
         ("", None),
     ],
 )
-def test_only_names_of_the_own_instance_are_members(host: str, member: Member | None) -> None:
-    """Another instance's Pod may have an address of ours."""
-    assert read_environment(GIVEN).member_of(host) == member
+def test_only_hosts_of_own_instance_are_members(host: str, member: Member | None) -> None:
+    """A Pod of another instance may reuse a member's IP."""
+    assert read_environment(VARIABLES).member_of(host) == member
 
 
-def test_a_cluster_s_template_says_nothing_of_datasets() -> None:
-    place = read_environment(GIVEN)
-    assert (place.architecture, place.automatic_failover_s, place.sentinels) == ("cluster", None, ())
+def test_architecture_defaults_to_cluster() -> None:
+    env = read_environment(VARIABLES)
+    assert (env.architecture, env.automatic_failover_s, env.sentinels) == ("cluster", None, ())
 
 
-def test_what_the_template_of_a_dataset_gives() -> None:
-    given = {**GIVEN, "POD_NAME": "sessions-s0-1", "VALKEY_ARCHITECTURE": "replica", "VALKEY_AUTOMATIC_FAILOVER": "10"}
-    assert read_environment(given).automatic_failover_s == 10
-    assert read_environment({**given, "VALKEY_AUTOMATIC_FAILOVER": "no"}).automatic_failover_s is None
-    watched = {**GIVEN, "VALKEY_ARCHITECTURE": "failover", "VALKEY_SENTINEL_NAME": "data.sessions"}
-    place = read_environment({**watched, "VALKEY_SENTINELS": "one:26379,fd00::1:26380"})
-    assert place.sentinels == (Address("one", 26379), Address("fd00::1", 26380))
-    assert place.sentinel_name == "data.sessions"
+def test_replication_variables_are_parsed() -> None:
+    variables = {
+        **VARIABLES,
+        "POD_NAME": "sessions-s0-1",
+        "VALKEY_ARCHITECTURE": "replica",
+        "VALKEY_AUTOMATIC_FAILOVER": "10",
+    }
+    assert read_environment(variables).automatic_failover_s == 10
+    assert read_environment({**variables, "VALKEY_AUTOMATIC_FAILOVER": "no"}).automatic_failover_s is None
+    with_sentinels = {**VARIABLES, "VALKEY_ARCHITECTURE": "failover", "VALKEY_SENTINEL_NAME": "data.sessions"}
+    env = read_environment({**with_sentinels, "VALKEY_SENTINELS": "one:26379,fd00::1:26380"})
+    assert env.sentinels == (Address("one", 26379), Address("fd00::1", 26380))
+    assert env.sentinel_name == "data.sessions"
 
 
 @pytest.mark.parametrize(
-    ("changed", "why"),
+    ("changed", "message"),
     [
         ({"VALKEY_ARCHITECTURE": "shards"}, "cluster, replica or failover"),
         ({"VALKEY_ARCHITECTURE": "failover"}, "VALKEY_SENTINEL_NAME is missing"),
@@ -98,6 +103,6 @@ def test_what_the_template_of_a_dataset_gives() -> None:
         ({"VALKEY_SENTINELS": "one"}, "list of host:port"),
     ],
 )
-def test_refuses_what_makes_no_sense_for_a_dataset(changed: dict[str, str], why: str) -> None:
-    with pytest.raises(ValueError, match=why):
-        read_environment({**GIVEN, **changed})
+def test_invalid_replication_value_is_rejected(changed: dict[str, str], message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        read_environment({**VARIABLES, **changed})

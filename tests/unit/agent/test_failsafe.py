@@ -1,4 +1,4 @@
-"""No start is permitted while somebody may act on having been told that there is none, whatever ends or is late."""
+"""Tests of the failsafe guarantee: the server never starts while a replica may act on a report that it is held."""
 
 from __future__ import annotations
 
@@ -17,121 +17,121 @@ STEP_S = st.sampled_from([0.05, MAX_STATUS_AGE_S - 0.2, GUARANTEE_S - 0.01, GUAR
 
 
 class Agents(RuleBasedStateMachine):
-    """One member's agents, one after the other, and those who ask them; each step may come at any moment."""
+    """A model of one member's successive agents and the replicas that query them, in any interleaving."""
 
     def __init__(self) -> None:
         super().__init__()
         self.folder = tempfile.TemporaryDirectory()
         self.now = 1000.0
-        self.permit = False  # what is on the volume: the answer at the door
-        self.was_held = False  # what a tale says that was made and not told yet
-        self.told_at = float("-inf")
-        self.asked_at: float | None = None
+        self.permit = False  # whether the permit file exists
+        self.was_held = False  # `held` in a status that was built but not sent yet
+        self.guaranteed_at = float("-inf")
+        self.queried_at: float | None = None
         self.may_start = False
 
     @initialize()
     def begin(self) -> None:
-        """The first agent comes up."""
-        self._come_up()
+        """Start the first agent."""
+        self._start_agent()
 
-    def _come_up(self) -> None:
+    def _start_agent(self) -> None:
         file = Path(self.folder.name) / "promised"
-        self.promise = Failsafe(file, permitted=self.permit, now=lambda: self.now)
+        self.failsafe = Failsafe(file, permitted=self.permit, now=lambda: self.now)
 
     def teardown(self) -> None:
-        """Clean up."""
+        """Remove the temporary directory."""
         self.folder.cleanup()
 
     @rule(seconds=STEP_S)
-    def time_goes_on(self, seconds: float) -> None:
-        """Time passes."""
+    def advance_time(self, seconds: float) -> None:
+        """Advance the clock."""
         self.now += seconds
 
     @rule()
-    def a_replica_asks(self) -> None:
-        """The tale for it is made now, and told later."""
-        self.asked_at, self.was_held = self.now, self.promise.held
+    def receive_query(self) -> None:
+        """Build the status for a replica now; it is sent later."""
+        self.queried_at, self.was_held = self.now, self.failsafe.held
 
-    @precondition(lambda self: self.asked_at is not None)
+    @precondition(lambda self: self.queried_at is not None)
     @rule()
-    def it_is_answered(self) -> None:
-        """It may act for `MAX_STATUS_AGE_S` from when it has asked, if it is told that the server is held."""
-        assert self.asked_at is not None
-        if self.was_held and self.promise.guarantee():
-            self.told_at = self.asked_at
-        self.asked_at = None
+    def answer_query(self) -> None:
+        """Send the status. If it is held, the replica may act for `MAX_STATUS_AGE_S` after its query."""
+        assert self.queried_at is not None
+        if self.was_held and self.failsafe.guarantee():
+            self.guaranteed_at = self.queried_at
+        self.queried_at = None
 
-    @precondition(lambda self: self.asked_at is None)
+    @precondition(lambda self: self.queried_at is None)
     @rule()
-    def a_replica_asks_and_is_answered(self) -> None:
-        """As mostly, at once."""
-        self.a_replica_asks()
-        self.it_is_answered()
+    def receive_and_answer_query(self) -> None:
+        """Answer a query without delay, which is the usual case."""
+        self.receive_query()
+        self.answer_query()
 
     @rule(start=st.booleans())
-    def a_start_is_judged(self, *, start: bool) -> None:
-        """Whatever is found, and at once or not: it is permitted only if nobody may act."""
-        self.may_start = self.promise.intend(start=start)
+    def evaluate_start(self, *, start: bool) -> None:
+        """Record a start decision. A start is allowed only if no guarantee is outstanding."""
+        self.may_start = self.failsafe.intend(start=start)
 
     @precondition(lambda self: self.may_start)
     @rule()
-    def it_is_permitted(self) -> None:
-        """As the gate does: what it keeps in mind first, then the answer at the door."""
-        self.promise.permit()
+    def permit_start(self) -> None:
+        """Permit the start as the gate does: in memory first, then in the permit file."""
+        self.failsafe.permit()
         self.permit, self.may_start = True, False
 
     @rule(seconds=STEP_S)
-    def a_start_is_found_right(self, seconds: float) -> None:
-        """After a while, and is permitted at once where it may be."""
+    def wait_and_start(self, seconds: float) -> None:
+        """Advance the clock, decide to start, and permit the start if allowed."""
         self.now += seconds
-        self.a_start_is_judged(start=True)
+        self.evaluate_start(start=True)
         if self.may_start:
-            self.it_is_permitted()
+            self.permit_start()
 
     @rule()
-    def the_server_ends(self) -> None:
-        """And the agent notices."""
-        self.promise.revoke()
+    def server_exits(self) -> None:
+        """Revoke the permit, as the agent does when the server exits."""
+        self.failsafe.revoke()
         self.permit = False
 
     @rule()
-    def the_agent_is_killed(self) -> None:
-        """Another one comes up in its place; answers that were under way are lost."""
-        self.asked_at, self.may_start = None, False
-        self._come_up()
+    def restart_agent(self) -> None:
+        """Replace the agent. Responses in flight are lost."""
+        self.queried_at, self.may_start = None, False
+        self._start_agent()
 
     @invariant()
-    def nobody_acts_on_a_promise_while_a_server_may_start(self) -> None:
-        """The one thing that counts."""
-        assert not (self.permit and self.now - self.told_at < MAX_STATUS_AGE_S)
+    def no_permit_during_guarantee(self) -> None:
+        """Assert that no start is permitted while a replica may act on a guarantee."""
+        assert not (self.permit and self.now - self.guaranteed_at < MAX_STATUS_AGE_S)
 
 
 class TestAgents(Agents.TestCase):
-    """All of it, in any order."""
+    """Runs the state machine."""
 
     settings = settings(max_examples=200, stateful_step_count=30)
 
 
-@pytest.mark.parametrize("noted", ["", "nonsense\n", "1e9\n"], ids=["nothing", "nonsense", "a time to come"])
-def test_what_was_noted_and_is_not_understood_counts_as_new(tmp_path: Path, noted: str) -> None:
-    """A machine that began anew counts from zero again."""
-    (tmp_path / "promised").write_text(noted)
+@pytest.mark.parametrize("recorded", ["", "nonsense\n", "1e9\n"], ids=["empty", "malformed", "in the future"])
+def test_invalid_guarantee_file_counts_as_fresh_guarantee(tmp_path: Path, recorded: str) -> None:
+    """The monotonic clock restarts from zero after a reboot."""
+    (tmp_path / "promised").write_text(recorded)
     now = 50.0
-    promise = Failsafe(tmp_path / "promised", permitted=False, now=lambda: now)
-    assert not promise.intend(start=True)
+    failsafe = Failsafe(tmp_path / "promised", permitted=False, now=lambda: now)
+    assert not failsafe.intend(start=True)
     now += GUARANTEE_S + 0.1
-    assert promise.intend(start=True)
+    assert failsafe.intend(start=True)
 
 
-def test_where_nothing_was_promised_nothing_is_waited_for(tmp_path: Path) -> None:
+def test_start_is_immediate_without_guarantee(tmp_path: Path) -> None:
     assert Failsafe(tmp_path / "promised", permitted=False).intend(start=True)
 
 
-def test_an_intended_start_that_is_not_permitted_is_held_again(tmp_path: Path) -> None:
-    promise = Failsafe(tmp_path / "promised", permitted=False)
-    promise.intend(start=True)
-    assert not promise.held
-    assert not promise.guarantee()
-    promise.intend(start=False)
-    assert promise.held
-    assert promise.guarantee()
+def test_withdrawn_start_is_held_again(tmp_path: Path) -> None:
+    failsafe = Failsafe(tmp_path / "promised", permitted=False)
+    failsafe.intend(start=True)
+    assert not failsafe.held
+    assert not failsafe.guarantee()
+    failsafe.intend(start=False)
+    assert failsafe.held
+    assert failsafe.guarantee()

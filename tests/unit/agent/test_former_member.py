@@ -1,4 +1,4 @@
-"""Whether a disk that comes back is a former member's: each rule by itself."""
+"""Tests of `classify_membership`, which detects a volume left by a member of a removed shard."""
 
 from __future__ import annotations
 
@@ -13,71 +13,79 @@ from valkeyctl.agent.startup_gate import MembershipState, classify_membership
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, equal_layout
 
-LEFT, ITS_REPLICA = Member(3, 0), Member(3, 1)
+REMOVED, REMOVED_REPLICA = Member(3, 0), Member(3, 1)
 SERVING = tuple(
     replace(primary(live(), member, server=ProcessState.UP), knows_requester=False) for member in (P0, P1, P2)
 )
 
 
-def left(member: Member = LEFT, **changed: object) -> MemberStatus:
-    """A member of a fourth shard as its disk tells it: the other three then had other slots."""
+def removed(member: Member = REMOVED, **changed: object) -> MemberStatus:
+    """Return the on-disk status of a member of a fourth shard, from before the scale-in."""
     layout = equal_layout(4)
     owners = tuple(SlotOwner(node_id(one), one, 9, layout[one.shard]) for one in (P0, P1, P2))
-    tale = MemberStatus(member, held=True, node_id=node_id(member), slots=layout[3], config_epoch=4, owners=owners)
-    return replace(tale, data=rdb(), **changed)
+    status = MemberStatus(member, held=True, node_id=node_id(member), slots=layout[3], config_epoch=4, owners=owners)
+    return replace(status, data=rdb(), **changed)
 
 
 def as_replica() -> MemberStatus:
-    return replica(rdb(), ITS_REPLICA, server=ProcessState.DOWN, replicas=())
+    return replica(rdb(), REMOVED_REPLICA, server=ProcessState.DOWN, replicas=())
 
 
-@pytest.mark.parametrize("me", [left(), left(slots=EMPTY), as_replica()], ids=["primary", "no slots", "replica"])
-def test_who_is_known_to_nobody_while_others_serve_everything_is_a_former_member(me: MemberStatus) -> None:
+@pytest.mark.parametrize("me", [removed(), removed(slots=EMPTY), as_replica()], ids=["primary", "no slots", "replica"])
+def test_node_unknown_to_fully_serving_cluster_is_former_member(me: MemberStatus) -> None:
     assert classify_membership(me, by_member(*SERVING)) is MembershipState.FORMER
-    mate = replace(left(ITS_REPLICA) if me.member == LEFT else left(), shard_replicas=())
-    assert classify_membership(me, by_member(*SERVING, mate)) is MembershipState.FORMER, "its shard comes back with it"
-
-
-def test_one_who_knows_it_is_enough() -> None:
-    one = replace(SERVING[1], knows_requester=True)
-    assert classify_membership(left(), by_member(SERVING[0], one, SERVING[2])) is MembershipState.MEMBER
-    assert classify_membership(left(), by_member(one)) is MembershipState.MEMBER
-    assert (
-        classify_membership(left(), by_member(one, replace(SERVING[2], knows_requester=None))) is MembershipState.MEMBER
+    sibling = replace(removed(REMOVED_REPLICA) if me.member == REMOVED else removed(), shard_replicas=())
+    assert classify_membership(me, by_member(*SERVING, sibling)) is MembershipState.FORMER, (
+        "a peer in the removed shard is ignored"
     )
 
 
-def test_one_who_could_not_be_asked_has_not_said_that_it_does_not_know_it() -> None:
+def test_one_peer_that_knows_the_node_confirms_membership() -> None:
+    one = replace(SERVING[1], knows_requester=True)
+    assert classify_membership(removed(), by_member(SERVING[0], one, SERVING[2])) is MembershipState.MEMBER
+    assert classify_membership(removed(), by_member(one)) is MembershipState.MEMBER
+    assert (
+        classify_membership(removed(), by_member(one, replace(SERVING[2], knows_requester=None)))
+        is MembershipState.MEMBER
+    )
+
+
+def test_peer_without_an_answer_leaves_membership_unknown() -> None:
     one = replace(SERVING[1], knows_requester=None)
-    assert classify_membership(left(), by_member(SERVING[0], one, SERVING[2])) is MembershipState.UNKNOWN
-    assert classify_membership(left(), by_member(one)) is MembershipState.UNKNOWN
-    assert classify_membership(left(), by_member(*SERVING, replica(live(), R0))) is MembershipState.UNKNOWN
+    assert classify_membership(removed(), by_member(SERVING[0], one, SERVING[2])) is MembershipState.UNKNOWN
+    assert classify_membership(removed(), by_member(one)) is MembershipState.UNKNOWN
+    assert classify_membership(removed(), by_member(*SERVING, replica(live(), R0))) is MembershipState.UNKNOWN
 
 
-def test_a_shard_that_serves_has_a_use_for_its_members() -> None:
+def test_member_of_serving_shard_is_a_member() -> None:
     assert classify_membership(replace(as_replica(), member=R0), by_member(*SERVING)) is MembershipState.MEMBER
 
 
-def test_a_new_node_and_one_that_never_knew_other_shards_are_no_former_members() -> None:
-    assert classify_membership(MemberStatus(LEFT), by_member(*SERVING)) is MembershipState.MEMBER
-    assert classify_membership(left(owners=()), by_member(*SERVING)) is MembershipState.MEMBER
-    mate = SlotOwner(node_id(ITS_REPLICA), ITS_REPLICA, 2, SlotSet.all())
-    assert classify_membership(left(owners=(mate,)), by_member(*SERVING)) is MembershipState.MEMBER
+def test_new_node_and_single_shard_node_are_members() -> None:
+    assert classify_membership(MemberStatus(REMOVED), by_member(*SERVING)) is MembershipState.MEMBER
+    assert classify_membership(removed(owners=()), by_member(*SERVING)) is MembershipState.MEMBER
+    sibling = SlotOwner(node_id(REMOVED_REPLICA), REMOVED_REPLICA, 2, SlotSet.all())
+    assert classify_membership(removed(owners=(sibling,)), by_member(*SERVING)) is MembershipState.MEMBER
 
 
-def test_an_instance_that_comes_back_as_a_whole_is_believed() -> None:
-    down = tuple(replace(tale, server=ProcessState.DOWN, knows_requester=None) for tale in SERVING)
-    assert classify_membership(left(), by_member(*down)) is MembershipState.MEMBER
-    assert classify_membership(left(), by_member(down[0])) is MembershipState.MEMBER
+def test_full_cluster_restart_keeps_membership() -> None:
+    down = tuple(replace(status, server=ProcessState.DOWN, knows_requester=None) for status in SERVING)
+    assert classify_membership(removed(), by_member(*down)) is MembershipState.MEMBER
+    assert classify_membership(removed(), by_member(down[0])) is MembershipState.MEMBER
 
 
 @pytest.mark.parametrize(
-    "heard",
-    [(), SERVING[:2], (replace(left(ITS_REPLICA)),), (*SERVING[:2], replace(SERVING[2], server=ProcessState.LOADING))],
-    ids=["nobody", "some", "its own shard alone", "one loads"],
+    "peers",
+    [
+        (),
+        SERVING[:2],
+        (replace(removed(REMOVED_REPLICA)),),
+        (*SERVING[:2], replace(SERVING[2], server=ProcessState.LOADING)),
+    ],
+    ids=["no peers", "some peers", "own shard only", "one peer loading"],
 )
-def test_is_not_judged_by_some(heard: tuple[MemberStatus, ...]) -> None:
-    tales = tuple(
-        replace(tale, knows_requester=None) if tale.server is ProcessState.LOADING else tale for tale in heard
+def test_partial_peer_responses_leave_membership_unknown(peers: tuple[MemberStatus, ...]) -> None:
+    statuses = tuple(
+        replace(status, knows_requester=None) if status.server is ProcessState.LOADING else status for status in peers
     )
-    assert classify_membership(left(), by_member(*tales)) is MembershipState.UNKNOWN
+    assert classify_membership(removed(), by_member(*statuses)) is MembershipState.UNKNOWN

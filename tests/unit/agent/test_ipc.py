@@ -1,4 +1,4 @@
-"""The door between the server's container and the agent, with the real script at its other side."""
+"""Tests of the IPC between the agent and the real start.sh of the server container."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ START = Path(__file__).resolve().parents[3] / "components" / "scripts" / "start.
 
 
 class Container:
-    """The server's container: start.sh, with a program in the server's place that says what it was started with."""
+    """The server container: start.sh with a stub server that records its argument."""
 
     def __init__(self, run: Path) -> None:
         server = run / "server"
@@ -34,7 +34,7 @@ class Container:
         return process
 
     def starts(self, count: int, within_s: float = 10.0) -> bool:
-        """Whether the server was started so often within that time."""
+        """Return whether the server was started `count` times within `within_s` seconds."""
         deadline = time.monotonic() + within_s
         while time.monotonic() < deadline:
             if len(self._started()) >= count:
@@ -42,7 +42,7 @@ class Container:
             time.sleep(0.02)
         return False
 
-    def end(self) -> None:
+    def stop(self) -> None:
         for process in self._processes:
             process.kill()
             process.wait(10)
@@ -61,142 +61,142 @@ def run(tmp_path: Path) -> Path:
 def container(run: Path) -> Iterator[Container]:
     made = Container(run)
     yield made
-    made.end()
+    made.stop()
 
 
-def asked(door: IpcChannel, before: str = "") -> str:
-    """The token of the next request."""
+def next_token(channel: IpcChannel, before: str = "") -> str:
+    """Wait for a request other than `before`, and return its token."""
     deadline = time.monotonic() + 10
-    while not (token := door.pending_token()) or token == before:
+    while not (token := channel.pending_token()) or token == before:
         assert time.monotonic() < deadline
-        door.wait(0.1)
+        channel.wait(0.1)
     return token
 
 
-def test_no_start_before_the_answer(run: Path, container: Container) -> None:
-    door = IpcChannel(run / "start")
+def test_server_does_not_start_before_answer(run: Path, container: Container) -> None:
+    channel = IpcChannel(run / "start")
     container.start()
-    token = asked(door)
+    token = next_token(channel)
     assert not container.starts(1, within_s=0.3)
-    door.answer(token)
+    channel.answer(token)
     assert container.starts(1)
     assert (run / "started").read_text() == f"{run}/valkey.conf\n"
-    assert (door.pending_token(), door.answered_token()) == ("", token)
+    assert (channel.pending_token(), channel.answered_token()) == ("", token)
 
 
-def test_every_start_is_asked_for(run: Path, container: Container) -> None:
-    door = IpcChannel(run / "start")
+def test_each_start_needs_its_own_answer(run: Path, container: Container) -> None:
+    channel = IpcChannel(run / "start")
     first = container.start()
-    token = asked(door)
-    door.answer(token)
+    token = next_token(channel)
+    channel.answer(token)
     assert container.starts(1)
     first.kill()
     container.start()
-    other = asked(door)
+    other = next_token(channel)
     assert other != token
     assert not container.starts(2, within_s=0.3)
-    door.answer(other)
+    channel.answer(other)
     assert container.starts(2)
 
 
-def test_an_answer_to_an_older_request_is_none(run: Path, container: Container) -> None:
-    door = IpcChannel(run / "start")
+def test_answer_to_older_request_is_ignored(run: Path, container: Container) -> None:
+    channel = IpcChannel(run / "start")
     first = container.start()
-    old = asked(door)
+    old = next_token(channel)
     first.kill()
     container.start()
-    new = asked(door, before=old)
-    door.answer(old)
+    new = next_token(channel, before=old)
+    channel.answer(old)
     assert not container.starts(1, within_s=0.3)
-    assert door.pending_token() == new
-    door.answer(new)
+    assert channel.pending_token() == new
+    channel.answer(new)
     assert container.starts(1)
 
 
-def test_an_agent_that_comes_back_finds_the_request(run: Path, container: Container) -> None:
+def test_restarted_agent_finds_pending_request(run: Path, container: Container) -> None:
     token = ""
-    door = IpcChannel(run / "start")
+    channel = IpcChannel(run / "start")
     container.start()
-    token = asked(door)
-    del door
+    token = next_token(channel)
+    del channel
     other = IpcChannel(run / "start")
     assert other.pending_token() == token
     other.answer(token)
     assert container.starts(1)
 
 
-def test_an_agent_that_comes_late_is_waited_for(run: Path, container: Container) -> None:
+def test_script_waits_for_late_agent(run: Path, container: Container) -> None:
     container.start()
     assert not container.starts(1, within_s=0.3)
-    door = IpcChannel(run / "start")
-    door.answer(asked(door))
+    channel = IpcChannel(run / "start")
+    channel.answer(next_token(channel))
     assert container.starts(1)
 
 
-def test_a_ring_that_got_lost_is_made_good(run: Path, container: Container) -> None:
-    """The agent wrote its answer and ended before it could ring."""
-    door = IpcChannel(run / "start")
+def test_lost_wakeup_is_recovered(run: Path, container: Container) -> None:
+    """The agent wrote its answer and exited before it woke the script."""
+    channel = IpcChannel(run / "start")
     container.start()
-    token = asked(door)
-    time.sleep(0.5)  # it has found no answer, and waits for a ring
+    token = next_token(channel)
+    time.sleep(0.5)  # let the script block on the FIFO
     (run / "start" / "permit").write_text(f"{token}\n")
     IpcChannel(run / "start").wake_script()
     assert container.starts(1)
 
 
-def test_a_refusal_ends_the_container_with_its_reason(run: Path, container: Container) -> None:
-    door = IpcChannel(run / "start")
+def test_refusal_exits_container_with_reason(run: Path, container: Container) -> None:
+    channel = IpcChannel(run / "start")
     process = container.start()
-    door.answer(asked(door), "the password is empty: /etc/valkey-secret/password")
+    channel.answer(next_token(channel), "the password is empty: /etc/valkey-secret/password")
     assert process.wait(10) == 1
     assert process.stderr is not None
     assert process.stderr.read() == "start.sh: the password is empty: /etc/valkey-secret/password\n"
     assert not (run / "started").exists()
 
 
-def test_an_answer_that_was_taken_back_is_no_request(run: Path, container: Container) -> None:
-    door = IpcChannel(run / "start")
+def test_revoked_answer_leaves_no_pending_request(run: Path, container: Container) -> None:
+    channel = IpcChannel(run / "start")
     container.start()
-    door.answer(asked(door))
+    channel.answer(next_token(channel))
     assert container.starts(1)
-    door.revoke()
-    door.revoke()
-    assert (door.answered_token(), door.pending_token()) == ("", "")
+    channel.revoke()
+    channel.revoke()
+    assert (channel.answered_token(), channel.pending_token()) == ("", "")
 
 
-def test_a_container_that_waits_ends_when_it_is_asked_to(run: Path, container: Container) -> None:
-    door = IpcChannel(run / "start")
+def test_waiting_container_exits_on_sigterm(run: Path, container: Container) -> None:
+    channel = IpcChannel(run / "start")
     process = container.start()
-    asked(door)
+    next_token(channel)
     time.sleep(0.2)
     process.terminate()
     assert process.wait(10) == 143
 
 
-def test_ringing_where_nobody_waits_does_nothing(run: Path) -> None:
-    door = IpcChannel(run / "start")
-    door.wake_script()
-    door.answer("token")
-    assert door.answered_token() == "token"
+def test_wakeup_without_waiting_script_is_harmless(run: Path) -> None:
+    channel = IpcChannel(run / "start")
+    channel.wake_script()
+    channel.answer("token")
+    assert channel.answered_token() == "token"
 
 
-def test_a_knock_ends_a_wait(run: Path) -> None:
-    door = IpcChannel(run / "start")
+def test_wake_agent_ends_wait(run: Path) -> None:
+    channel = IpcChannel(run / "start")
     for _ in range(100_000):  # more than the pipe holds
-        door.wake_agent()
+        channel.wake_agent()
     began = time.monotonic()
-    door.wait(LONG_WAIT_S)
+    channel.wait(LONG_WAIT_S)
     assert time.monotonic() - began < TIMEOUT_S
 
 
-def test_only_the_same_user_may_ask(run: Path) -> None:
+def test_channel_is_private_to_its_user(run: Path) -> None:
     IpcChannel(run / "start").answer("token")
     for path in (run / "start").iterdir():
         assert path.stat().st_mode & 0o077 == 0 or path.name == "permit", path
     assert stat.S_IMODE((run / "start").stat().st_mode) == 0o700
 
 
-def test_what_stands_in_a_pipes_place_is_replaced(run: Path) -> None:
+def test_regular_file_at_fifo_path_is_replaced(run: Path) -> None:
     (run / "start").mkdir()
     (run / "start" / "wake").write_text("")
     IpcChannel(run / "start")
@@ -205,7 +205,7 @@ def test_what_stands_in_a_pipes_place_is_replaced(run: Path) -> None:
 
 @pytest.mark.parametrize("name", ["permit.new", ".permit.new", "permit", "go", "wake"])
 @pytest.mark.parametrize("link", [Path.symlink_to, Path.hardlink_to])
-def test_the_agent_does_not_write_through_a_link(tmp_path: Path, name: str, link: Callable[[Path, Path], None]) -> None:
+def test_agent_does_not_write_through_links(tmp_path: Path, name: str, link: Callable[[Path, Path], None]) -> None:
     """The server container can plant links on the shared volume."""
     victim = tmp_path / "victim"
     victim.write_text("unchanged")

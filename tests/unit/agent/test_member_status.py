@@ -1,4 +1,4 @@
-"""What a member tells travels as JSON, and nonsense is refused."""
+"""Tests of `MemberStatus` and its JSON encoding."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _members = st.builds(Member, st.integers(0, 127), st.integers(0, 5))
 _ids = st.one_of(st.just(""), st.text("0123456789abcdef", min_size=40, max_size=40))
 _epochs = st.integers(0, 2**63)
 _slots = st.builds(SlotSet.of, st.lists(st.integers(0, SLOTS - 1), max_size=4))
-_tales = st.builds(
+_statuses = st.builds(
     MemberStatus,
     member=_members,
     server=st.sampled_from(ProcessState),
@@ -43,33 +43,33 @@ _tales = st.builds(
 )
 
 
-@given(_tales)
-def test_a_tale_arrives_as_it_was_told(tale: MemberStatus) -> None:
-    assert MemberStatus.decode(tale.encode()) == tale
+@given(_statuses)
+def test_status_round_trips(status: MemberStatus) -> None:
+    assert MemberStatus.decode(status.encode()) == status
 
 
-def test_keys_of_other_versions_are_passed_over_and_missing_ones_have_their_defaults() -> None:
+def test_unknown_keys_are_ignored_and_missing_keys_default() -> None:
     assert MemberStatus.decode(b'{"member": "s2-1", "mood": "good", "data": {"colour": 1}}') == MemberStatus(
         Member(2, 1)
     )
 
 
-def test_the_default_claims_nothing_and_promises_nothing() -> None:
-    tale = MemberStatus(Member(0, 0))
-    assert not tale.held
-    assert not tale.running
-    assert tale.data.kind is DataKind.NONE
-    assert tale.claims == ()
+def test_default_status_has_no_claims_and_is_not_held() -> None:
+    status = MemberStatus(Member(0, 0))
+    assert not status.held
+    assert not status.running
+    assert status.data.kind is DataKind.NONE
+    assert status.claims == ()
 
 
-def test_a_server_that_loads_runs() -> None:
+def test_loading_server_counts_as_running() -> None:
     assert MemberStatus(Member(0, 0), server=ProcessState.LOADING).running
 
 
-def test_claims_are_its_own_and_those_it_knows() -> None:
+def test_claims_include_own_slots_and_known_owners() -> None:
     other = SlotOwner("b" * 40, Member(1, 0), 2, SlotSet.span(10, 19))
-    tale = MemberStatus(Member(0, 0), node_id="a" * 40, slots=SlotSet.span(0, 9), config_epoch=1, owners=(other,))
-    assert tale.claims == (SlotOwner("a" * 40, Member(0, 0), 1, SlotSet.span(0, 9)), other)
+    status = MemberStatus(Member(0, 0), node_id="a" * 40, slots=SlotSet.span(0, 9), config_epoch=1, owners=(other,))
+    assert status.claims == (SlotOwner("a" * 40, Member(0, 0), 1, SlotSet.span(0, 9)), other)
     assert MemberStatus(Member(0, 1), node_id="c" * 40, slots=EMPTY, owners=(other,)).claims == (other,)
 
 
@@ -95,27 +95,27 @@ def test_claims_are_its_own_and_those_it_knows() -> None:
         '{"member": "s0-0", "shard_replicas": [{"member": "x"}]}',
     ],
 )
-def test_nonsense_is_refused(text: str) -> None:
+def test_malformed_status_is_rejected(text: str) -> None:
     with pytest.raises(ValueError):  # noqa: PT011  (json's own errors are ValueErrors too)
         MemberStatus.decode(text.encode())
 
 
-def test_what_travels_is_plain_json() -> None:
-    told = json.loads(MemberStatus(Member(0, 0), data=DataState(DataKind.RDB, "a" * 40, 7)).encode())
-    assert told["data"] == {"kind": "RDB", "offset": 7, "replication_id": "a" * 40, "written_at": None}
+def test_encoding_is_plain_json() -> None:
+    encoded = json.loads(MemberStatus(Member(0, 0), data=DataState(DataKind.RDB, "a" * 40, 7)).encode())
+    assert encoded["data"] == {"kind": "RDB", "offset": 7, "replication_id": "a" * 40, "written_at": None}
 
 
-def test_the_tales_of_the_largest_cluster_are_read_long_before_they_are_old() -> None:
-    """A start is judged by all of them, and none of them counts for longer than a second: asking takes half of it."""
-    # As after some scaling: each shard has its slots in eight pieces.
+def test_decoding_statuses_of_largest_cluster_takes_linear_work() -> None:
+    """A start decision needs all statuses, and each is valid for only a second."""
+    # Each shard has eight slot ranges, as after repeated scaling.
     parts = [SlotSet.of(128 * shard + 16 * at for at in range(8)) for shard in range(128)]
     owners = tuple(SlotOwner(f"{shard:040x}", Member(shard, 0), shard + 1, slots) for shard, slots in enumerate(parts))
     texts = [
         MemberStatus(owner.member, owners=(*owners[:at], *owners[at + 1 :])).encode() for at, owner in enumerate(owners)
     ]
     mine = MemberStatus(Member(0, 0), owners=owners[1:])
-    tales = [MemberStatus.decode(text) for text in texts]
+    statuses = [MemberStatus.decode(text) for text in texts]
     # The work is linear in the number of shards: each owner is parsed once, and the local status is encoded once.
-    assert len({id(owner) for tale in tales for owner in tale.owners}) == len(owners)
+    assert len({id(owner) for status in statuses for owner in status.owners}) == len(owners)
     assert mine.encode() is mine.encode()
-    assert [tale.owners for tale in tales] == [(*owners[:at], *owners[at + 1 :]) for at in range(128)]
+    assert [status.owners for status in statuses] == [(*owners[:at], *owners[at + 1 :]) for at in range(128)]

@@ -1,4 +1,4 @@
-"""What a dataset's member tells, on its way to another."""
+"""Tests of the JSON encoding of `MemberStatus` in a replication group."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from tests.unit.agent.replication_statuses import LOG, ME, SECOND, down, primary
 from valkeyctl.agent.member_status import MemberStatus
 
 
-@pytest.mark.parametrize("tale", [down(), down(data=LOG), replica(SECOND, linked=True), primary(ME)])
-def test_what_is_told_is_heard(tale: MemberStatus) -> None:
-    assert MemberStatus.decode(tale.encode()) == tale
+@pytest.mark.parametrize("status", [down(), down(data=LOG), replica(SECOND, linked=True), primary(ME)])
+def test_status_round_trips(status: MemberStatus) -> None:
+    assert MemberStatus.decode(status.encode()) == status
 
 
-def test_what_a_later_version_adds_is_passed_over_and_what_lacks_has_its_default() -> None:
+def test_unknown_keys_are_ignored_and_missing_keys_default() -> None:
     assert MemberStatus.decode(b'{"member": "s0-1", "later": 1}') == MemberStatus(SECOND)
 
 
@@ -29,6 +29,6 @@ def test_what_a_later_version_adds_is_passed_over_and_what_lacks_has_its_default
         b'{"member": "s0-1", "role": "king"}',
     ],
 )
-def test_nonsense_is_refused(text: bytes) -> None:
+def test_malformed_status_is_rejected(text: bytes) -> None:
     with pytest.raises(ValueError, match=r".+"):
         MemberStatus.decode(text)

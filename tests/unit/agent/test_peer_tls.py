@@ -1,4 +1,4 @@
-"""With TLS the own server is asked by its socket, and others only where they have the instance's certificate."""
+"""Tests of the agent's connections with TLS: a Unix socket to the local server, verified TLS to the others."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ DOMAIN = "c-headless.n.svc"
 PLAIN = Environment("c-s0-0", "n", "c", "127.0.0.1", f"c-s0-0.{DOMAIN}", Member(0, 0))
 
 
-def answering(listener: socket.socket, tls: ssl.SSLContext | None = None) -> None:
-    """Says PONG to whoever asks once."""
+def serve_pong(listener: socket.socket, tls: ssl.SSLContext | None = None) -> None:
+    """Reply PONG to one request, in a thread."""
 
     def serve() -> None:
         try:
-            made, _ = listener.accept()
-            with made if tls is None else tls.wrap_socket(made, server_side=True) as connection:
+            accepted, _ = listener.accept()
+            with accepted if tls is None else tls.wrap_socket(accepted, server_side=True) as connection:
                 connection.recv(1 << 16)
                 connection.sendall(b"+PONG\r\n")
         except OSError:
@@ -37,7 +37,7 @@ def answering(listener: socket.socket, tls: ssl.SSLContext | None = None) -> Non
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Environment:
+def env(tmp_path: Path) -> Environment:
     mounted = tmp_path / "tls"
     mounted.mkdir()
     for name, text in Authority(tmp_path / "ca").secret(f"*.{DOMAIN}").items():
@@ -45,20 +45,20 @@ def place(tmp_path: Path) -> Environment:
     return replace(PLAIN, run=tmp_path, tls=mounted)
 
 
-def test_the_own_server_is_asked_by_its_socket(place: Environment) -> None:
-    with pytest.raises(ConnectionRefusedError):  # as where nobody listens at a port: it isn't started yet
-        ServerConnection(*place.local_server, 5)
+def test_local_server_is_reached_over_unix_socket(env: Environment) -> None:
+    with pytest.raises(ConnectionRefusedError):  # a missing socket file raises like a closed port
+        ServerConnection(*env.local_server, 5)
     with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(place.local_server[0])
+        listener.bind(env.local_server[0])
         listener.listen()
-        answering(listener)
-        with ServerConnection(*place.local_server, 5) as link:
+        serve_pong(listener)
+        with ServerConnection(*env.local_server, 5) as link:
             assert link.execute(("PING",)) == [b"PONG"]
 
 
 @pytest.fixture
-def _no_place_for_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As in an agent's container, whose root file system nobody writes to."""
+def _read_only_filesystem(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Simulate the read-only root filesystem of the agent container."""
 
     def refuse(*_: object, **__: object) -> None:
         raise FileNotFoundError("No usable temporary directory found")
@@ -66,23 +66,23 @@ def _no_place_for_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tempfile, "mkstemp", refuse)
 
 
-@pytest.mark.usefixtures("_no_place_for_files")
-@pytest.mark.parametrize("ours", [True, False])
-def test_another_server_has_to_have_the_instances_certificate(place: Environment, tmp_path: Path, ours: bool) -> None:  # noqa: FBT001
+@pytest.mark.usefixtures("_read_only_filesystem")
+@pytest.mark.parametrize("trusted", [True, False])
+def test_remote_server_must_present_instance_certificate(env: Environment, tmp_path: Path, trusted: bool) -> None:  # noqa: FBT001
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    assert place.tls is not None
-    theirs = (place.tls / "tls.crt", place.tls / "tls.key")
-    context.load_cert_chain(*(theirs if ours else Authority(tmp_path / "other").pair(f"*.{DOMAIN}")))
+    assert env.tls is not None
+    instance_pair = (env.tls / "tls.crt", env.tls / "tls.key")
+    context.load_cert_chain(*(instance_pair if trusted else Authority(tmp_path / "other").pair(f"*.{DOMAIN}")))
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        answering(listener, context)
+        serve_pong(listener, context)
         where = listener.getsockname()
-        if ours:
-            with ServerConnection(*where, 5, tls_handshake(place)) as link:
+        if trusted:
+            with ServerConnection(*where, 5, tls_handshake(env)) as link:
                 assert link.execute(("PING",)) == [b"PONG"]
         else:
             with pytest.raises(ssl.SSLCertVerificationError):
-                ServerConnection(*where, 5, tls_handshake(place))
+                ServerConnection(*where, 5, tls_handshake(env))
 
 
-def test_in_plaintext_nothing_is_asked_for() -> None:
+def test_no_tls_setup_without_certificates() -> None:
     assert (tls_handshake(PLAIN), mounted_certificates(PLAIN), PLAIN.local_server) == (None, None, ("127.0.0.1", 6379))

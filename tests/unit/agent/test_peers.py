@@ -1,4 +1,4 @@
-"""The talk between agents: who is believed, and who isn't."""
+"""Tests of the peer API: message authentication, queries and address discovery."""
 
 from __future__ import annotations
 
@@ -21,54 +21,54 @@ ONE, OTHER, THIRD = Member(0, 0), Member(0, 1), Member(1, 0)
 PORT = 19379
 
 
-def place(member: Member, address: str, instance: str = "t", namespace: str = "n") -> Environment:
+def environment(member: Member, address: str, instance: str = "t", namespace: str = "n") -> Environment:
     pod = f"{instance}-{member}"
     host = f"{pod}.{instance}-headless.{namespace}.svc"
     return Environment(pod, namespace, instance, address, host, member, agent_port=PORT)
 
 
-def letters_of(member: Member, *passwords: bytes, instance: str = "t") -> PeerApi:
-    return PeerApi(place(member, "127.0.0.1", instance), lambda: passwords)
+def peer_api(member: Member, *passwords: bytes, instance: str = "t") -> PeerApi:
+    return PeerApi(environment(member, "127.0.0.1", instance), lambda: passwords)
 
 
 NONCE = agent_peers.new_nonce()
 
 
-def test_a_question_and_its_answer() -> None:
-    one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = one.build_request(OTHER, NONCE, MemberStatus(ONE, held=True))
-    assert "secret" not in repr(question)
-    tale, nonce = other.verify_request(question)
-    assert (tale, nonce) == (MemberStatus(ONE, held=True), NONCE)
-    answer = other.build_response(ONE, nonce, MemberStatus(OTHER, server=ProcessState.UP))
-    assert one.verify_response(OTHER, NONCE, answer) == MemberStatus(OTHER, server=ProcessState.UP)
+def test_request_and_response_round_trip() -> None:
+    one, other = peer_api(ONE, b"secret"), peer_api(OTHER, b"secret")
+    request = one.build_request(OTHER, NONCE, MemberStatus(ONE, held=True))
+    assert "secret" not in repr(request)
+    status, nonce = other.verify_request(request)
+    assert (status, nonce) == (MemberStatus(ONE, held=True), NONCE)
+    response = other.build_response(ONE, nonce, MemberStatus(OTHER, server=ProcessState.UP))
+    assert one.verify_response(OTHER, NONCE, response) == MemberStatus(OTHER, server=ProcessState.UP)
 
 
-def test_while_a_password_changes_all_understand_one_another() -> None:
-    """Also who knows the former one alone, since its server is down and can't be told."""
-    ahead, behind = letters_of(ONE, b"new", b"old"), letters_of(OTHER, b"old")
+def test_peers_authenticate_during_password_rotation() -> None:
+    """A member whose server is down may know only the old password."""
+    ahead, behind = peer_api(ONE, b"new", b"old"), peer_api(OTHER, b"old")
     for one, other in ((ahead, behind), (behind, ahead)):
         me, them = one.environment.member, other.environment.member
         assert other.verify_request(one.build_request(them, NONCE, MemberStatus(me)))[0].member == me
         assert one.verify_response(them, NONCE, other.build_response(me, NONCE, MemberStatus(them))).member == them
-    done = letters_of(ONE, b"new")
+    done = peer_api(ONE, b"new")
     with pytest.raises(InvalidMessageError):
         behind.verify_request(done.build_request(OTHER, NONCE, MemberStatus(ONE)))
 
 
 @pytest.mark.parametrize(
-    "stranger",
-    [letters_of(ONE, b"another"), letters_of(ONE, b"secret", instance="u")],
+    "foreign",
+    [peer_api(ONE, b"another"), peer_api(ONE, b"secret", instance="u")],
     ids=["another password", "another instance with the same password"],
 )
-def test_nobody_else_is_believed(stranger: PeerApi) -> None:
-    other = letters_of(OTHER, b"secret")
+def test_request_with_foreign_key_is_rejected(foreign: PeerApi) -> None:
+    other = peer_api(OTHER, b"secret")
     with pytest.raises(InvalidMessageError, match="not signed"):
-        other.verify_request(stranger.build_request(OTHER, NONCE, MemberStatus(ONE)))
+        other.verify_request(foreign.build_request(OTHER, NONCE, MemberStatus(ONE)))
 
 
-def test_a_letter_to_another_member_is_not_ours() -> None:
-    one, third = letters_of(ONE, b"secret"), letters_of(THIRD, b"secret")
+def test_request_for_another_member_is_rejected() -> None:
+    one, third = peer_api(ONE, b"secret"), peer_api(THIRD, b"secret")
     with pytest.raises(InvalidMessageError, match="not signed"):
         third.verify_request(one.build_request(OTHER, NONCE, MemberStatus(ONE)))
 
@@ -84,63 +84,63 @@ def test_a_letter_to_another_member_is_not_ours() -> None:
         lambda m: replace(m, headers={}),
     ],
 )
-def test_a_changed_question_is_refused(changed: Callable[[http.Request], http.Request]) -> None:
-    one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = one.build_request(OTHER, NONCE, MemberStatus(ONE, held=True))
-    other.verify_request(question)
+def test_tampered_request_is_rejected(changed: Callable[[http.Request], http.Request]) -> None:
+    one, other = peer_api(ONE, b"secret"), peer_api(OTHER, b"secret")
+    request = one.build_request(OTHER, NONCE, MemberStatus(ONE, held=True))
+    other.verify_request(request)
     with pytest.raises(InvalidMessageError):
-        other.verify_request(changed(question))
+        other.verify_request(changed(request))
 
 
-def test_an_answer_of_old_is_refused() -> None:
-    one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
+def test_replayed_response_is_rejected() -> None:
+    one, other = peer_api(ONE, b"secret"), peer_api(OTHER, b"secret")
     old = other.build_response(ONE, NONCE, MemberStatus(OTHER, held=True))
     assert one.verify_response(OTHER, NONCE, old).held
     with pytest.raises(InvalidMessageError):
         one.verify_response(OTHER, agent_peers.new_nonce(), old)
 
 
-def test_a_question_is_no_answer() -> None:
-    one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
-    question = one.build_request(OTHER, NONCE, MemberStatus(ONE))
-    reflected = http.Response(200, question.body, question.headers)
+def test_reflected_request_is_rejected_as_response() -> None:
+    one, other = peer_api(ONE, b"secret"), peer_api(OTHER, b"secret")
+    request = one.build_request(OTHER, NONCE, MemberStatus(ONE))
+    reflected = http.Response(200, request.body, request.headers)
     with pytest.raises(InvalidMessageError):
         other.verify_response(ONE, NONCE, reflected)
 
 
-def test_nobody_tells_for_another() -> None:
-    one, other = letters_of(ONE, b"secret"), letters_of(OTHER, b"secret")
+def test_status_of_another_member_is_rejected() -> None:
+    one, other = peer_api(ONE, b"secret"), peer_api(OTHER, b"secret")
     with pytest.raises(InvalidMessageError, match=f"status of {THIRD}"):
         one.verify_response(OTHER, NONCE, other.build_response(ONE, NONCE, MemberStatus(THIRD)))
 
 
-def test_without_a_password_nothing_is_signed() -> None:
+def test_signing_requires_password() -> None:
     with pytest.raises(InvalidMessageError, match="no password"):
-        letters_of(ONE).build_request(OTHER, NONCE, MemberStatus(ONE))
+        peer_api(ONE).build_request(OTHER, NONCE, MemberStatus(ONE))
 
 
-class Answering:
-    """An agent's port at an address, that tells one tale to whoever asks rightly."""
+class PeerServer:
+    """A peer API server that returns a fixed status to authenticated requests."""
 
-    def __init__(self, own: PeerApi, address: str, tale: MemberStatus) -> None:
-        self._letters, self._tale = own, tale
+    def __init__(self, own: PeerApi, address: str, status: MemberStatus) -> None:
+        self._api, self._status = own, status
         self.stopping = threading.Event()
-        web = AgentHttpServer(address, PORT, {agent_peers.PATH: self._answer}, Log(to=io.StringIO()))
+        web = AgentHttpServer(address, PORT, {agent_peers.PATH: self._respond}, Log(to=io.StringIO()))
         self.thread = threading.Thread(target=web.run, args=(self.stopping, lambda: None))
         self.thread.start()
 
-    def _answer(self, question: http.Request) -> http.Response:
+    def _respond(self, request: http.Request) -> http.Response:
         try:
-            theirs, nonce = self._letters.verify_request(question)
+            theirs, nonce = self._api.verify_request(request)
         except InvalidMessageError:
             return http.Response(403, b"no")
-        return self._letters.build_response(theirs.member, nonce, self._tale)
+        return self._api.build_response(theirs.member, nonce, self._status)
 
 
 @pytest.fixture
-def answering() -> Iterator[Callable[[PeerApi, str, MemberStatus], None]]:
-    made: list[Answering] = []
-    yield lambda own, address, tale: made.append(Answering(own, address, tale))
+def start_peer() -> Iterator[Callable[[PeerApi, str, MemberStatus], None]]:
+    made: list[PeerServer] = []
+    yield lambda own, address, status: made.append(PeerServer(own, address, status))
     for one in made:
         one.stopping.set()
     for one in made:
@@ -148,21 +148,21 @@ def answering() -> Iterator[Callable[[PeerApi, str, MemberStatus], None]]:
 
 
 def peers(log: io.StringIO) -> Peers:
-    return Peers(place(ONE, "127.9.0.1"), letters_of(ONE, b"secret"), lambda: MemberStatus(ONE), Log(to=log))
+    return Peers(environment(ONE, "127.9.0.1"), peer_api(ONE, b"secret"), lambda: MemberStatus(ONE), Log(to=log))
 
 
-def test_asks_all_at_once_and_takes_what_comes(answering: Callable[[PeerApi, str, MemberStatus], None]) -> None:
-    answering(letters_of(OTHER, b"secret"), "127.9.0.2", MemberStatus(OTHER, held=True))
-    answering(letters_of(THIRD, b"another", instance="u"), "127.9.0.3", MemberStatus(THIRD, held=True))
+def test_query_returns_only_authenticated_responses(start_peer: Callable[[PeerApi, str, MemberStatus], None]) -> None:
+    start_peer(peer_api(OTHER, b"secret"), "127.9.0.2", MemberStatus(OTHER, held=True))
+    start_peer(peer_api(THIRD, b"another", instance="u"), "127.9.0.3", MemberStatus(THIRD, held=True))
     log = io.StringIO()
-    mine = peers(log)
-    nobody = Member(2, 0)
-    mine.update_addresses({OTHER: "127.9.0.2", THIRD: "127.9.0.3", nobody: "127.9.0.4", ONE: "127.9.0.1"})
+    client = peers(log)
+    absent = Member(2, 0)
+    client.update_addresses({OTHER: "127.9.0.2", THIRD: "127.9.0.3", absent: "127.9.0.4", ONE: "127.9.0.1"})
     for _ in range(2):
-        assert mine.query([OTHER, THIRD, nobody, Member(9, 9), ONE], 5.0) == {OTHER: MemberStatus(OTHER, held=True)}
-    assert mine.unresponsive == {THIRD, nobody, Member(9, 9)}
-    assert log.getvalue().count("ignoring s1-0 at 127.9.0.3") == 1, "told once"
-    assert mine.query([], 5.0) == {}
+        assert client.query([OTHER, THIRD, absent, Member(9, 9), ONE], 5.0) == {OTHER: MemberStatus(OTHER, held=True)}
+    assert client.unresponsive == {THIRD, absent, Member(9, 9)}
+    assert log.getvalue().count("ignoring s1-0 at 127.9.0.3") == 1, "logged once"
+    assert client.query([], 5.0) == {}
 
 
 TABLE = (
@@ -176,25 +176,25 @@ TABLE = (
 )
 
 
-def test_reads_addresses_of_its_own_instance_out_of_a_node_table() -> None:
-    mine = peers(io.StringIO())
-    mine.update_from_node_table(TABLE.encode())
-    assert mine.addresses() == {OTHER: "127.9.0.2", Member(2, 0): "fd00::4"}
+def test_node_table_gives_addresses_of_own_instance() -> None:
+    client = peers(io.StringIO())
+    client.update_from_node_table(TABLE.encode())
+    assert client.addresses() == {OTHER: "127.9.0.2", Member(2, 0): "fd00::4"}
 
 
 @pytest.mark.parametrize("announced", ["a-name", "", "127.9.0", "1.2.3.4.5", "\ufffd", "x" * 46])
-def test_what_is_no_address_is_passed_over(announced: str) -> None:
-    """`CONFIG SET cluster-announce-ip` takes any text on 8.1, and all others hear it."""
-    mine = peers(io.StringIO())
-    mine.update_from_node_table(TABLE.replace("127.9.0.2:", f"{announced}:").encode())
-    assert mine.addresses() == {Member(2, 0): "fd00::4"}
+def test_invalid_announced_address_is_ignored(announced: str) -> None:
+    """On 8.1, `CONFIG SET cluster-announce-ip` accepts any string, and gossip spreads it."""
+    client = peers(io.StringIO())
+    client.update_from_node_table(TABLE.replace("127.9.0.2:", f"{announced}:").encode())
+    assert client.addresses() == {Member(2, 0): "fd00::4"}
 
 
-def test_what_the_api_told_is_not_undone_by_an_old_table() -> None:
-    mine = peers(io.StringIO())
-    mine.update_from_node_table(TABLE.encode())
-    mine.update_addresses({OTHER: "127.9.0.22"})
-    mine.update_from_node_table(TABLE.encode())
-    assert mine.addresses()[OTHER] == "127.9.0.22"
-    mine.update_from_node_table(TABLE.replace("127.9.0.2:", "127.9.0.23:").encode())
-    assert mine.addresses()[OTHER] == "127.9.0.23"
+def test_unchanged_node_table_does_not_override_api_address() -> None:
+    client = peers(io.StringIO())
+    client.update_from_node_table(TABLE.encode())
+    client.update_addresses({OTHER: "127.9.0.22"})
+    client.update_from_node_table(TABLE.encode())
+    assert client.addresses()[OTHER] == "127.9.0.22"
+    client.update_from_node_table(TABLE.replace("127.9.0.2:", "127.9.0.23:").encode())
+    assert client.addresses()[OTHER] == "127.9.0.23"

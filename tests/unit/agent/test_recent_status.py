@@ -1,4 +1,4 @@
-"""What a member that loads told last counts for a while after its agent has fallen silent."""
+"""Tests of `RecentStatusCache`, which keeps a loading member's status while its agent is unreachable."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.peers import STATUS_CACHE_S, RecentStatusCache, is_server_loading
 
 
-def test_only_who_was_loading_is_remembered_and_not_for_long() -> None:
+def test_only_loading_status_is_cached_and_it_expires() -> None:
     now = 0.0
-    lately = RecentStatusCache[MemberStatus](is_server_loading, lambda: now)
+    cache = RecentStatusCache[MemberStatus](is_server_loading, lambda: now)
     loading, up = replica_status(server=ProcessState.LOADING), primary_status(server=ProcessState.UP, held=False)
-    assert lately.with_cached({ONE: up, OTHER: loading}) == {ONE: up, OTHER: loading}
+    assert cache.with_cached({ONE: up, OTHER: loading}) == {ONE: up, OTHER: loading}
     now = STATUS_CACHE_S
-    assert lately.with_cached({}) == {OTHER: loading}
+    assert cache.with_cached({}) == {OTHER: loading}
     newer = replace(loading, current_epoch=7)
-    assert lately.with_cached({OTHER: newer}) == {OTHER: newer}
+    assert cache.with_cached({OTHER: newer}) == {OTHER: newer}
     now = 2 * STATUS_CACHE_S
-    assert lately.with_cached({}) == {OTHER: newer}, "counted from its last word"
+    assert cache.with_cached({}) == {OTHER: newer}, "the TTL counts from the last response"
     now = 2 * STATUS_CACHE_S + 0.1
-    assert lately.with_cached({}) == {}
-    assert lately.with_cached({OTHER: replica_status()}) == {OTHER: replica_status()}
-    assert lately.with_cached({}) == {}, "what is told of a server that serves is soon over"
+    assert cache.with_cached({}) == {}
+    assert cache.with_cached({OTHER: replica_status()}) == {OTHER: replica_status()}
+    assert cache.with_cached({}) == {}, "the status of a serving member is not cached"

@@ -1,4 +1,4 @@
-"""What a member tells of itself, whatever its server does."""
+"""Tests of the status that a cluster member reports in each phase of its server."""
 
 from __future__ import annotations
 
@@ -30,218 +30,218 @@ INFO = "loading:0\r\nvalkey_version:9.1.0\r\nmaster_replid:abc\r\nmaster_repl_of
 LOADED = DataState(DataKind.RDB, "old", 5)
 
 
-class Member0:
-    """A telling of ONE, whose server and disk a test plays."""
+class Harness:
+    """The status reporter of `ONE`, with a fake monitor and disk."""
 
     def __init__(self, folder: Path) -> None:
-        self.watch = FakeMonitor()
+        self.monitor = FakeMonitor()
         self.disk: MemberStatus | Exception = MemberStatus(
             ONE, node_id=ONE_ID, role=Role.REPLICA, primary_id=OTHER_ID, data=LOADED
         )
         self.held = True
-        self.telling = ClusterStatusReporter(make_environment(folder), self.watch, self._read, lambda: self.held)  # type: ignore[arg-type]
+        self.reporter = ClusterStatusReporter(make_environment(folder), self.monitor, self._read, lambda: self.held)  # type: ignore[arg-type]
 
     def _read(self) -> MemberStatus:
         if isinstance(self.disk, Exception):
             raise self.disk
         return self.disk
 
-    def serves(
+    def poll_serving(
         self, role: str = "master", *, up: bool = True, syncing: bool = False, was_up: bool = True
     ) -> MemberStatus:
-        """Another look at the server; what is told then."""
+        """Record a poll of a serving server, and return the status."""
         info = f"role:{role}\r\n{INFO}"
         if role == "slave":
             info += f"master_link_status:{'up' if up else 'down'}\r\nmaster_sync_in_progress:{int(syncing)}\r\n"
             info += "" if up else f"master_link_down_since_seconds:{1 if was_up else -1}\r\n"
         nodes = AS_PRIMARY if role == "master" else AS_REPLICA
-        number = self.watch.state.number + 1
+        number = self.monitor.state.number + 1
         now = time.monotonic()
-        self._take(ServerState(number, ServerPhase.SERVING, now, now, nodes, CLUSTER, info.encode()))
-        return self.telling.current()
+        self._record(ServerState(number, ServerPhase.SERVING, now, now, nodes, CLUSTER, info.encode()))
+        return self.reporter.current()
 
-    def turns(self, phase: ServerPhase, *, for_s: float = 0.0) -> MemberStatus:
-        """The server is in another phase, since some time; what is told then."""
+    def poll_phase(self, phase: ServerPhase, *, for_s: float = 0.0) -> MemberStatus:
+        """Record that the server has been in `phase` for `for_s` seconds, and return the status."""
         now = time.monotonic()
-        self._take(ServerState(self.watch.state.number + 1, phase, now, now - for_s))
-        return self.telling.current()
+        self._record(ServerState(self.monitor.state.number + 1, phase, now, now - for_s))
+        return self.reporter.current()
 
-    def _take(self, state: ServerState) -> None:
-        self.watch.state = state
-        self.telling.record_poll(state)
+    def _record(self, state: ServerState) -> None:
+        self.monitor.state = state
+        self.reporter.record_poll(state)
 
 
 @pytest.fixture
-def member(tmp_path: Path) -> Member0:
-    return Member0(tmp_path)
+def member(tmp_path: Path) -> Harness:
+    return Harness(tmp_path)
 
 
-def test_a_primary(member: Member0) -> None:
-    tale = member.serves()
-    assert (tale.server, tale.held, tale.role, tale.primary_id) == (ProcessState.UP, False, Role.PRIMARY, "")
-    assert (tale.slots, tale.config_epoch, tale.current_epoch) == (SlotSet.span(0, 100), 1, 7)
-    assert tale.data == DataState(DataKind.IN_MEMORY, "abc", 70)
-    assert tale.synced is None
-    assert [(owner.node_id, owner.member) for owner in tale.owners] == [(THIRD_ID, Member(1, 0))]
-    assert [(one.node_id, one.member, one.primary_id) for one in tale.shard_replicas] == [(OTHER_ID, OTHER, ONE_ID)]
+def test_primary_status(member: Harness) -> None:
+    status = member.poll_serving()
+    assert (status.server, status.held, status.role, status.primary_id) == (ProcessState.UP, False, Role.PRIMARY, "")
+    assert (status.slots, status.config_epoch, status.current_epoch) == (SlotSet.span(0, 100), 1, 7)
+    assert status.data == DataState(DataKind.IN_MEMORY, "abc", 70)
+    assert status.synced is None
+    assert [(owner.node_id, owner.member) for owner in status.owners] == [(THIRD_ID, Member(1, 0))]
+    assert [(one.node_id, one.member, one.primary_id) for one in status.shard_replicas] == [(OTHER_ID, OTHER, ONE_ID)]
 
 
-def test_a_replica(member: Member0) -> None:
-    tale = member.serves("slave")
-    assert (tale.role, tale.primary_id, tale.slots) == (Role.REPLICA, OTHER_ID, SlotSet())
-    assert tale.data == DataState(DataKind.IN_MEMORY, "abc", 60)
-    assert tale.synced is True
-    assert {owner.member for owner in tale.owners} == {OTHER, Member(1, 0)}
+def test_replica_status(member: Harness) -> None:
+    status = member.poll_serving("slave")
+    assert (status.role, status.primary_id, status.slots) == (Role.REPLICA, OTHER_ID, SlotSet())
+    assert status.data == DataState(DataKind.IN_MEMORY, "abc", 60)
+    assert status.synced is True
+    assert {owner.member for owner in status.owners} == {OTHER, Member(1, 0)}
 
 
-def test_a_link_that_breaks_leaves_it_in_sync_until_the_primary_is_known_to_go_on(member: Member0) -> None:
-    member.serves("slave")
-    assert member.serves("slave", up=False).synced is True
-    member.telling.mark_out_of_sync()
-    assert member.serves("slave", up=False).synced is False
-    assert member.serves("slave").synced is True
+def test_disconnected_replica_stays_synced_until_marked_out_of_sync(member: Harness) -> None:
+    member.poll_serving("slave")
+    assert member.poll_serving("slave", up=False).synced is True
+    member.reporter.mark_out_of_sync()
+    assert member.poll_serving("slave", up=False).synced is False
+    assert member.poll_serving("slave").synced is True
 
 
-def test_a_full_copy_under_way_is_no_copy(member: Member0) -> None:
-    member.serves("slave")
-    assert member.serves("slave", up=False, syncing=True).synced is False
-    assert member.serves("slave", up=False).synced is False, "the copy broke off"
+def test_full_sync_clears_synced(member: Harness) -> None:
+    member.poll_serving("slave")
+    assert member.poll_serving("slave", up=False, syncing=True).synced is False
+    assert member.poll_serving("slave", up=False).synced is False, "the full sync was aborted"
 
 
-def test_one_that_followed_nobody_since_it_started_has_what_it_loaded(member: Member0) -> None:
-    tale = member.serves("slave", up=False, was_up=False)
-    assert tale.data == LOADED
-    assert tale.synced is None
-    assert member.serves("slave").data.kind is DataKind.IN_MEMORY
+def test_never_connected_replica_reports_loaded_data(member: Harness) -> None:
+    status = member.poll_serving("slave", up=False, was_up=False)
+    assert status.data == LOADED
+    assert status.synced is None
+    assert member.poll_serving("slave").data.kind is DataKind.IN_MEMORY
 
 
-def test_what_it_was_in_sync_with_is_kept_while_it_is_down(member: Member0) -> None:
-    """A replica's log may be ahead of its primary's when all are killed at once."""
-    member.serves("slave")
-    tale = member.turns(ServerPhase.DOWN)
-    assert (tale.server, tale.held, tale.synced, tale.data) == (ProcessState.DOWN, True, True, LOADED)
-    assert member.serves("slave", up=False, was_up=False).synced is True, "nor does a start change that"
+def test_synced_flag_survives_server_restart(member: Harness) -> None:
+    """A replica's AOF may be ahead of its primary's if all servers are killed at once."""
+    member.poll_serving("slave")
+    status = member.poll_phase(ServerPhase.DOWN)
+    assert (status.server, status.held, status.synced, status.data) == (ProcessState.DOWN, True, True, LOADED)
+    assert member.poll_serving("slave", up=False, was_up=False).synced is True, "a start keeps the flag"
 
 
-def test_a_log_has_at_least_what_copies_that_kept_up_had(member: Member0) -> None:
-    left = DataState(DataKind.AOF, written_at=5.0)
-    member.disk = MemberStatus(ONE, node_id=ONE_ID, data=left)
-    assert member.turns(ServerPhase.DOWN).data == left, "its server wasn't seen"
-    member.serves()
-    assert member.turns(ServerPhase.DOWN).data == DataState(DataKind.AOF, "abc", 70, 5.0)
-    member.serves("slave")
-    assert member.turns(ServerPhase.DOWN).data == left, "what a replica's log has goes by its time"
+def test_primary_aof_is_credited_with_replicated_offset(member: Harness) -> None:
+    on_disk = DataState(DataKind.AOF, written_at=5.0)
+    member.disk = MemberStatus(ONE, node_id=ONE_ID, data=on_disk)
+    assert member.poll_phase(ServerPhase.DOWN).data == on_disk, "the server was never polled"
+    member.poll_serving()
+    assert member.poll_phase(ServerPhase.DOWN).data == DataState(DataKind.AOF, "abc", 70, 5.0)
+    member.poll_serving("slave")
+    assert member.poll_phase(ServerPhase.DOWN).data == on_disk, "a replica's AOF is ranked by time"
 
 
-def test_a_start_under_way_is_no_promise(member: Member0) -> None:
+def test_permitted_start_is_not_reported_as_held(member: Harness) -> None:
     member.held = False
-    tale = member.turns(ServerPhase.DOWN)
-    assert (tale.server, tale.held) == (ProcessState.LOADING, False)
+    status = member.poll_phase(ServerPhase.DOWN)
+    assert (status.server, status.held) == (ProcessState.LOADING, False)
 
 
 @pytest.mark.parametrize("phase", [ServerPhase.REJECTING, ServerPhase.UNRESPONSIVE])
-def test_a_server_that_stops_answering_has_what_it_told_last_and_not_what_is_on_its_disk(
-    member: Member0, phase: ServerPhase
-) -> None:
-    """It may be busy for a moment only: to take it for one with an old snapshot would lose all that it has."""
-    live = member.serves("slave").data
-    tale = member.turns(phase)
-    assert (tale.server, tale.data, tale.synced) == (ProcessState.LOADING, live, True)
-    assert member.turns(phase, for_s=FROZEN_S + 1).data == live
+def test_unresponsive_server_reports_last_in_memory_data(member: Harness, phase: ServerPhase) -> None:
+    """The server may only be busy. Ranking it by an old RDB would lose its in-memory data."""
+    live = member.poll_serving("slave").data
+    status = member.poll_phase(phase)
+    assert (status.server, status.data, status.synced) == (ProcessState.LOADING, live, True)
+    assert member.poll_phase(phase, for_s=FROZEN_S + 1).data == live
 
 
 @pytest.mark.parametrize("phase", [ServerPhase.REJECTING, ServerPhase.UNRESPONSIVE])
-def test_what_a_server_has_that_never_answered_is_not_known(member: Member0, phase: ServerPhase) -> None:
-    """As for an agent that comes back beside a server that is busy."""
-    assert member.turns(phase).data == DataState(DataKind.UNKNOWN)
-    member.turns(ServerPhase.LOADING)
-    assert member.turns(phase).data == DataState(DataKind.UNKNOWN), "by now it may have loaded, and more"
+def test_data_is_unknown_if_server_never_responded(member: Harness, phase: ServerPhase) -> None:
+    """For example, the agent restarted while the server was busy."""
+    assert member.poll_phase(phase).data == DataState(DataKind.UNKNOWN)
+    member.poll_phase(ServerPhase.LOADING)
+    assert member.poll_phase(phase).data == DataState(DataKind.UNKNOWN), (
+        "it may have finished loading and accepted writes"
+    )
 
 
-def test_before_the_first_look_nothing_is_known_of_a_server_that_may_run(member: Member0) -> None:
+def test_data_is_unknown_before_first_poll_unless_held(member: Harness) -> None:
     member.held = False
-    assert (member.telling.current().server, member.telling.current().data) == (
+    assert (member.reporter.current().server, member.reporter.current().data) == (
         ProcessState.LOADING,
         DataState(DataKind.UNKNOWN),
     )
     member.held = True
-    assert (member.telling.current().server, member.telling.current().data) == (ProcessState.DOWN, LOADED), (
-        "none was permitted"
+    assert (member.reporter.current().server, member.reporter.current().data) == (ProcessState.DOWN, LOADED), (
+        "no start was permitted"
     )
 
 
-def test_another_server_does_not_have_what_the_one_before_had_in_memory(member: Member0) -> None:
-    member.serves("slave")
-    assert member.turns(ServerPhase.DOWN).data == LOADED
-    assert member.turns(ServerPhase.LOADING).data == LOADED
-    assert member.turns(ServerPhase.UNRESPONSIVE).data == DataState(DataKind.UNKNOWN)
+def test_restart_discards_in_memory_data(member: Harness) -> None:
+    member.poll_serving("slave")
+    assert member.poll_phase(ServerPhase.DOWN).data == LOADED
+    assert member.poll_phase(ServerPhase.LOADING).data == LOADED
+    assert member.poll_phase(ServerPhase.UNRESPONSIVE).data == DataState(DataKind.UNKNOWN)
 
 
-def test_what_it_loaded_is_read_again_where_the_disk_failed(member: Member0) -> None:
+def test_loaded_data_is_read_again_after_disk_error(member: Harness) -> None:
     good, member.disk = member.disk, OSError("input/output error")
-    assert member.serves("slave", up=False, was_up=False).data == DataState(DataKind.UNKNOWN)
+    assert member.poll_serving("slave", up=False, was_up=False).data == DataState(DataKind.UNKNOWN)
     member.disk = good
-    assert member.serves("slave", up=False, was_up=False).data == LOADED
+    assert member.poll_serving("slave", up=False, was_up=False).data == LOADED
 
 
-def test_what_was_read_before_its_server_ended_is_not_told(member: Member0) -> None:
-    """It was promoted meanwhile, as its node table on the disk says."""
-    assert member.turns(ServerPhase.LOADING).role is Role.REPLICA
-    member.serves()
+def test_disk_is_read_again_after_server_exit(member: Harness) -> None:
+    """The server was promoted in between, as its nodes.conf shows."""
+    assert member.poll_phase(ServerPhase.LOADING).role is Role.REPLICA
+    member.poll_serving()
     member.disk = MemberStatus(ONE, node_id=ONE_ID, slots=SlotSet.span(0, 100), config_epoch=8, data=LOADED)
-    assert member.turns(ServerPhase.DOWN).role is Role.PRIMARY
+    assert member.poll_phase(ServerPhase.DOWN).role is Role.PRIMARY
 
 
 @pytest.mark.parametrize("phase", [ServerPhase.LOADING, ServerPhase.REJECTING, ServerPhase.UNRESPONSIVE])
-def test_a_server_that_does_not_answer_runs_nevertheless(member: Member0, phase: ServerPhase) -> None:
-    tale = member.turns(phase)
-    assert (tale.server, tale.held) == (ProcessState.LOADING, False)
+def test_server_that_is_not_serving_is_reported_as_loading(member: Harness, phase: ServerPhase) -> None:
+    status = member.poll_phase(phase)
+    assert (status.server, status.held) == (ProcessState.LOADING, False)
 
 
-def test_a_frozen_server_counts_for_nothing(member: Member0) -> None:
-    tale = member.turns(ServerPhase.UNRESPONSIVE, for_s=FROZEN_S + 1)
-    assert (tale.server, tale.held) == (ProcessState.DOWN, False)
+def test_frozen_server_is_reported_as_down_but_not_held(member: Harness) -> None:
+    status = member.poll_phase(ServerPhase.UNRESPONSIVE, for_s=FROZEN_S + 1)
+    assert (status.server, status.held) == (ProcessState.DOWN, False)
 
 
-def test_a_disk_that_tells_nothing(member: Member0) -> None:
+def test_unreadable_node_table_gives_placeholder_status(member: Harness) -> None:
     member.disk = NodeTableError("no table")
     with pytest.raises(NodeTableError):
-        member.turns(ServerPhase.DOWN)
-    assert member.telling.current_or_placeholder() == MemberStatus(
+        member.poll_phase(ServerPhase.DOWN)
+    assert member.reporter.current_or_placeholder() == MemberStatus(
         ONE, server=ProcessState.LOADING, data=DataState(DataKind.UNKNOWN)
     )
-    assert member.serves().data.kind is DataKind.IN_MEMORY, "its server may know better"
+    assert member.poll_serving().data.kind is DataKind.IN_MEMORY, "a serving server does not need the disk"
 
 
-def test_tells_whom_it_answers_whether_its_server_knows_that_one(tmp_path: Path) -> None:
-    member = Member0(tmp_path)
-    assert member.telling.poll_for(MemberStatus(OTHER, node_id=OTHER_ID)).knows_requester is None, (
-        "nobody asked the server"
+def test_status_reports_whether_server_knows_requester(tmp_path: Path) -> None:
+    member = Harness(tmp_path)
+    assert member.reporter.poll_for(MemberStatus(OTHER, node_id=OTHER_ID)).knows_requester is None, (
+        "the server was never polled"
     )
-    member.serves()
-    assert member.telling.poll_for(MemberStatus(OTHER, node_id=OTHER_ID)).knows_requester is True
-    assert member.telling.poll_for(MemberStatus(OTHER, node_id="f" * 40)).knows_requester is False
-    assert member.telling.poll_for(MemberStatus(OTHER)).knows_requester is None, "it didn't say which node it is"
-    told = member.telling.poll_for(MemberStatus(OTHER, node_id=OTHER_ID))
-    assert MemberStatus.decode(told.encode()) == told
+    member.poll_serving()
+    assert member.reporter.poll_for(MemberStatus(OTHER, node_id=OTHER_ID)).knows_requester is True
+    assert member.reporter.poll_for(MemberStatus(OTHER, node_id="f" * 40)).knows_requester is False
+    assert member.reporter.poll_for(MemberStatus(OTHER)).knows_requester is None, "the requester sent no node ID"
+    status = member.reporter.poll_for(MemberStatus(OTHER, node_id=OTHER_ID))
+    assert MemberStatus.decode(status.encode()) == status
 
 
-def test_a_look_from_before_the_question_can_not_say_that_somebody_is_not_known(member: Member0) -> None:
-    member.serves()
-    member.watch.late = True
-    assert member.telling.poll_for(MemberStatus(OTHER, node_id="f" * 40)).knows_requester is None
-    assert member.telling.poll_for(MemberStatus(OTHER, node_id=OTHER_ID)).knows_requester is True
+def test_stale_poll_cannot_report_requester_as_unknown(member: Harness) -> None:
+    member.poll_serving()
+    member.monitor.late = True
+    assert member.reporter.poll_for(MemberStatus(OTHER, node_id="f" * 40)).knows_requester is None
+    assert member.reporter.poll_for(MemberStatus(OTHER, node_id=OTHER_ID)).knows_requester is True
 
 
-def test_a_server_that_ends_while_it_is_asked_has_not_said_that_it_knows_nobody(member: Member0) -> None:
-    member.serves()
-    look = member.watch.refresh
+def test_server_exit_during_query_does_not_affect_response(member: Harness) -> None:
+    member.poll_serving()
+    refresh = member.monitor.refresh
 
-    def look_and_end(timeout_s: float) -> ServerState:
-        seen = look(timeout_s)
-        member.watch.set_phase(ServerPhase.DOWN)
+    def refresh_and_exit(timeout_s: float) -> ServerState:
+        seen = refresh(timeout_s)
+        member.monitor.set_phase(ServerPhase.DOWN)
         return seen
 
-    member.watch.refresh = look_and_end  # type: ignore[method-assign]
-    told = member.telling.poll_for(MemberStatus(OTHER, node_id=OTHER_ID))
-    assert (told.server, told.knows_requester) == (ProcessState.UP, True)
+    member.monitor.refresh = refresh_and_exit  # type: ignore[method-assign]
+    status = member.reporter.poll_for(MemberStatus(OTHER, node_id=OTHER_ID))
+    assert (status.server, status.knows_requester) == (ProcessState.UP, True)

@@ -1,4 +1,4 @@
-"""What a dataset's member tells of itself while its server comes and goes."""
+"""Tests of the status that a replication group's member reports across server restarts."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ INFO = (
 )
 REPLICA = f"{INFO}role:slave\r\nmaster_host:second\r\nmaster_port:6379\r\n"
 LINKED = f"{REPLICA}master_link_status:up\r\nmaster_sync_in_progress:0\r\n"
-COPYING = f"{REPLICA}master_link_status:down\r\nmaster_link_down_since_seconds:-1\r\nmaster_sync_in_progress:"
+SYNCING = f"{REPLICA}master_link_status:down\r\nmaster_link_down_since_seconds:-1\r\nmaster_sync_in_progress:"
 
 
-class Member0:
-    """A telling whose server a test plays, and whose disk is empty."""
+class Harness:
+    """A status reporter with a fake monitor and an initially empty disk."""
 
     def __init__(self, folder: Path) -> None:
-        self.watch = FakeMonitor()
+        self.monitor = FakeMonitor()
         self.held = False
         self.disk: DataState | OSError = DataState()
-        self.telling = ReplicationStatusReporter(
+        self.reporter = ReplicationStatusReporter(
             make_environment(folder),
-            self.watch,  # type: ignore[arg-type]
+            self.monitor,  # type: ignore[arg-type]
             self._read,
             held=lambda: self.held,
             primary=lambda: None,
@@ -43,82 +43,82 @@ class Member0:
             raise self.disk
         return self.disk
 
-    def turns(self, phase: ServerPhase) -> MemberStatus:
-        """The server is in a phase in which it tells nothing; what is told then."""
+    def poll_phase(self, phase: ServerPhase) -> MemberStatus:
+        """Record a poll in a phase without `INFO`, and return the status."""
         now = time.monotonic()
-        return self._take(ServerState(self.watch.state.number + 1, phase, now, now))
+        return self._record(ServerState(self.monitor.state.number + 1, phase, now, now))
 
-    def serves(self, info: str) -> MemberStatus:
-        """The server tells this of itself; what is told then."""
+    def poll_serving(self, info: str) -> MemberStatus:
+        """Record a poll that returned `info`, and return the status."""
         now = time.monotonic()
-        return self._take(
-            ReplicationServerState(self.watch.state.number + 1, ServerPhase.SERVING, now, now, info=info.encode())
+        return self._record(
+            ReplicationServerState(self.monitor.state.number + 1, ServerPhase.SERVING, now, now, info=info.encode())
         )
 
-    def _take(self, state: ServerState) -> MemberStatus:
-        self.watch.state = state
-        self.telling.record_poll(state)
-        return self.telling.current()
+    def _record(self, state: ServerState) -> MemberStatus:
+        self.monitor.state = state
+        self.reporter.record_poll(state)
+        return self.reporter.current()
 
 
 @pytest.fixture
-def member(tmp_path: Path) -> Member0:
-    return Member0(tmp_path)
+def member(tmp_path: Path) -> Harness:
+    return Harness(tmp_path)
 
 
-def test_the_server_that_starts_after_one_that_was_about_to_stop_stays(member: Member0) -> None:
-    """As when a server that hangs is ended: others would pass it over for ever."""
-    assert not member.turns(ServerPhase.LOADING).stopping
-    member.telling.stopping = True
-    assert member.turns(ServerPhase.LOADING).stopping
-    assert member.turns(ServerPhase.DOWN).stopping
-    assert not member.turns(ServerPhase.LOADING).stopping
+def test_stopping_flag_is_cleared_for_next_server_process(member: Harness) -> None:
+    """Otherwise, after a hung server is killed, its member would never be a candidate again."""
+    assert not member.poll_phase(ServerPhase.LOADING).stopping
+    member.reporter.stopping = True
+    assert member.poll_phase(ServerPhase.LOADING).stopping
+    assert member.poll_phase(ServerPhase.DOWN).stopping
+    assert not member.poll_phase(ServerPhase.LOADING).stopping
 
 
-def test_a_server_that_is_busy_has_what_it_told_last_and_not_what_is_on_its_disk(member: Member0) -> None:
-    """Its primary came back empty in that moment, and took over."""
-    live = member.serves(LINKED).data
+def test_unresponsive_server_reports_last_in_memory_data(member: Harness) -> None:
+    """Otherwise a primary that restarts empty at that moment would outrank it."""
+    live = member.poll_serving(LINKED).data
     assert live == DataState(DataKind.IN_MEMORY, "abc", 70)
-    assert member.turns(ServerPhase.UNRESPONSIVE).data == live
-    assert member.turns(ServerPhase.DOWN).data == DataState()
+    assert member.poll_phase(ServerPhase.UNRESPONSIVE).data == live
+    assert member.poll_phase(ServerPhase.DOWN).data == DataState()
 
 
-def test_what_a_server_has_that_never_answered_is_not_known(member: Member0) -> None:
-    """As for an agent that comes back beside a server that runs."""
-    assert member.telling.current().data.kind is DataKind.UNKNOWN
-    assert member.turns(ServerPhase.UNRESPONSIVE).data.kind is DataKind.UNKNOWN
+def test_data_is_unknown_if_server_never_responded(member: Harness) -> None:
+    """For example, the agent restarted while the server was running."""
+    assert member.reporter.current().data.kind is DataKind.UNKNOWN
+    assert member.poll_phase(ServerPhase.UNRESPONSIVE).data.kind is DataKind.UNKNOWN
     member.held = True
-    assert member.turns(ServerPhase.DOWN).data == DataState()
+    assert member.poll_phase(ServerPhase.DOWN).data == DataState()
 
 
-def test_loaded_data_is_read_again_after_a_disk_error(member: Member0) -> None:
+def test_loaded_data_is_read_again_after_disk_error(member: Harness) -> None:
     member.disk = OSError("input/output error")
-    assert member.serves(f"{COPYING}0\r\n").data == DataState()
-    member.telling.stopping = True
+    assert member.poll_serving(f"{SYNCING}0\r\n").data == DataState()
+    member.reporter.stopping = True
     member.disk = DataState(DataKind.AOF, written_at=5.0)
-    status = member.serves(f"{COPYING}0\r\n")
+    status = member.poll_serving(f"{SYNCING}0\r\n")
     assert status.data == member.disk
     assert status.stopping, "the retry is not a new server process"
 
 
-def test_a_former_primary_has_more_than_it_loaded_and_less_than_its_successor(member: Member0) -> None:
-    """Until it has copied that one; who was the primary once more starts anew."""
-    member.serves(f"{INFO}role:master\r\n")
+def test_demoted_primary_has_in_memory_data_but_is_not_synced(member: Harness) -> None:
+    """It is synced only after a sync with its successor. Another promotion resets the flag."""
+    member.poll_serving(f"{INFO}role:master\r\n")
     for syncing in (0, 1, 0):
-        tale = member.serves(f"{COPYING}{syncing}\r\n")
-        assert (tale.data.kind, tale.synced) == (DataKind.IN_MEMORY, False)
-    assert member.serves(LINKED).synced
-    member.serves(f"{INFO}role:master\r\n")
-    assert member.turns(ServerPhase.DOWN).synced is None
+        status = member.poll_serving(f"{SYNCING}{syncing}\r\n")
+        assert (status.data.kind, status.synced) == (DataKind.IN_MEMORY, False)
+    assert member.poll_serving(LINKED).synced
+    member.poll_serving(f"{INFO}role:master\r\n")
+    assert member.poll_phase(ServerPhase.DOWN).synced is None
 
 
 @pytest.mark.parametrize("kind", [DataKind.AOF, DataKind.COMPLETE_AOF])
-def test_a_log_has_at_least_what_copies_that_kept_up_had(member: Member0, kind: DataKind) -> None:
-    """Also while its next server waits to be the primary again."""
-    left = member.disk = DataState(kind, written_at=5.0)
-    assert member.turns(ServerPhase.DOWN).data == left, "its server wasn't seen"
-    member.serves(f"{INFO}role:master\r\n")
-    assert member.turns(ServerPhase.DOWN).data == DataState(kind, "abc", 70, 5.0)
-    assert member.serves(f"{COPYING}0\r\n").data == DataState(kind, "abc", 70, 5.0)
-    member.serves(LINKED)
-    assert member.turns(ServerPhase.DOWN).data == left, "what a replica's log has goes by its time"
+def test_primary_aof_is_credited_with_replicated_offset(member: Harness, kind: DataKind) -> None:
+    """The offset is kept while the restarted server waits for its promotion."""
+    on_disk = member.disk = DataState(kind, written_at=5.0)
+    assert member.poll_phase(ServerPhase.DOWN).data == on_disk, "the server was never polled"
+    member.poll_serving(f"{INFO}role:master\r\n")
+    assert member.poll_phase(ServerPhase.DOWN).data == DataState(kind, "abc", 70, 5.0)
+    assert member.poll_serving(f"{SYNCING}0\r\n").data == DataState(kind, "abc", 70, 5.0)
+    member.poll_serving(LINKED)
+    assert member.poll_phase(ServerPhase.DOWN).data == on_disk, "a replica's AOF is ranked by time"

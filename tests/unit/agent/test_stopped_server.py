@@ -1,4 +1,4 @@
-"""What a stopped server left, read with the settings of one moment; what can't be read isn't taken for nothing."""
+"""Tests of `ServerFiles`, which reads a stopped server's configuration, data files and passwords."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from valkeyctl.agent.self_report import ServerFiles
 from valkeyctl.dataplane.candidates import DataKind
 
 
-def with_log(folder: Path) -> None:
-    log = folder / "data" / "appendonlydir"
-    log.mkdir()
-    (log / "appendonly.aof.1.incr.aof").write_text("*1\r\n")
-    (log / "appendonly.aof.manifest").write_text("file appendonly.aof.1.incr.aof seq 1 type i\n")
+def write_aof(folder: Path) -> None:
+    aof_dir = folder / "data" / "appendonlydir"
+    aof_dir.mkdir()
+    (aof_dir / "appendonly.aof.1.incr.aof").write_text("*1\r\n")
+    (aof_dir / "appendonly.aof.manifest").write_text("file appendonly.aof.1.incr.aof seq 1 type i\n")
 
 
-def test_a_log_is_found_by_the_settings_that_the_server_is_started_with(tmp_path: Path) -> None:
+def test_aof_is_detected_according_to_startup_config(tmp_path: Path) -> None:
     environment = make_environment(tmp_path)
-    with_log(tmp_path)
+    write_aof(tmp_path)
     assert ServerFiles(environment).status_on_disk().data.kind is DataKind.NONE
     (environment.config / "valkey.conf").write_text("appendonly yes\ncluster-node-timeout 15000\n")
     assert ServerFiles(environment).status_on_disk().data.kind is DataKind.AOF
@@ -38,26 +38,24 @@ def test_a_log_is_found_by_the_settings_that_the_server_is_started_with(tmp_path
         ('save 3600 1\nstop-writes-on-bgsave-error "no"\n', False),
     ],
 )
-def test_a_failed_snapshot_counts_where_writes_are_refused_for_it(
-    tmp_path: Path, settings: str, *, refuses: bool
-) -> None:
+def test_stops_writes_on_save_error_follows_config(tmp_path: Path, settings: str, *, refuses: bool) -> None:
     environment = make_environment(tmp_path)
     (environment.config / "live.conf").write_text(settings)
     assert ServerFiles(environment).stops_writes_on_save_error() is refuses
 
 
 @pytest.mark.parametrize("missing", ["valkey.conf", "live.conf"])
-def test_settings_that_can_not_be_read_do_not_make_a_disk_empty(tmp_path: Path, missing: str) -> None:
-    """A mount that is being swapped: its log would be told to be nothing, and a replica take over with less."""
+def test_unreadable_config_raises_instead_of_reporting_no_data(tmp_path: Path, missing: str) -> None:
+    """During a mount swap, reporting no data would let a replica with older data take over."""
     environment = make_environment(tmp_path)
-    with_log(tmp_path)
+    write_aof(tmp_path)
     (environment.config / missing).unlink()
     with pytest.raises(OSError, match=missing):
         ServerFiles(environment).status_on_disk()
     assert ServerFiles(environment).startup_rules() == DEFAULT_TIMEOUTS
 
 
-def test_a_new_pod_begins_with_settings_of_one_moment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_initial_config_files_come_from_one_configmap_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     environment = make_environment(tmp_path)
     read, swaps = Path.read_bytes, [1]
 
@@ -66,19 +64,19 @@ def test_a_new_pod_begins_with_settings_of_one_moment(tmp_path: Path, monkeypatc
         if path.parent == environment.config and swaps:
             swaps.pop()
             for name in ("valkey.conf", "live.conf"):
-                beside = tmp_path / name
-                beside.write_text(f"# the new {name}\n")
-                beside.replace(environment.config / name)
+                staged = tmp_path / name
+                staged.write_text(f"# the new {name}\n")
+                staged.replace(environment.config / name)
         return found
 
     monkeypatch.setattr(Path, "read_bytes", read_and_swap)
-    kept = AppliedConfig(environment.run)
-    kept.initialize(environment.config, environment.secret)
-    assert (kept.base, kept.live) == ("# the new valkey.conf\n", "# the new live.conf\n")
+    applied = AppliedConfig(environment.run)
+    applied.initialize(environment.config, environment.secret)
+    assert (applied.base, applied.live) == ("# the new valkey.conf\n", "# the new live.conf\n")
 
 
-def test_a_password_that_the_server_was_never_told_is_known_too(tmp_path: Path) -> None:
-    """It is down, and the Secret has changed: by now the other members know no other."""
+def test_passwords_include_unapplied_secret(tmp_path: Path) -> None:
+    """The Secret changed while the server was down, and the peers accept only the new password."""
     environment = make_environment(tmp_path)
     AppliedConfig(environment.run).initialize(environment.config, environment.secret)
     (former,) = ServerFiles(environment).passwords()

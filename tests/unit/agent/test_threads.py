@@ -1,4 +1,4 @@
-"""The agent's threads: ends, faults, signs of life."""
+"""Tests of the supervision of the agent's threads: failure, shutdown and heartbeats."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from valkeyctl.agent.env import Log
 from valkeyctl.agent.runtime import Threads
 
 
-def test_a_part_that_fails_ends_the_process() -> None:
+def test_thread_exception_stops_agent() -> None:
     log = io.StringIO()
     threads = Threads(Log(to=log))
 
@@ -25,14 +25,14 @@ def test_a_part_that_fails_ends_the_process() -> None:
     assert "ERROR agent: exiting: thread gate failed: KeyError: 'a fault' [at=test_threads.py:" in log.getvalue()
 
 
-def test_a_part_that_ends_by_itself_ends_the_process() -> None:
+def test_unexpected_thread_exit_stops_agent() -> None:
     threads = Threads(Log(to=io.StringIO()))
     threads.start("gate", 10.0, lambda _: None)
     eventually(threads.stopping.is_set)
     assert threads.failed
 
 
-def test_an_end_that_was_asked_for_is_no_fault() -> None:
+def test_requested_stop_is_not_a_failure() -> None:
     threads = Threads(Log(to=io.StringIO()))
     threads.start("gate", 10.0, lambda _: threads.stopping.wait() and None)
     threads.stopping.set()
@@ -40,7 +40,7 @@ def test_an_end_that_was_asked_for_is_no_fault() -> None:
     assert not threads.failed
 
 
-def test_who_does_not_end_is_not_waited_for() -> None:
+def test_join_times_out_on_stuck_thread() -> None:
     threads = Threads(Log(to=io.StringIO()))
     never = threading.Event()
     threads.start("leader", 10.0, lambda _: never.wait() and None)
@@ -51,14 +51,14 @@ def test_who_does_not_end_is_not_waited_for() -> None:
     never.set()
 
 
-def test_who_never_began_is_not_waited_for() -> None:
+def test_join_returns_for_thread_never_started() -> None:
     threads = Threads(Log(to=io.StringIO()))
     began = time.monotonic()
     threads.join("leader", LONG_WAIT_S)
     assert time.monotonic() - began < TIMEOUT_S
 
 
-def test_who_gives_no_sign_of_life_is_named() -> None:
+def test_missing_heartbeat_names_the_thread() -> None:
     threads = Threads(Log(to=io.StringIO()))
     threads.start("watch", 60.0, lambda _: threads.stopping.wait() and None)
     assert threads.alive() == (True, "all threads are running")

@@ -1,4 +1,4 @@
-"""What an agent writes for people: what it saw, and nothing of what is `up`'s to say."""
+"""Tests of the status and Events that an agent writes, which must preserve the fields that `pulumi up` owns."""
 
 import json
 import time
@@ -27,8 +27,8 @@ from valkeyctl.kube.status import (
 
 OWNER = "acme/valkey/prod/sessions"
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
-DECLARED = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
-SEEN = InstanceStatus(
+DESIRED_STATE = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
+OBSERVED = InstanceStatus(
     phase="Degraded",
     conditions=(Condition("Ready", Status.FALSE, "Blocked", "why"),),
     failure="why",
@@ -36,19 +36,19 @@ SEEN = InstanceStatus(
 )
 
 
-def test_what_is_ups_to_say_stays(api: Api) -> None:
-    declared = DesiredState(shards=3, replicas=1, cluster=ClusterSection(layout={"s0": "0-5460"}))
-    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, desired=declared))
+def test_observed_status_preserves_fields_owned_by_up(api: Api) -> None:
+    desired = DesiredState(shards=3, replicas=1, cluster=ClusterSection(layout={"s0": "0-5460"}))
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, desired=desired))
     mark_destroying(api, "valkey", "sessions", OWNER)
-    write_observed_status(api, "valkey", "sessions", SEEN)
+    write_observed_status(api, "valkey", "sessions", OBSERVED)
     found = read_status(api, "valkey", "sessions")
     assert found is not None
     assert (found.phase, found.failure, found.observer) == ("Degraded", "why", "agent sessions-s0-0")
-    assert found.conditions == SEEN.conditions
-    assert (found.formed, found.destroying, found.desired, found.owner) == (True, True, declared, OWNER)
+    assert found.conditions == OBSERVED.conditions
+    assert (found.formed, found.destroying, found.desired, found.owner) == (True, True, desired, OWNER)
 
 
-def test_that_it_was_formed_is_said_by_an_agent_too(api: Api) -> None:
+def test_agent_can_set_formed(api: Api) -> None:
     ensure_status(api, "valkey", "sessions", OWNER)
     write_observed_status(api, "valkey", "sessions", InstanceStatus("Ready", formed=True))
     found = read_status(api, "valkey", "sessions")
@@ -56,20 +56,20 @@ def test_that_it_was_formed_is_said_by_an_agent_too(api: Api) -> None:
     assert (found.formed, found.failure, found.owner) == (True, "", OWNER)
 
 
-def test_an_agent_makes_no_status(api: Api, fake: FakeApi) -> None:
+def test_agent_does_not_create_status(api: Api, fake: FakeApi) -> None:
     with pytest.raises(ApiNotFoundError):
-        write_observed_status(api, "valkey", "sessions", SEEN)
+        write_observed_status(api, "valkey", "sessions", OBSERVED)
     assert all(method != "POST" for method, _ in fake.seen)
 
 
-def test_ensuring_a_status_changes_none_that_is_there(api: Api, fake: FakeApi) -> None:
+def test_ensure_status_keeps_existing_status(api: Api, fake: FakeApi) -> None:
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True))
     before = dict(fake.objects[STATUS]["data"])
     ensure_status(api, "valkey", "sessions", OWNER)
     assert fake.objects[STATUS]["data"] == before
 
 
-def test_what_is_being_destroyed_is_declared_no_more_and_leaves_no_trace(api: Api, fake: FakeApi) -> None:
+def test_destroy_removes_desired_state_and_status(api: Api, fake: FakeApi) -> None:
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True))
     write_desired_state(api, "valkey", cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1), formed=True)))
     mark_destroying(api, "valkey", "sessions", OWNER)
@@ -77,14 +77,14 @@ def test_what_is_being_destroyed_is_declared_no_more_and_leaves_no_trace(api: Ap
     write_desired_state(api, "valkey", cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1))))
     delete_runtime_objects(api, "valkey", "sessions", {OWNER})
     assert STATUS not in fake.objects
-    assert DECLARED not in fake.objects
+    assert DESIRED_STATE not in fake.objects
 
 
-def test_who_may_only_create_events_tells_the_same_twice_all_the_same(api: Api, fake: FakeApi) -> None:
-    made = workload(0)
-    made["metadata"] |= {"uid": "uid-0", "namespace": "valkey"}
-    fake.put(f"{SETS}/sessions-s0", made)
-    recorder = EventRecorder(api, "valkey", "sessions", [made], create_only=True)
+def test_create_only_recorder_creates_new_event_for_repeat(api: Api, fake: FakeApi) -> None:
+    stateful_set = workload(0)
+    stateful_set["metadata"] |= {"uid": "uid-0", "namespace": "valkey"}
+    fake.put(f"{SETS}/sessions-s0", stateful_set)
+    recorder = EventRecorder(api, "valkey", "sessions", [stateful_set], create_only=True)
     for _ in range(2):
         recorder.phase("Degraded", "no majority", warning=True)
         time.sleep(0.002)

@@ -1,4 +1,4 @@
-"""Requests: errors translated at the edge, time bounded, nothing secret in what is shown."""
+"""Tests of the API client: error mapping, timeouts, retries and redaction of credentials."""
 
 import json
 import socket
@@ -43,26 +43,26 @@ PATH = "/api/v1/namespaces/valkey/configmaps/one"
         (503, ApiBusyError),
     ],
 )
-def test_each_status_has_its_error(api: Api, fake: FakeApi, status: int, kind: type[ApiError]) -> None:
+def test_http_status_maps_to_error_type(api: Api, fake: FakeApi, status: int, kind: type[ApiError]) -> None:
     fake.fault = lambda _method, _path: status
     with pytest.raises(ApiError) as raised:
         api.get(PATH)
     assert type(raised.value) is kind
     assert raised.value.status == status
-    told = str(raised.value)
-    assert "GET /api/v1/namespaces/valkey/configmaps/one" in told
-    assert "context 'fake' of the given kubeconfig" in told
-    assert "not-so-secret-token" not in told
+    message = str(raised.value)
+    assert "GET /api/v1/namespaces/valkey/configmaps/one" in message
+    assert "context 'fake' of the given kubeconfig" in message
+    assert "not-so-secret-token" not in message
 
 
-def test_find_tells_absent_from_everything_else(api: Api, fake: FakeApi) -> None:
+def test_find_returns_none_only_for_404(api: Api, fake: FakeApi) -> None:
     assert api.find(PATH) is None
     fake.fault = lambda _method, _path: 403
     with pytest.raises(ApiForbiddenError):
         api.find(PATH)
 
 
-def test_nobody_listening_is_unreachable_at_once_and_says_where(
+def test_refused_connection_fails_fast_and_names_server(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client, "_RETRY_INTERVAL_S", LONG_WAIT_S)
@@ -78,7 +78,7 @@ def test_nobody_listening_is_unreachable_at_once_and_says_where(
 
 
 @pytest.mark.parametrize(
-    ("said", "todo"),
+    ("ssl_message", "fix"),
     [
         ("certificate verify failed: certificate has expired (_ssl.c:1000)", "Renew"),
         ("certificate verify failed: certificate is not yet valid (_ssl.c:1000)", "clock"),
@@ -86,15 +86,15 @@ def test_nobody_listening_is_unreachable_at_once_and_says_where(
         ("certificate verify failed: unable to get local issuer certificate (_ssl.c:1000)", "certificate-authority"),
     ],
 )
-def test_a_certificate_that_is_not_trusted_is_told_with_what_to_do_about_it(api: Api, said: str, todo: str) -> None:
-    error = urllib3.exceptions.SSLError(ssl.SSLCertVerificationError(1, said))
-    told = str(client._unreachable(api.target, error, urllib3.Timeout(total=1)))
-    assert said in told
-    assert todo in told.partition(said)[2]
-    assert ("certificate-authority" in told) is (todo == "certificate-authority")
+def test_certificate_error_suggests_fix(api: Api, ssl_message: str, fix: str) -> None:
+    error = urllib3.exceptions.SSLError(ssl.SSLCertVerificationError(1, ssl_message))
+    message = str(client._unreachable(api.target, error, urllib3.Timeout(total=1)))
+    assert ssl_message in message
+    assert fix in message.partition(ssl_message)[2]
+    assert ("certificate-authority" in message) is (fix == "certificate-authority")
 
 
-def test_silence_is_bounded_and_not_waited_for_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timeout_makes_next_request_fail_fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "READ_TIMEOUT_S", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         config = {
@@ -111,11 +111,11 @@ def test_silence_is_bounded_and_not_waited_for_twice(monkeypatch: pytest.MonkeyP
             api.get(PATH)
         silent.settimeout(0)
         silent.accept()[0].close()
-        with pytest.raises(BlockingIOError):  # The second time it didn't even connect.
+        with pytest.raises(BlockingIOError):  # The second request did not connect.
             silent.accept()
 
 
-def test_a_patient_reader_outlasts_a_busy_server(api: Api, fake: FakeApi) -> None:
+def test_read_with_retries_survives_503(api: Api, fake: FakeApi) -> None:
     fake.put(PATH, {})
     until = time.monotonic() + 0.6
     fake.fault = lambda _method, _path: 503 if time.monotonic() < until else None
@@ -124,23 +124,21 @@ def test_a_patient_reader_outlasts_a_busy_server(api: Api, fake: FakeApi) -> Non
     assert api.with_retries(5).get(PATH)["metadata"]["name"] == "one"
 
 
-def test_writes_are_sent_once(api: Api, fake: FakeApi) -> None:
+def test_writes_are_not_retried(api: Api, fake: FakeApi) -> None:
     fake.fault = lambda _method, _path: 503
     with pytest.raises(ApiBusyError):
         api.with_retries(5).merge(PATH, {})
     assert [method for method, _ in fake.seen] == ["PATCH"]
 
 
-def test_an_answer_that_is_no_json_is_not_a_kubernetes(
-    api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_non_json_response_is_unreachable_error(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     fake.put(PATH, {})
     monkeypatch.setattr("tests.unit.kube.fake_api.json.dumps", lambda _answer: "<html>hello</html>")
     with pytest.raises(ApiUnreachableError, match="is a Kubernetes API server"):
         api.get(PATH)
 
 
-def test_collections_are_read_page_by_page(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_collections_are_paginated(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "PAGE_SIZE", 2)
     for number in range(5):
         fake.put(f"/api/v1/namespaces/valkey/configmaps/c{number}", {})
@@ -149,7 +147,7 @@ def test_collections_are_read_page_by_page(api: Api, fake: FakeApi, monkeypatch:
     assert len(fake.seen) == 3
 
 
-def test_deleting_is_idempotent_and_spares_a_successor(api: Api, fake: FakeApi) -> None:
+def test_delete_is_idempotent_and_checks_uid(api: Api, fake: FakeApi) -> None:
     assert api.delete(PATH) is False
     first = fake.put(PATH, {})["metadata"]["uid"]
     fake.put(PATH, {"metadata": {"uid": "successor"}})
@@ -159,19 +157,19 @@ def test_deleting_is_idempotent_and_spares_a_successor(api: Api, fake: FakeApi) 
     assert api.delete(PATH, uid="successor") is True
 
 
-def test_the_user_agent_and_token_are_sent(api: Api, fake: FakeApi) -> None:
+def test_user_agent_and_token_are_sent(api: Api, fake: FakeApi) -> None:
     fake.put(PATH, {})
     api.get(PATH)
     assert fake.headers[0]["authorization"] == "Bearer not-so-secret-token"
     assert fake.headers[0]["user-agent"] == "valkeyctl"
 
 
-def test_nothing_secret_is_shown(api: Api) -> None:
+def test_repr_hides_token(api: Api) -> None:
     for shown in (repr(api), repr(api.target), str(api.target), repr(api.__dict__)):
         assert "not-so-secret-token" not in shown
 
 
-def test_a_foreign_ca_in_the_environment_changes_nothing(
+def test_ca_bundle_environment_variables_are_ignored(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     bundle = tmp_path / "other-ca.pem"
@@ -182,14 +180,14 @@ def test_a_foreign_ca_in_the_environment_changes_nothing(
     assert connect(fake.kubeconfig, None).get(PATH)["metadata"]["name"] == "one"
 
 
-def test_paths() -> None:
+def test_path_of() -> None:
     assert path_of("v1", "namespaces", None, "a") == "/api/v1/namespaces/a"
     assert path_of("apps/v1", "statefulsets", "a") == "/apis/apps/v1/namespaces/a/statefulsets"
     assert path_of("v1", "pods", "a b", "c/d") == "/api/v1/namespaces/a%20b/pods/c%2Fd"
 
 
 @pytest.mark.parametrize(("request_timeout_s", "reported"), [(None, "0.3 s"), (0.2, "0.2 s")])
-def test_a_timeout_error_states_the_timeout_that_applied(
+def test_timeout_error_states_effective_timeout(
     monkeypatch: pytest.MonkeyPatch, request_timeout_s: float | None, reported: str
 ) -> None:
     monkeypatch.setattr(client, "READ_TIMEOUT_S", 0.3)

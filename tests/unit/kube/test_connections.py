@@ -1,4 +1,4 @@
-"""What connections of several threads share."""
+"""Tests of the API client's shared SSL context and proxy selection."""
 
 import ssl
 
@@ -8,8 +8,8 @@ from valkeyctl.kube.client import ThreadSafeSslContext, proxy_of
 from valkeyctl.kube.kubeconfig import ApiTarget
 
 
-def test_application_protocols_are_set_once_however_many_connections_are_made(monkeypatch: pytest.MonkeyPatch) -> None:
-    # The base class's method frees what another thread's new connection may just be copying.
+def test_alpn_protocols_are_set_only_on_change(monkeypatch: pytest.MonkeyPatch) -> None:
+    # The base method frees a buffer that another thread's new connection may be copying.
     calls: list[tuple[str, ...]] = []
     monkeypatch.setattr(ssl.SSLContext, "set_alpn_protocols", lambda _self, protocols: calls.append(tuple(protocols)))
     context = ThreadSafeSslContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -35,7 +35,7 @@ def test_application_protocols_are_set_once_however_many_connections_are_made(mo
         ("https://[::1]:6443", False),
     ],
 )
-def test_a_proxy_is_used_where_kubectl_uses_it(monkeypatch: pytest.MonkeyPatch, server: str, *, proxied: bool) -> None:
+def test_proxy_selection_matches_kubectl(monkeypatch: pytest.MonkeyPatch, server: str, *, proxied: bool) -> None:
     for name in ("http_proxy", "https_proxy", "no_proxy", "NO_PROXY"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy.example:3128")

@@ -1,4 +1,4 @@
-"""What is declared reaches the agents as it is, and nobody acts on what isn't understood."""
+"""Tests of the desired-state ConfigMap, which `pulumi up` writes and agents read."""
 
 import json
 import re
@@ -44,58 +44,58 @@ STATES = [
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_it_is_read_as_it_was_written(api: Api, state: DesiredState) -> None:
+def test_cluster_state_round_trips(api: Api, state: DesiredState) -> None:
     write_desired_state(api, "valkey", state)
     write_desired_state(api, "valkey", state)
     assert read_desired_state(api, "valkey", "sessions") == state
 
 
-def test_agents_heal_neither_where_that_is_switched_off_nor_what_is_paused() -> None:
+def test_healing_is_off_when_disabled_or_paused() -> None:
     assert cluster_state(OWNER, SPEC).may_heal
     assert not cluster_state(OWNER, SPEC, heal=False).may_heal
     assert not cluster_state(OWNER, SPEC, paused=True).may_heal
 
 
-def test_consent_to_a_loss_of_data_is_for_one_run_and_reaches_no_agent(api: Api, fake: FakeApi) -> None:
+def test_allow_data_loss_and_kubeconfig_are_not_published(api: Api, fake: FakeApi) -> None:
     state = cluster_state(OWNER, SPEC)
     write_desired_state(api, "valkey", AssignmentInputs(**vars(state), allow_data_loss=True, kubeconfig="very-secret"))
     assert not re.search("allow_data_loss|very-secret", fake.objects[PATH]["data"][KEY])
     assert read_desired_state(api, "valkey", "sessions") == cluster_state(OWNER, SPEC)
 
 
-def test_nothing_is_declared_before_the_first_up_comes_to_it(api: Api, fake: FakeApi) -> None:
+def test_ensure_creates_placeholder_and_keeps_existing_state(api: Api, fake: FakeApi) -> None:
     assert read_desired_state(api, "valkey", "sessions") is None
     ensure_desired_state(api, "valkey", "sessions", OWNER)
     assert PATH in fake.objects
     assert read_desired_state(api, "valkey", "sessions") is None
     write_desired_state(api, "valkey", STATES[0])
     ensure_desired_state(api, "valkey", "sessions", OWNER)
-    assert read_desired_state(api, "valkey", "sessions") == STATES[0], "what is declared stays"
+    assert read_desired_state(api, "valkey", "sessions") == STATES[0], "existing state is kept"
 
 
-def test_what_is_being_destroyed_is_not_declared_any_more(api: Api, fake: FakeApi) -> None:
+def test_delete_is_idempotent_and_checks_owner(api: Api, fake: FakeApi) -> None:
     write_desired_state(api, "valkey", STATES[0])
     delete_desired_state(api, "valkey", "sessions", "acme/valkey/prod/other")
-    assert PATH in fake.objects, "it belongs to somebody else"
+    assert PATH in fake.objects, "it has another owner"
     delete_desired_state(api, "valkey", "sessions", OWNER)
     delete_desired_state(api, "valkey", "sessions", OWNER)
     assert PATH not in fake.objects
 
 
-def test_an_api_server_that_fails_is_not_read_as_nothing_declared(api: Api, fake: FakeApi) -> None:
+def test_api_error_is_not_read_as_missing_state(api: Api, fake: FakeApi) -> None:
     write_desired_state(api, "valkey", STATES[0])
     fake.fault = lambda _method, _path: 503
     with pytest.raises(ApiBusyError):
         read_desired_state(api, "valkey", "sessions")
 
 
-def written(**changes: object) -> str:
-    told = {"format": FORMAT, "shards": 1, "replicas": 0, "cluster": {"layout": {"s0": "0-16383"}}}
-    return json.dumps({**told, **changes})
+def state_json(**changes: object) -> str:
+    fields = {"format": FORMAT, "shards": 1, "replicas": 0, "cluster": {"layout": {"s0": "0-16383"}}}
+    return json.dumps({**fields, **changes})
 
 
-def test_what_a_later_version_adds_is_passed_over(api: Api, fake: FakeApi) -> None:
-    fake.put(PATH, {"data": {KEY: written(users=["ann"])}})
+def test_unknown_keys_in_cluster_state_are_ignored(api: Api, fake: FakeApi) -> None:
+    fake.put(PATH, {"data": {KEY: state_json(users=["ann"])}})
     found = read_desired_state(api, "valkey", "sessions")
     assert found is not None
     assert found.spec == Spec("sessions", 1, 0, planned_layout(1))
@@ -107,21 +107,21 @@ def test_what_a_later_version_adds_is_passed_over(api: Api, fake: FakeApi) -> No
         "{",
         "[]",
         "{}",
-        written(format=3),
-        written(shards=0),
-        written(shards=2),
-        written(cluster={"layout": {"s0": "0-100"}}),
-        written(cluster={"layout": {"zero": "0-16383"}}),
-        written(cluster={"layout": None}),
-        written(cluster={"layout": {"s0": "0-16383"}, "takeover_after_s": "soon"}),
-        written(cluster={"layout": {"s0": "0-16383"}, "takeover_after_s": 0}),
-        written(cluster=None),
-        written(replication={}),
-        written(architecture="replica"),
-        written(heal="no"),
+        state_json(format=3),
+        state_json(shards=0),
+        state_json(shards=2),
+        state_json(cluster={"layout": {"s0": "0-100"}}),
+        state_json(cluster={"layout": {"zero": "0-16383"}}),
+        state_json(cluster={"layout": None}),
+        state_json(cluster={"layout": {"s0": "0-16383"}, "takeover_after_s": "soon"}),
+        state_json(cluster={"layout": {"s0": "0-16383"}, "takeover_after_s": 0}),
+        state_json(cluster=None),
+        state_json(replication={}),
+        state_json(architecture="replica"),
+        state_json(heal="no"),
     ],
 )
-def test_what_is_not_understood_is_said_and_never_guessed(api: Api, fake: FakeApi, text: str) -> None:
+def test_invalid_cluster_state_raises(api: Api, fake: FakeApi, text: str) -> None:
     fake.put(PATH, {"data": {KEY: text}})
     with pytest.raises(DesiredStateError, match=r"sessions-declared is invalid.*pulumi up"):
         read_desired_state(api, "valkey", "sessions")
@@ -138,49 +138,49 @@ SENTINELS = SentinelConfig(
 PLAIN = group_state("acme/valkey/prod/sessions", "sessions", "replica", 2)
 GROUPS = {
     "plain": PLAIN,
-    "by a Lease": replace(
+    "Lease failover": replace(
         PLAIN, replication=ReplicationSection(automatic_failover_s=10), formed=True, persistent=True, port=7000
     ),
-    "wished": replace(PLAIN, replication=ReplicationSection(primary_ordinal=2), heal=False),
+    "pinned primary": replace(PLAIN, replication=ReplicationSection(primary_ordinal=2), heal=False),
     "paused": replace(PLAIN, paused=True),
-    "watched": replace(PLAIN, architecture="failover", replication=ReplicationSection(sentinel=SENTINELS)),
+    "Sentinel": replace(PLAIN, architecture="failover", replication=ReplicationSection(sentinel=SENTINELS)),
 }
 
 
 @pytest.mark.parametrize("state", GROUPS.values(), ids=GROUPS)
-def test_what_is_written_is_read_again(fake: FakeApi, api: Api, state: DesiredState) -> None:
+def test_replication_state_round_trips(fake: FakeApi, api: Api, state: DesiredState) -> None:
     assert read_desired_state(api, "valkey", "sessions") is None
     write_desired_state(api, "valkey", state)
     write_desired_state(api, "valkey", state)
     assert read_desired_state(api, "valkey", "sessions") == state
-    known = fake.objects["/api/v1/namespaces/valkey/configmaps/sessions-declared"]
-    assert published_architecture(known) == state.architecture
-    assert known["metadata"]["labels"]["app.kubernetes.io/component"] == state.architecture
+    config_map = fake.objects["/api/v1/namespaces/valkey/configmaps/sessions-declared"]
+    assert published_architecture(config_map) == state.architecture
+    assert config_map["metadata"]["labels"]["app.kubernetes.io/component"] == state.architecture
 
 
-def test_what_isn_t_understood_is_no_declaration() -> None:
+def test_invalid_replication_state_raises() -> None:
     text = render_desired_state(PLAIN)
-    for wrong in (
+    for invalid in (
         '{"format": 3}',
         "nonsense",
         text.replace('"replica"', '"cluster"'),
         text.replace('"replicas": 2', '"replicas": 17'),
     ):
         with pytest.raises(DesiredStateError, match="sessions-declared is invalid"):
-            parse_desired_state({"metadata": {}, "data": {KEY: wrong}}, "sessions")
+            parse_desired_state({"metadata": {}, "data": {KEY: invalid}}, "sessions")
     assert parse_desired_state({"metadata": {}, "data": {}}, "sessions") is None
 
 
-def test_keys_of_a_later_version_are_passed_over() -> None:
+def test_unknown_keys_in_replication_state_are_ignored() -> None:
     text = render_desired_state(PLAIN).replace('"format"', '"later": {"a": 1}, "format"')
-    known = {"metadata": {"annotations": {"valkeyctl/owner": PLAIN.owner}}, "data": {KEY: text}}
-    assert parse_desired_state(known, "sessions") == PLAIN
+    config_map = {"metadata": {"annotations": {"valkeyctl/owner": PLAIN.owner}}, "data": {KEY: text}}
+    assert parse_desired_state(config_map, "sessions") == PLAIN
 
 
-def test_members_and_what_can_t_be() -> None:
+def test_replication_state_members_and_validation() -> None:
     assert PLAIN.members == (Member(0, 0), Member(0, 1), Member(0, 2))
     assert not GROUPS["paused"].may_heal
-    assert not GROUPS["wished"].may_heal
+    assert not GROUPS["pinned primary"].may_heal
     with pytest.raises(ValueError, match="s0-3"):
         replace(PLAIN, replication=ReplicationSection(primary_ordinal=3))
     with pytest.raises(DesiredStateError, match="expected a cluster"):
@@ -188,10 +188,10 @@ def test_members_and_what_can_t_be() -> None:
 
 
 @pytest.mark.parametrize(
-    ("known", "architecture"), [(None, ""), ({"data": {}}, ""), ({"data": {KEY: "{}"}}, "cluster")]
+    ("config_map", "architecture"), [(None, ""), ({"data": {}}, ""), ({"data": {KEY: "{}"}}, "cluster")]
 )
-def test_the_architecture_of_what_is_there(known: dict[str, object] | None, architecture: str) -> None:
-    assert published_architecture(known) == architecture
+def test_published_architecture(config_map: dict[str, object] | None, architecture: str) -> None:
+    assert published_architecture(config_map) == architecture
 
 
 @dataclass(frozen=True)
@@ -201,9 +201,7 @@ class User:
     quotas: Mapping[str, int] | None = None
 
 
-def test_a_field_added_to_the_record_is_an_input_and_reaches_the_agents(
-    api: Api, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_new_field_is_an_input_and_reaches_agents(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     """A new spec key needs no change to the resources, their diff, the ConfigMap or the status."""
 
     @dataclass(frozen=True, kw_only=True)

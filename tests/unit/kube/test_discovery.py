@@ -1,4 +1,4 @@
-"""Which Pods are the instance's, and what Kubernetes says is wrong with them."""
+"""Tests of Pod discovery by label, and of the diagnosis of Pod problems."""
 
 import datetime
 from typing import Any
@@ -20,18 +20,18 @@ MEMBERS = [Member(shard, ordinal) for shard in range(2) for ordinal in range(2)]
 
 
 @pytest.fixture
-def directory(api: Api) -> MemberDiscovery:
+def discovery(api: Api) -> MemberDiscovery:
     return MemberDiscovery(api, "valkey", "sessions")
 
 
-def put(fake: FakeApi, *made: dict[str, Any]) -> None:
-    for one in made:
+def put(fake: FakeApi, *manifest: dict[str, Any]) -> None:
+    for one in manifest:
         fake.put(f"{PODS}/{one['metadata']['name']}", one)
 
 
-def test_running_pods_are_found_with_address_and_announced_name(directory: MemberDiscovery, fake: FakeApi) -> None:
+def test_running_pods_are_found_with_address_and_host(discovery: MemberDiscovery, fake: FakeApi) -> None:
     put(fake, pod(0), pod(1, 1))
-    found = directory()
+    found = discovery()
     assert {str(member): endpoint.address for member, endpoint in found.items()} == {
         "s0-0": "10.0.0.1",
         "s1-1": "10.0.1.2",
@@ -41,77 +41,77 @@ def test_running_pods_are_found_with_address_and_announced_name(directory: Membe
     assert (first.port, first.bus_port) == (6379, bus_port("sessions", "valkey"))
 
 
-def test_each_call_asks_again(directory: MemberDiscovery, fake: FakeApi) -> None:
+def test_results_are_not_cached(discovery: MemberDiscovery, fake: FakeApi) -> None:
     put(fake, pod(0))
-    assert len(directory()) == 1
+    assert len(discovery()) == 1
     put(fake, pod(0, podIP="10.9.9.9"), pod(0, 1))
-    found = directory()
+    found = discovery()
     assert found[Member(0, 0)].address == "10.9.9.9"
     assert len(found) == 2
 
 
 def _terminating() -> dict[str, Any]:
-    made = pod(0)
-    made["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    return made
+    manifest = pod(0)
+    manifest["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+    return manifest
 
 
 def _orphan() -> dict[str, Any]:
-    made = pod(0)
-    made["metadata"]["ownerReferences"] = []
-    return made
+    manifest = pod(0)
+    manifest["metadata"]["ownerReferences"] = []
+    return manifest
 
 
 def _of_another_set() -> dict[str, Any]:
-    made = pod(0)
-    made["metadata"]["ownerReferences"][0]["name"] = "other-s0"
-    return made
+    manifest = pod(0)
+    manifest["metadata"]["ownerReferences"][0]["name"] = "other-s0"
+    return manifest
 
 
 def _another_name() -> dict[str, Any]:
-    made = pod(0)
-    made["metadata"]["name"] = "sessions-s0-0-debug"
-    return made
+    manifest = pod(0)
+    manifest["metadata"]["name"] = "sessions-s0-0-debug"
+    return manifest
 
 
-NOT_THERE: dict[str, dict[str, Any]] = {
+NOT_ENDPOINTS: dict[str, dict[str, Any]] = {
     "terminating": _terminating(),
     "without address": pod(0, podIP=None),
     "not started": pod(0, containerStatuses=waiting("ContainerCreating")),
     "sidecar only": pod(0, containerStatuses=[{"name": "exporter", "state": {"running": {}}}]),
-    "an orphan with our labels": _orphan(),
-    "of another's StatefulSet with our labels": _of_another_set(),
-    "of another name": _another_name(),
+    "orphan with matching labels": _orphan(),
+    "owned by another StatefulSet": _of_another_set(),
+    "name is not a member's": _another_name(),
 }
 
 
-@pytest.mark.parametrize("case", NOT_THERE)
-def test_what_is_no_endpoint(directory: MemberDiscovery, fake: FakeApi, case: str) -> None:
-    put(fake, NOT_THERE[case])
-    assert directory() == {}
+@pytest.mark.parametrize("case", NOT_ENDPOINTS)
+def test_foreign_or_not_running_pod_is_not_an_endpoint(discovery: MemberDiscovery, fake: FakeApi, case: str) -> None:
+    put(fake, NOT_ENDPOINTS[case])
+    assert discovery() == {}
 
 
 @pytest.mark.parametrize(("marked", "left_s", "found"), [("yes", 60, 1), (None, 60, 0), ("yes", -1, 0)])
-def test_a_pod_that_is_to_go_counts_while_its_server_serves_on(
-    directory: MemberDiscovery,
+def test_terminating_pod_is_found_while_still_serving(
+    discovery: MemberDiscovery,
     fake: FakeApi,
     marked: str | None,
     left_s: int,
     found: int,
 ) -> None:
-    made = pod(0)
-    gone_by = datetime.datetime.now(tz=datetime.UTC) + datetime.timedelta(seconds=left_s)
-    made["metadata"]["annotations"] = {STILL_SERVING_ANNOTATION: marked} if marked else {}
-    made["metadata"]["deletionTimestamp"] = f"{gone_by:%Y-%m-%dT%H:%M:%SZ}"
-    put(fake, made)
-    assert [endpoint.terminating for endpoint in directory().values()] == [True] * found
+    manifest = pod(0)
+    deadline = datetime.datetime.now(tz=datetime.UTC) + datetime.timedelta(seconds=left_s)
+    manifest["metadata"]["annotations"] = {STILL_SERVING_ANNOTATION: marked} if marked else {}
+    manifest["metadata"]["deletionTimestamp"] = f"{deadline:%Y-%m-%dT%H:%M:%SZ}"
+    put(fake, manifest)
+    assert [endpoint.terminating for endpoint in discovery().values()] == [True] * found
 
 
-def test_an_api_that_does_not_answer_is_never_an_empty_directory(directory: MemberDiscovery, fake: FakeApi) -> None:
+def test_api_error_is_not_an_empty_result(discovery: MemberDiscovery, fake: FakeApi) -> None:
     put(fake, pod(0))
     fake.fault = lambda _method, _path: 503
     with pytest.raises(ApiBusyError):
-        directory()
+        discovery()
 
 
 KILLED = {"exitCode": 137, "reason": "OOMKilled"}
@@ -123,7 +123,7 @@ reboot or run the command 'sysctl vm.overcommit_memory=1' for this to take effec
 1:C 23 Dec 2026 13:50:32.101 * Configuration loaded
 1:M 23 Dec 2026 13:50:32.102 # Failed to configure LOCALE for invalid locale name.
 """
-FACTS: dict[str, tuple[dict[str, Any], str, str, bool]] = {
+DIAGNOSES: dict[str, tuple[dict[str, Any], str, str, bool]] = {
     "healthy": (pod(0), "", "", False),
     "unschedulable": (
         unschedulable(0, 0, "0/3 nodes are available: 3 Insufficient cpu."),
@@ -150,7 +150,7 @@ FACTS: dict[str, tuple[dict[str, Any], str, str, bool]] = {
         "back-off 10s; exited with 1 Error: Bad directive",
         True,
     ),
-    "crashing, after all that a start says": (
+    "crashing with startup log": (
         pod(
             0,
             containerStatuses=waiting(
@@ -163,7 +163,7 @@ FACTS: dict[str, tuple[dict[str, Any], str, str, bool]] = {
         "back-off 10s; exited with 1 Error: Failed to configure LOCALE for invalid locale name.",
         True,
     ),
-    "killed for memory": (
+    "OOM killed": (
         pod(
             0, containerStatuses=[{"name": "server", "state": {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}}]
         ),
@@ -188,20 +188,20 @@ FACTS: dict[str, tuple[dict[str, Any], str, str, bool]] = {
 }
 
 
-@pytest.mark.parametrize("case", FACTS)
-def test_what_is_wrong_with_a_pod(case: str) -> None:
-    made, reason, message, stuck = FACTS[case]
-    facts = pod_state_of(Member(0, 0), made, workload(0))
-    assert (facts.reason, facts.message, facts.stuck) == (reason, message, stuck)
+@pytest.mark.parametrize("case", DIAGNOSES)
+def test_pod_diagnosis(case: str) -> None:
+    manifest, reason, message, stuck = DIAGNOSES[case]
+    states = pod_state_of(Member(0, 0), manifest, workload(0))
+    assert (states.reason, states.message, states.stuck) == (reason, message, stuck)
 
 
-def test_an_outdated_pod_is_one_of_another_revision() -> None:
+def test_pod_of_another_revision_is_outdated() -> None:
     assert pod_state_of(Member(0, 0), pod(0, revision="r0"), workload(0, revision="r1")).outdated
     assert not pod_state_of(Member(0, 0), pod(0, revision="r1"), workload(0, revision="r1")).outdated
     assert not pod_state_of(Member(0, 0), pod(0, revision="r0"), None).outdated
 
 
-def test_pods_that_cannot_be_created_tell_why(directory: MemberDiscovery, fake: FakeApi) -> None:
+def test_missing_pods_report_the_cause(discovery: MemberDiscovery, fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
     put(fake, pod(0))
     fake.put(
@@ -213,36 +213,36 @@ def test_pods_that_cannot_be_created_tell_why(directory: MemberDiscovery, fake: 
             "lastTimestamp": "2026-01-01T00:00:00Z",
         },
     )
-    facts = {str(fact.member): fact for fact in read_pod_states(directory, MEMBERS)}
-    assert facts["s0-0"].reason == ""
-    assert (facts["s0-1"].reason, facts["s0-1"].message) == ("FailedCreate", "exceeded quota: few")
-    assert facts["s0-1"].stuck
-    assert facts["s1-0"].reason == "NoStatefulSet"
-    assert "restart empty, which requires `allowDataLoss: true`" in suggest_fixes([facts["s1-0"]])[1]
-    assert describe_pod_problems(list(facts.values())) == [
+    states = {str(state.member): state for state in read_pod_states(discovery, MEMBERS)}
+    assert states["s0-0"].reason == ""
+    assert (states["s0-1"].reason, states["s0-1"].message) == ("FailedCreate", "exceeded quota: few")
+    assert states["s0-1"].stuck
+    assert states["s1-0"].reason == "NoStatefulSet"
+    assert "restart empty, which requires `allowDataLoss: true`" in suggest_fixes([states["s1-0"]])[1]
+    assert describe_pod_problems(list(states.values())) == [
         "sessions-s0-1: FailedCreate (exceeded quota: few)",
         "sessions-s1-0, sessions-s1-1: NoStatefulSet (StatefulSet sessions-s1 does not exist)",
     ]
 
 
-def fact(ordinal: int, **kwargs: Any) -> PodState:
+def pod_state(ordinal: int, **kwargs: Any) -> PodState:
     return PodState(Member(0, ordinal), f"sessions-s0-{ordinal}", "Running", **kwargs)
 
 
 def test_conditions_of_healthy_pods() -> None:
-    conditions = {c.type: c for c in pod_conditions([fact(0, scheduled=True, started=True, ready=True)])}
+    conditions = {c.type: c for c in pod_conditions([pod_state(0, scheduled=True, started=True, ready=True)])}
     assert conditions["PodsScheduled"].status is Status.TRUE
     assert conditions["PodsStarted"].status is Status.TRUE
     assert conditions["PodsOutdated"].status is Status.FALSE
 
 
-def test_conditions_name_the_pods_and_the_reason() -> None:
-    facts = [
-        fact(0, reason="PodUnschedulable", message="Insufficient cpu"),
-        fact(1, scheduled=True, reason="ImagePullBackOff", message="no such image"),
-        fact(2, scheduled=True, started=True, outdated=True),
+def test_conditions_name_pods_and_reason() -> None:
+    states = [
+        pod_state(0, reason="PodUnschedulable", message="Insufficient cpu"),
+        pod_state(1, scheduled=True, reason="ImagePullBackOff", message="no such image"),
+        pod_state(2, scheduled=True, started=True, outdated=True),
     ]
-    conditions = {c.type: c for c in pod_conditions(facts)}
+    conditions = {c.type: c for c in pod_conditions(states)}
     scheduled, started, outdated = (conditions[t] for t in ("PodsScheduled", "PodsStarted", "PodsOutdated"))
     assert (scheduled.status, scheduled.reason) == (Status.FALSE, "PodUnschedulable")
     assert scheduled.message == "sessions-s0-0: PodUnschedulable (Insufficient cpu)"
@@ -252,7 +252,7 @@ def test_conditions_name_the_pods_and_the_reason() -> None:
     assert "sessions-s0-2" in outdated.message
 
 
-# --- equal causes, and what to do about them -------------------------------------------------------------------------
+# --- Grouped causes and suggested fixes ---
 
 REGISTRY = (
     'rpc error: code = NotFound desc = failed to pull and unpack image "docker.io/valkey/valkey:9.9.9": failed to '
@@ -261,33 +261,33 @@ REGISTRY = (
 
 
 def bad_image(shard: int, ordinal: int, reason: str, message: str, container: str = "server") -> PodState:
-    made = pod(shard, ordinal, containerStatuses=[{**waiting(reason, message)[0], "name": container}])
-    made["spec"] |= {"containers": [{"name": container, "image": "valkey/valkey:9.9.9"}]}
-    return pod_state_of(Member(shard, ordinal), made, workload(shard))
+    manifest = pod(shard, ordinal, containerStatuses=[{**waiting(reason, message)[0], "name": container}])
+    manifest["spec"] |= {"containers": [{"name": container, "image": "valkey/valkey:9.9.9"}]}
+    return pod_state_of(Member(shard, ordinal), manifest, workload(shard))
 
 
-def test_pods_that_share_a_cause_share_a_line_and_a_remedy() -> None:
-    facts = [bad_image(shard, 0, "ErrImagePull", REGISTRY) for shard in range(3)]
-    facts += [bad_image(n, 1, "ImagePullBackOff", 'Back-off pulling image "valkey/valkey:9.9.9"') for n in range(6)]
-    (line,) = describe_pod_problems(facts)
+def test_pods_with_same_cause_share_line_and_fix() -> None:
+    states = [bad_image(shard, 0, "ErrImagePull", REGISTRY) for shard in range(3)]
+    states += [bad_image(n, 1, "ImagePullBackOff", 'Back-off pulling image "valkey/valkey:9.9.9"') for n in range(6)]
+    (line,) = describe_pod_problems(states)
     assert line == (
         "sessions-s0-0, sessions-s1-0, sessions-s2-0, sessions-s0-1, sessions-s1-1, sessions-s2-1 and 3 more: "
         f"ErrImagePull ({REGISTRY})"
     )
-    (todo,) = suggest_fixes(facts)
-    assert todo.startswith("check `image`: valkey/valkey:9.9.9 ")
-    started = {c.type: c for c in pod_conditions(facts)}["PodsStarted"]
+    (fix,) = suggest_fixes(states)
+    assert fix.startswith("check `image`: valkey/valkey:9.9.9 ")
+    started = {c.type: c for c in pod_conditions(states)}["PodsStarted"]
     assert (started.reason, started.message) == ("ErrImagePull", line)
 
 
-def test_the_agents_image_is_another_setting() -> None:
+def test_agent_image_error_points_to_agent_image_setting() -> None:
     assert suggest_fixes([bad_image(0, 0, "ErrImagePull", "x", container="agent")])[0].startswith(
         "check `agent.image`: "
     )
 
 
 @pytest.mark.parametrize(
-    ("message", "volumes", "room"),
+    ("message", "volumes", "capacity"),
     [
         ("0/3 nodes are available: 3 Insufficient cpu.", False, True),
         ("0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims.", True, False),
@@ -295,14 +295,14 @@ def test_the_agents_image_is_another_setting() -> None:
         ("0/3 nodes are available: 1 Insufficient cpu, 2 node(s) did not have enough free storage.", True, True),
     ],
 )
-def test_a_pod_without_a_volume_takes_another_storage_class_or_size(message: str, volumes: bool, room: bool) -> None:  # noqa: FBT001
-    told = "; ".join(suggest_fixes([fact(0, reason="PodUnschedulable", message=message)]))
-    assert ("`persistence.storageClassName`" in told and "`persistence.size`" in told) is volumes
-    assert ("add node capacity" in told) is room
+def test_unbound_volume_suggests_storage_class_or_size(message: str, volumes: bool, capacity: bool) -> None:  # noqa: FBT001
+    fixes = "; ".join(suggest_fixes([pod_state(0, reason="PodUnschedulable", message=message)]))
+    assert ("`persistence.storageClassName`" in fixes and "`persistence.size`" in fixes) is volumes
+    assert ("add node capacity" in fixes) is capacity
 
 
 @pytest.mark.parametrize(
-    ("message", "room"),
+    ("message", "capacity"),
     [
         ("0/3 nodes are available: 1 node(s) were unschedulable, 2 node(s) had volume node affinity conflict.", False),
         ("0/3 nodes are available: 3 node(s) didn't match PersistentVolume's node affinity.", False),
@@ -310,15 +310,15 @@ def test_a_pod_without_a_volume_takes_another_storage_class_or_size(message: str
         ("0/3 nodes are available: 1 Insufficient memory, 2 node(s) had volume node affinity conflict.", True),
     ],
 )
-def test_a_pod_whose_volume_is_elsewhere_takes_a_node_there(message: str, *, room: bool) -> None:
-    told = "; ".join(suggest_fixes([fact(0, reason="PodUnschedulable", message=message)]))
-    assert "a node that can mount the volume" in told
-    assert "storageClassName" not in told
-    assert ("add node capacity" in told) is room
+def test_volume_affinity_conflict_suggests_matching_node(message: str, *, capacity: bool) -> None:
+    fixes = "; ".join(suggest_fixes([pod_state(0, reason="PodUnschedulable", message=message)]))
+    assert "a node that can mount the volume" in fixes
+    assert "storageClassName" not in fixes
+    assert ("add node capacity" in fixes) is capacity
 
 
-def test_crashes_are_one_cause_whatever_the_pods_are_called() -> None:
-    facts = [
+def test_crash_loops_are_grouped_across_pods() -> None:
+    states = [
         pod_state_of(
             Member(shard, 0),
             pod(
@@ -333,9 +333,9 @@ def test_crashes_are_one_cause_whatever_the_pods_are_called() -> None:
         )
         for shard, delay, uid in ((0, "10s", "a1"), (1, "1m20s", "b2"))
     ]
-    (line,) = describe_pod_problems(facts)
+    (line,) = describe_pod_problems(states)
     assert line.startswith("sessions-s0-0, sessions-s1-0: CrashLoopBackOff (back-off 10s ")
-    assert suggest_fixes(facts) == ["check the log: `kubectl -n valkey logs sessions-s0-0 -c server --previous`"]
+    assert suggest_fixes(states) == ["check the log: `kubectl -n valkey logs sessions-s0-0 -c server --previous`"]
 
 
 def out_of_memory(**more: Any) -> dict[str, Any]:
@@ -344,69 +344,69 @@ def out_of_memory(**more: Any) -> dict[str, Any]:
     return {"name": "server", "restartCount": 7, "lastState": {"terminated": ended}, **more}
 
 
-def test_one_that_is_killed_for_want_of_memory_takes_more_and_no_look_at_its_log() -> None:
+def test_oom_kill_suggests_higher_memory_limit() -> None:
     status = out_of_memory(state={"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 40s"}})
-    fact = pod_state_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))
-    (todo,) = suggest_fixes([fact])
-    assert todo.startswith("raise the memory limit in `resources.limits`")
+    state = pod_state_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))
+    (fix,) = suggest_fixes([state])
+    assert fix.startswith("raise the memory limit in `resources.limits`")
 
 
-def test_one_that_was_killed_for_want_of_memory_is_told_while_it_runs_again() -> None:
+def test_recent_oom_kill_is_reported_after_restart() -> None:
     status = out_of_memory(state={"running": {}})
-    fact = pod_state_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))
-    assert (fact.reason, fact.stuck) == ("", False), "nothing keeps it from running now"
-    (told,) = pod_remarks(fact)
-    assert told.startswith("OOMKilled at 20")
-    assert told.endswith("Z, 7 restarts")
-    assert suggest_fixes([fact])[0].startswith("raise the memory limit")
+    state = pod_state_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))
+    assert (state.reason, state.stuck) == ("", False), "the container is running again"
+    (remark,) = pod_remarks(state)
+    assert remark.startswith("OOMKilled at 20")
+    assert remark.endswith("Z, 7 restarts")
+    assert suggest_fixes([state])[0].startswith("raise the memory limit")
     status["lastState"]["terminated"]["finishedAt"] = "2026-01-01T00:00:00Z"
     assert pod_remarks(pod_state_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))) == []
 
 
-def test_a_pod_that_does_not_end_is_a_matter_for_a_person_once_its_time_is_over() -> None:
-    going = pod(0)
+def test_terminating_pod_gets_fix_only_after_grace_period() -> None:
+    terminating = pod(0)
     soon = datetime.datetime.now(tz=datetime.UTC) + datetime.timedelta(seconds=30)
-    going["metadata"]["deletionTimestamp"] = soon.strftime("%Y-%m-%dT%H:%M:%SZ")
-    facts = [pod_state_of(Member(0, 0), going, workload(0))]
-    assert suggest_fixes(facts) == []
-    (todo,) = suggest_fixes([*facts, pod_state_of(Member(0, 1), {**_terminating(), "status": {}}, workload(0))])
-    assert "`kubectl -n valkey describe pod sessions-s0-0`" in todo
+    terminating["metadata"]["deletionTimestamp"] = soon.strftime("%Y-%m-%dT%H:%M:%SZ")
+    states = [pod_state_of(Member(0, 0), terminating, workload(0))]
+    assert suggest_fixes(states) == []
+    (fix,) = suggest_fixes([*states, pod_state_of(Member(0, 1), {**_terminating(), "status": {}}, workload(0))])
+    assert "`kubectl -n valkey describe pod sessions-s0-0`" in fix
 
 
-def test_a_quota_is_raised_or_kept_to() -> None:
-    (todo,) = suggest_fixes([fact(0, reason="FailedCreate", message="exceeded quota: few", namespace="valkey")])
-    assert "`kubectl -n valkey describe quota`" in todo
+def test_quota_error_suggests_describing_quota() -> None:
+    (fix,) = suggest_fixes([pod_state(0, reason="FailedCreate", message="exceeded quota: few", namespace="valkey")])
+    assert "`kubectl -n valkey describe quota`" in fix
 
 
-def test_different_causes_are_told_apart() -> None:
-    facts = [bad_image(0, 0, "ErrImagePull", "x"), bad_image(0, 1, "CreateContainerConfigError", 'no secret "y"')]
-    assert len(describe_pod_problems(facts)) == len(suggest_fixes(facts)) == 2
+def test_different_causes_are_reported_separately() -> None:
+    states = [bad_image(0, 0, "ErrImagePull", "x"), bad_image(0, 1, "CreateContainerConfigError", 'no secret "y"')]
+    assert len(describe_pod_problems(states)) == len(suggest_fixes(states)) == 2
 
 
-def test_a_long_text_ends_with_a_whole_word() -> None:
+def test_long_message_is_truncated_at_word_boundary() -> None:
     (line,) = describe_pod_problems([bad_image(0, 0, "ErrImagePull", " ".join(["registry"] * 60))])
     assert line.endswith("registry registry …)")
     assert len(line) < 360
 
 
-def test_a_shard_that_was_scaled_down_by_hand_says_so(directory: MemberDiscovery, fake: FakeApi) -> None:
+def test_manually_scaled_down_statefulset_is_reported(discovery: MemberDiscovery, fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0, replicas=1))
     fake.put(f"{SETS}/sessions-s1", workload(1))
     for shard, ordinal in ((0, 0), (1, 0), (1, 1)):
         put(fake, pod(shard, ordinal))
-    facts = read_pod_states(directory, MEMBERS)
-    assert describe_pod_problems(facts) == [
+    states = read_pod_states(discovery, MEMBERS)
+    assert describe_pod_problems(states) == [
         "sessions-s0-1: ScaledDown (StatefulSet sessions-s0 is scaled to 1 Pod instead of 2)"
     ]
-    assert suggest_fixes(facts) == ["run `pulumi up --refresh` to restore the StatefulSet"]
-    scheduled = {c.type: c for c in pod_conditions(facts)}["PodsScheduled"]
+    assert suggest_fixes(states) == ["run `pulumi up --refresh` to restore the StatefulSet"]
+    scheduled = {c.type: c for c in pod_conditions(states)}["PodsScheduled"]
     assert scheduled.reason == "ScaledDown"
-    # An `up` has had its turn to scale it: waiting won't help.
-    assert [one.stuck for one in facts] == [one.reason == "ScaledDown" for one in facts]
+    # `pulumi up` has already applied the StatefulSet, so waiting does not help.
+    assert [one.stuck for one in states] == [one.reason == "ScaledDown" for one in states]
 
 
 @pytest.mark.parametrize(
-    ("changed", "lacks"),
+    ("changed", "missing"),
     [
         ({INSTANCE_LABEL: None}, "app.kubernetes.io/instance=sessions"),
         ({NAME_LABEL: "redis"}, "app.kubernetes.io/name=valkey"),
@@ -414,80 +414,76 @@ def test_a_shard_that_was_scaled_down_by_hand_says_so(directory: MemberDiscovery
         ({INSTANCE_LABEL: None, SHARD_LABEL: None}, "app.kubernetes.io/instance=sessions valkeyctl/shard=1"),
     ],
 )
-def test_a_pod_that_lost_a_label_is_told_with_the_command_that_puts_it_back(
-    directory: MemberDiscovery, fake: FakeApi, changed: dict[str, str | None], lacks: str
+def test_missing_selector_label_suggests_kubectl_label(
+    discovery: MemberDiscovery, fake: FakeApi, changed: dict[str, str | None], missing: str
 ) -> None:
     fake.put(f"{SETS}/sessions-s1", workload(1))
     put(fake, pod(1, 0), without_owner(pod(1, 1), changed))
-    facts = read_pod_states(directory, MEMBERS[2:])
-    assert describe_pod_problems(facts) == [
-        f"sessions-s1-1: NotSelected (the Pod lacks its StatefulSet's selector labels {lacks})"
+    states = read_pod_states(discovery, MEMBERS[2:])
+    assert describe_pod_problems(states) == [
+        f"sessions-s1-1: NotSelected (the Pod lacks its StatefulSet's selector labels {missing})"
     ]
-    (todo,) = suggest_fixes(facts)
-    assert f"`kubectl -n valkey label --overwrite pod sessions-s1-1 {lacks}`" in todo
+    (fix,) = suggest_fixes(states)
+    assert f"`kubectl -n valkey label --overwrite pod sessions-s1-1 {missing}`" in fix
 
 
-def test_pods_that_lost_the_same_label_take_one_command(directory: MemberDiscovery, fake: FakeApi) -> None:
+def test_pods_missing_same_label_share_one_command(discovery: MemberDiscovery, fake: FakeApi) -> None:
     for shard in range(2):
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard))
         put(fake, pod(shard, 0), without_owner(pod(shard, 1)))
-    (todo,) = suggest_fixes(read_pod_states(directory, MEMBERS))
-    assert "pod sessions-s0-1 sessions-s1-1 app.kubernetes.io/instance=sessions`" in todo
+    (fix,) = suggest_fixes(read_pod_states(discovery, MEMBERS))
+    assert "pod sessions-s0-1 sessions-s1-1 app.kubernetes.io/instance=sessions`" in fix
 
 
-def test_pods_whose_statefulset_was_deleted_around_them_are_not_told_to_be_gone(
-    directory: MemberDiscovery, fake: FakeApi
-) -> None:
-    """`kubectl delete statefulset --cascade=orphan`: they run on, with their data."""
+def test_orphaned_pods_are_not_reported_as_deleted(discovery: MemberDiscovery, fake: FakeApi) -> None:
+    """After `kubectl delete statefulset --cascade=orphan`, the Pods keep running with their data."""
     put(fake, without_owner(pod(1, 0), {}), without_owner(pod(1, 1), {}))
-    facts = mark_orphans(directory.api, "valkey", "sessions", read_pod_states(directory, MEMBERS[2:]))
-    why = "StatefulSet sessions-s1 does not exist; the Pod is orphaned and is not queried"
-    assert describe_pod_problems(facts) == [f"sessions-s1-0, sessions-s1-1: NoStatefulSet ({why})"]
-    assert suggest_fixes(facts) == [
+    states = mark_orphans(discovery.api, "valkey", "sessions", read_pod_states(discovery, MEMBERS[2:]))
+    message = "StatefulSet sessions-s1 does not exist; the Pod is orphaned and is not queried"
+    assert describe_pod_problems(states) == [f"sessions-s1-0, sessions-s1-1: NoStatefulSet ({message})"]
+    assert suggest_fixes(states) == [
         "run `pulumi up --refresh` to restore the StatefulSet",
         "do not delete the orphaned Pods: the StatefulSet adopts them with their data",
     ]
     fake.remove(f"{PODS}/sessions-s1-1")
-    facts = mark_orphans(directory.api, "valkey", "sessions", read_pod_states(directory, MEMBERS[2:]))
-    assert "Pods without volumes restart empty" in suggest_fixes(facts)[-1]
+    states = mark_orphans(discovery.api, "valkey", "sessions", read_pod_states(discovery, MEMBERS[2:]))
+    assert "Pods without volumes restart empty" in suggest_fixes(states)[-1]
 
 
-def _made_by_hand() -> dict[str, Any]:
-    made = without_owner(pod(0, 1))
-    del made["metadata"]["generateName"]
-    return made
+def _created_manually() -> dict[str, Any]:
+    manifest = without_owner(pod(0, 1))
+    del manifest["metadata"]["generateName"]
+    return manifest
 
 
-def _on_its_way_out() -> dict[str, Any]:
-    made = without_owner(pod(0, 1))
-    made["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    return made
+def _terminating_orphan() -> dict[str, Any]:
+    manifest = without_owner(pod(0, 1))
+    manifest["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+    return manifest
 
 
-@pytest.mark.parametrize("made", [without_owner(pod(0, 1), {}), _made_by_hand(), _on_its_way_out()])
-def test_no_label_is_missed_where_it_would_help_nothing(
-    directory: MemberDiscovery, fake: FakeApi, made: dict[str, Any]
+@pytest.mark.parametrize("manifest", [without_owner(pod(0, 1), {}), _created_manually(), _terminating_orphan()])
+def test_no_label_fix_if_relabeling_would_not_help(
+    discovery: MemberDiscovery, fake: FakeApi, manifest: dict[str, Any]
 ) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
-    put(fake, made)
-    (fact,) = read_pod_states(directory, [Member(0, 1)])
-    assert (fact.phase, fact.reason) == ("Absent", "")
+    put(fake, manifest)
+    (state,) = read_pod_states(discovery, [Member(0, 1)])
+    assert (state.phase, state.reason) == ("Absent", "")
 
 
-def test_who_may_not_read_a_pod_by_its_name_is_told_that_it_is_absent(
-    directory: MemberDiscovery, fake: FakeApi
-) -> None:
+def test_forbidden_pod_is_reported_as_absent(discovery: MemberDiscovery, fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
     put(fake, without_owner(pod(0, 1)))
     fake.fault = lambda _method, path: 403 if path.endswith("/sessions-s0-1") else None
-    (fact,) = read_pod_states(directory, [Member(0, 1)])
-    assert (fact.phase, fact.reason) == ("Absent", "")
+    (state,) = read_pod_states(discovery, [Member(0, 1)])
+    assert (state.phase, state.reason) == ("Absent", "")
 
 
-def test_a_pod_that_is_not_there_was_refused_by_no_scheduler(directory: MemberDiscovery, fake: FakeApi) -> None:
+def test_absent_pod_is_not_reported_as_unschedulable(discovery: MemberDiscovery, fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
     put(fake, pod(0))
-    scheduled = {c.type: c for c in pod_conditions(read_pod_states(directory, MEMBERS[:2]))}["PodsScheduled"]
+    scheduled = {c.type: c for c in pod_conditions(read_pod_states(discovery, MEMBERS[:2]))}["PodsScheduled"]
     assert (scheduled.reason, scheduled.message) == ("PodAbsent", "sessions-s0-1")
 
 
@@ -496,25 +492,27 @@ def node(name: str, ready: str, message: str = "") -> dict[str, Any]:
     return {"metadata": {"name": name}, "status": {"conditions": [condition]}}
 
 
-def test_a_lost_node_is_the_cause_whatever_its_pods_still_say() -> None:
+def test_not_ready_node_overrides_pod_status() -> None:
     healthy, gone = pod(0), pod(1)
     gone["metadata"]["deletionTimestamp"] = "2026-01-01T00:05:00Z"
-    facts = [pod_state_of(Member(0, 0), healthy, workload(0)), pod_state_of(Member(1, 0), gone, workload(1))]
-    told = mark_lost_nodes(facts, [node("node1", "True"), node("node2", "Unknown", "Kubelet stopped posting status.")])
-    why = "node node2 is NotReady since 2026-01-01T00:00:00Z: Kubelet stopped posting status"
-    assert describe_pod_problems(told) == [f"sessions-s1-0: NodeNotReady ({why})"]
-    assert "node node2" in suggest_fixes(told)[0]
-    started = {c.type: c for c in pod_conditions(told)}["PodsStarted"]
+    states = [pod_state_of(Member(0, 0), healthy, workload(0)), pod_state_of(Member(1, 0), gone, workload(1))]
+    marked = mark_lost_nodes(
+        states, [node("node1", "True"), node("node2", "Unknown", "Kubelet stopped posting status.")]
+    )
+    message = "node node2 is NotReady since 2026-01-01T00:00:00Z: Kubelet stopped posting status"
+    assert describe_pod_problems(marked) == [f"sessions-s1-0: NodeNotReady ({message})"]
+    assert "node node2" in suggest_fixes(marked)[0]
+    started = {c.type: c for c in pod_conditions(marked)}["PodsStarted"]
     assert (started.status, started.reason) == (Status.FALSE, "NodeNotReady")
 
 
-def test_a_lost_node_shows_in_its_pods_too_for_those_who_may_not_read_nodes() -> None:
-    # The kubelet is silent: Kubernetes takes `Ready` from the Pod and leaves all else as it was.
+def test_lost_node_is_inferred_from_pod_conditions() -> None:
+    # When the kubelet stops reporting, Kubernetes clears only the Pod's `Ready` condition.
     conditions = [{"type": "ContainersReady", "status": "True"}, {"type": "Ready", "status": "False"}]
-    made = pod(1, conditions=conditions)
-    facts = pod_state_of(Member(1, 0), made, workload(1))
-    assert (facts.reason, facts.message) == ("NodeNotReady", "node node2 is unreachable")
-    made["spec"]["readinessGates"] = [{"conditionType": "a/gate"}]
-    assert pod_state_of(Member(1, 0), made, workload(1)).reason == ""
+    manifest = pod(1, conditions=conditions)
+    states = pod_state_of(Member(1, 0), manifest, workload(1))
+    assert (states.reason, states.message) == ("NodeNotReady", "node node2 is unreachable")
+    manifest["spec"]["readinessGates"] = [{"conditionType": "a/gate"}]
+    assert pod_state_of(Member(1, 0), manifest, workload(1)).reason == ""
     loading = [{"type": "ContainersReady", "status": "False"}, {"type": "Ready", "status": "False"}]
     assert pod_state_of(Member(1, 0), pod(1, conditions=loading), workload(1)).reason == ""

@@ -1,4 +1,4 @@
-"""The directory of an agent: Pods read by name, no more often than needed, and never somebody else's."""
+"""Tests of the agent's Pod discovery, which reads Pods by name and caches them."""
 
 import pytest
 
@@ -26,14 +26,14 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def directory(api: Api, fake: FakeApi, clock: Clock) -> NamedMemberDiscovery:
+def discovery(api: Api, fake: FakeApi, clock: Clock) -> NamedMemberDiscovery:
     for member in MEMBERS:
         fake.put(f"{PODS}/sessions-{member}", pod(member.shard, member.ordinal))
     return NamedMemberDiscovery(api, "valkey", "sessions", MEMBERS, 6379, now=clock)
 
 
-def test_every_pod_with_an_address_is_where_its_member_is(directory: NamedMemberDiscovery) -> None:
-    found = directory()
+def test_pods_with_an_address_are_found(discovery: NamedMemberDiscovery) -> None:
+    found = discovery()
     assert {member: endpoint.address for member, endpoint in found.items()} == {
         Member(0, 0): "10.0.0.1",
         Member(0, 1): "10.0.0.2",
@@ -43,94 +43,84 @@ def test_every_pod_with_an_address_is_where_its_member_is(directory: NamedMember
     assert found[Member(1, 0)].host == "sessions-s1-0.sessions-headless.valkey.svc"
 
 
-def test_pods_are_read_by_name_and_not_again_before_they_are_old(
-    directory: NamedMemberDiscovery, fake: FakeApi, clock: Clock
-) -> None:
+def test_pods_are_read_by_name_and_cached(discovery: NamedMemberDiscovery, fake: FakeApi, clock: Clock) -> None:
     del fake.objects[f"{PODS}/sessions-s1-1"]
-    assert Member(1, 1) not in directory()
+    assert Member(1, 1) not in discovery()
     assert {path for _, path in fake.seen} == {f"{PODS}/sessions-{member}" for member in MEMBERS}
     fake.seen.clear()
-    directory()
+    discovery()
     assert fake.seen == []
     clock.now += MISSING_TTL_S
-    directory()
-    assert fake.seen == [("GET", f"{PODS}/sessions-s1-1")], "one that is missing is looked for again soon"
+    discovery()
+    assert fake.seen == [("GET", f"{PODS}/sessions-s1-1")], "a missing Pod has a shorter TTL"
     clock.now += FOUND_TTL_S
-    directory()
+    discovery()
     assert len(fake.seen) == 1 + len(MEMBERS)
 
 
-def test_a_pod_that_came_back_is_found_at_its_new_address(
-    directory: NamedMemberDiscovery, fake: FakeApi, clock: Clock
-) -> None:
-    directory()
+def test_recreated_pod_is_found_at_new_address(discovery: NamedMemberDiscovery, fake: FakeApi, clock: Clock) -> None:
+    discovery()
     del fake.objects[f"{PODS}/sessions-s0-1"]
     clock.now += FOUND_TTL_S
-    assert Member(0, 1) not in directory()
+    assert Member(0, 1) not in discovery()
     fake.put(f"{PODS}/sessions-s0-1", pod(0, 1, podIP="10.9.9.9", containerStatuses=[]))
     clock.now += MISSING_TTL_S
-    assert directory()[Member(0, 1)].address == "10.9.9.9", "before Kubernetes has noticed that its server runs"
+    assert discovery()[Member(0, 1)].address == "10.9.9.9", "found before its container status is reported"
 
 
-def test_pods_that_may_not_be_read_keep_no_other_from_being_found(
-    directory: NamedMemberDiscovery, api: Api, fake: FakeApi
-) -> None:
-    partly = NamedMemberDiscovery(api, "valkey", "sessions", MEMBERS, 6379, skip_forbidden=True)
+def test_skip_forbidden_returns_readable_pods(discovery: NamedMemberDiscovery, api: Api, fake: FakeApi) -> None:
+    lenient = NamedMemberDiscovery(api, "valkey", "sessions", MEMBERS, 6379, skip_forbidden=True)
     fake.fault = lambda _method, path: 403 if "sessions-s1" in path else None
-    assert set(partly()) == {Member(0, 0), Member(0, 1)}
-    assert partly.forbidden_members == (Member(1, 0), Member(1, 1))
+    assert set(lenient()) == {Member(0, 0), Member(0, 1)}
+    assert lenient.forbidden_members == (Member(1, 0), Member(1, 1))
     with pytest.raises(ApiForbiddenError):
-        directory()
+        discovery()
     fake.fault = lambda _method, _path: 403
     with pytest.raises(ApiForbiddenError):
         NamedMemberDiscovery(api, "valkey", "sessions", MEMBERS, 6379, skip_forbidden=True)()
 
 
-def test_pods_that_go_or_are_somebody_elses_are_nobody(directory: NamedMemberDiscovery, fake: FakeApi) -> None:
-    going, foreign = pod(0, 0), pod(1, 0)
-    going["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+def test_terminating_and_foreign_pods_are_excluded(discovery: NamedMemberDiscovery, fake: FakeApi) -> None:
+    terminating, foreign = pod(0, 0), pod(1, 0)
+    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     foreign["metadata"]["ownerReferences"] = []
-    fake.put(f"{PODS}/sessions-s0-0", going)
+    fake.put(f"{PODS}/sessions-s0-0", terminating)
     fake.put(f"{PODS}/sessions-s1-0", foreign)
-    assert sorted(directory()) == [Member(0, 1), Member(1, 1)]
-    assert directory.terminating_members() == {Member(0, 0)}, "its server may run on, on a node that is lost"
+    assert sorted(discovery()) == [Member(0, 1), Member(1, 1)]
+    assert discovery.terminating_members() == {Member(0, 0)}, "its server may still run on a lost node"
 
 
-def test_a_pod_that_goes_and_whose_server_has_ended_is_not_dying_any_more(
-    directory: NamedMemberDiscovery, fake: FakeApi
-) -> None:
+def test_pod_with_exited_server_is_not_a_terminating_member(discovery: NamedMemberDiscovery, fake: FakeApi) -> None:
     gone = pod(0, 0, containerStatuses=[{"name": "server", "state": {"terminated": {"exitCode": 0}}}])
     gone["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     fake.put(f"{PODS}/sessions-s0-0", gone)
-    assert not directory.terminating_members()
+    assert not discovery.terminating_members()
 
 
-def test_an_api_server_that_fails_is_an_error_and_no_empty_directory(
-    directory: NamedMemberDiscovery, fake: FakeApi, clock: Clock
-) -> None:
+def test_api_error_is_not_an_empty_result(discovery: NamedMemberDiscovery, fake: FakeApi, clock: Clock) -> None:
     fake.fault = lambda _method, _path: 500
     with pytest.raises(ApiBusyError):
-        directory()
+        discovery()
     fake.fault = lambda _method, _path: None
-    assert len(directory()) == len(MEMBERS)
+    assert len(discovery()) == len(MEMBERS)
 
 
-def test_a_large_instance_is_read_slowly(api: Api, fake: FakeApi, clock: Clock) -> None:
+def test_large_instance_is_cached_longer(api: Api, fake: FakeApi, clock: Clock) -> None:
     many = [Member(shard, 0) for shard in range(100)]
     for member in many:
         fake.put(f"{PODS}/sessions-{member}", pod(member.shard))
-    directory = NamedMemberDiscovery(api, "valkey", "sessions", many, now=clock)
-    assert len(directory()) == 100
+    discovery = NamedMemberDiscovery(api, "valkey", "sessions", many, now=clock)
+    assert len(discovery()) == 100
     clock.now += FOUND_TTL_S
-    directory()
+    discovery()
     assert len(fake.seen) == 100
     clock.now += FOUND_TTL_S
-    directory()
+    discovery()
     assert len(fake.seen) == 200
 
 
-def test_it_tells_what_is_wrong_with_pods_without_reading_events(
-    directory: NamedMemberDiscovery, fake: FakeApi, clock: Clock
+def test_pod_diagnosis_works_without_access_to_events(
+    discovery: NamedMemberDiscovery, fake: FakeApi, clock: Clock
 ) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
     fake.put(f"{SETS}/sessions-s1", workload(1, revision="r2"))
@@ -138,8 +128,8 @@ def test_it_tells_what_is_wrong_with_pods_without_reading_events(
     fake.put(f"{PODS}/sessions-s0-1", unschedulable(0, 1, "too full"))
     del fake.objects[f"{PODS}/sessions-s1-1"]
     fake.fault = lambda _method, path: 403 if "/events" in path else None
-    facts = {fact.pod: fact for fact in read_pod_states(directory, MEMBERS)}
-    assert facts["sessions-s0-0"].reason == "ImagePullBackOff"
-    assert facts["sessions-s0-1"].message == "too full"
-    assert facts["sessions-s1-0"].outdated
-    assert (facts["sessions-s1-1"].phase, facts["sessions-s1-1"].reason) == ("Absent", "")
+    states = {state.pod: state for state in read_pod_states(discovery, MEMBERS)}
+    assert states["sessions-s0-0"].reason == "ImagePullBackOff"
+    assert states["sessions-s0-1"].message == "too full"
+    assert states["sessions-s1-0"].outdated
+    assert (states["sessions-s1-1"].phase, states["sessions-s1-1"].reason) == ("Absent", "")

@@ -1,4 +1,4 @@
-"""Of members without volumes that don't answer: who may have something still, by its Pod."""
+"""Tests of inferring from its Pod that an unreachable member without a volume has no data."""
 
 from dataclasses import replace
 
@@ -20,46 +20,46 @@ def server(**status: object) -> Object:
     return pod(2, 1, containerStatuses=[{"name": "server", "restartCount": 0, **status}])
 
 
-def going(found: Object) -> Object:
-    found["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    return found
+def terminating(manifest: Object) -> Object:
+    manifest["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+    return manifest
 
 
 PULLING = {"waiting": {"reason": "ImagePullBackOff"}}
 
 
 @pytest.mark.parametrize(
-    ("found", "blank"),
+    ("manifest", "empty"),
     [
         pytest.param(None, True, id="no Pod"),
-        pytest.param(pod(2, 1, podIP=None, containerStatuses=[]), True, id="no room"),
-        pytest.param(server(state=PULLING), True, id="no image"),
+        pytest.param(pod(2, 1, podIP=None, containerStatuses=[]), True, id="unschedulable"),
+        pytest.param(server(state=PULLING), True, id="image pull failure"),
         pytest.param(server(state={"running": {}}), False, id="runs"),
         pytest.param(server(state=PULLING, lastState={"terminated": {}}), False, id="ran before"),
-        pytest.param(server(state=PULLING, restartCount=1), False, id="was started again"),
-        pytest.param(going(pod(2, 1, containerStatuses=[])), False, id="about to go, on a node that may be cut off"),
+        pytest.param(server(state=PULLING, restartCount=1), False, id="restarted"),
+        pytest.param(terminating(pod(2, 1, containerStatuses=[])), False, id="terminating, possibly on a lost node"),
     ],
 )
-@pytest.mark.parametrize("named", [False, True], ids=["up", "agent"])
-def test_who_has_no_pod_in_which_a_server_ran_has_nothing(
+@pytest.mark.parametrize("by_name", [False, True], ids=["up", "agent"])
+def test_member_has_no_data_if_no_server_ran_in_its_pod(
     api: Api,
     fake: FakeApi,
-    found: Object | None,
-    blank: bool,  # noqa: FBT001
-    named: bool,  # noqa: FBT001
+    manifest: Object | None,
+    empty: bool,  # noqa: FBT001
+    by_name: bool,  # noqa: FBT001
 ) -> None:
     fake.put(f"{PODS}/sessions-{S00}", pod(0, 0))
-    if found is not None:
-        fake.put(f"{PODS}/sessions-{S21}", found)
+    if manifest is not None:
+        fake.put(f"{PODS}/sessions-{S21}", manifest)
     at = (api, "valkey", "sessions")
-    directory = NamedMemberDiscovery(*at, SPEC.members) if named else MemberDiscovery(*at)
-    assert mark_members_without_data(SPEC, VIEW, directory).without_data == (frozenset({S21}) if blank else frozenset())
+    discovery = NamedMemberDiscovery(*at, SPEC.members) if by_name else MemberDiscovery(*at)
+    assert mark_members_without_data(SPEC, VIEW, discovery).without_data == (frozenset({S21}) if empty else frozenset())
 
 
-def test_on_a_volume_there_may_be_something_whatever_became_of_the_pod(api: Api, fake: FakeApi) -> None:
+def test_member_with_volume_may_always_have_data(api: Api, fake: FakeApi) -> None:
     persistent: Spec = replace(SPEC, persistent=True)
     assert (
         mark_members_without_data(persistent, VIEW, MemberDiscovery(api, "valkey", "sessions")).without_data
         == frozenset()
     )
-    assert fake.seen == [], "nobody asks where it makes no difference"
+    assert fake.seen == [], "no Pod is read"

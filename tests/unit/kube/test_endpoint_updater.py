@@ -1,4 +1,4 @@
-"""Whom clients are led to while somebody works on a dataset."""
+"""Tests of the EndpointSlice updates during the reconcile of a replication group."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from valkeyctl.kube.endpointslices import ensure_endpoints, pods_in, slice_path
 from valkeyctl.kube.replication import EndpointUpdater
 
 
-def test_nobody_is_led_to_a_stray_because_the_primary_is_silent_for_a_moment(fake: FakeApi, api: Api) -> None:
-    """What it took would be dropped as soon as the primary answers."""
+def test_brief_primary_outage_does_not_route_to_second_primary(fake: FakeApi, api: Api) -> None:
+    """Writes to the second primary would be lost when the real one responds again."""
     ensure_endpoints(api, "valkey", "t", "acme/valkey/prod/t", architecture="replica", family="IPv4")
-    world, guide, spec = (
+    world, updater, spec = (
         formed(),
         EndpointUpdater(api, "valkey", "t", lambda _line: None),
         replace(SPEC, last_primary=0),
     )
 
-    def writers_go_to() -> tuple[str, ...]:
+    def rw_pods() -> tuple[str, ...]:
         return pods_in(fake.objects[slice_path("valkey", "t-rw")])
 
-    guide.update(spec, world.view())
-    before = writers_go_to()
+    updater.update(spec, world.view())
+    before = rw_pods()
     assert before == (world.view().nodes[A].endpoint.pod,)
     promote_manually(world, B)
     world.current[C].upstream = B
     world.settle()
     view = world.view()
-    guide.update(spec, unreachable(view, A, for_s=1.0))
-    assert writers_go_to() == before
-    guide.update(spec, unreachable(view, A))
-    assert writers_go_to() == (view.nodes[B].endpoint.pod,)
+    updater.update(spec, unreachable(view, A, for_s=1.0))
+    assert rw_pods() == before
+    updater.update(spec, unreachable(view, A))
+    assert rw_pods() == (view.nodes[B].endpoint.pod,)

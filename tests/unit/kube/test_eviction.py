@@ -1,4 +1,4 @@
-"""Evictions and deletions of one very Pod."""
+"""Tests of evicting and deleting a Pod with a UID precondition."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ def uid(fake: FakeApi) -> str:
     return str(fake.put(PATH, pod(0, 1))["metadata"]["uid"])
 
 
-def test_an_evicted_pod_goes(fake: FakeApi, uid: str) -> None:
+def test_eviction_deletes_pod_and_is_idempotent(fake: FakeApi, uid: str) -> None:
     assert evict(connect(fake.kubeconfig, None), "valkey", "sessions-s0-1", uid=uid) == ""
     assert PATH not in fake.objects
     assert ("POST", f"{PATH}/eviction") in fake.seen
-    assert evict(connect(fake.kubeconfig, None), "valkey", "sessions-s0-1", uid=uid) == "", "it has gone already"
+    assert evict(connect(fake.kubeconfig, None), "valkey", "sessions-s0-1", uid=uid) == "", "already deleted"
 
 
-def test_a_budget_that_refuses_is_named(fake: FakeApi, uid: str) -> None:
+def test_refused_eviction_names_disruption_budget(fake: FakeApi, uid: str) -> None:
     fake.budget = lambda _path: "The disruption budget sessions needs 5 healthy pods and has 5 currently"
-    told = evict(connect(fake.kubeconfig, None), "valkey", "sessions-s0-1", uid=uid)
-    assert "disruption budget sessions needs 5 healthy pods" in told
+    refusal = evict(connect(fake.kubeconfig, None), "valkey", "sessions-s0-1", uid=uid)
+    assert "disruption budget sessions needs 5 healthy pods" in refusal
     assert PATH in fake.objects
 
 
-def test_another_pod_of_the_name_is_left_alone(fake: FakeApi, uid: str) -> None:
+def test_pod_with_another_uid_is_not_deleted(fake: FakeApi, uid: str) -> None:
     api = connect(fake.kubeconfig, None)
     assert evict(api, "valkey", "sessions-s0-1", uid="another") == ""
     delete_pod(api, "valkey", "sessions-s0-1", uid="another")
@@ -43,7 +43,7 @@ def test_another_pod_of_the_name_is_left_alone(fake: FakeApi, uid: str) -> None:
 
 
 @pytest.mark.parametrize(("status", "kind"), [(403, ApiForbiddenError), (500, ApiBusyError)])
-def test_other_refusals_are_errors(fake: FakeApi, uid: str, status: int, kind: type[Exception]) -> None:
+def test_other_eviction_failures_raise(fake: FakeApi, uid: str, status: int, kind: type[Exception]) -> None:
     fake.fault = lambda method, _path: status if method == "POST" else None
     with pytest.raises(kind):
         evict(connect(fake.kubeconfig, None), "valkey", "sessions-s0-1", uid=uid)

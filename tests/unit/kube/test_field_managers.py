@@ -1,4 +1,4 @@
-"""Former names of Pulumi's in the managed fields of StatefulSets."""
+"""Tests of pruning stale Pulumi field managers from StatefulSets."""
 
 from typing import Any
 
@@ -17,9 +17,9 @@ PATCH = {"f:metadata": {"f:labels": {"f:theirs": {}}}}
 @pytest.mark.parametrize(
     ("fields", "dropped"),
     [([STALE, WHOLE, PATCH], [0]), ([WHOLE, WHOLE], []), ([WHOLE], []), ([STALE], [])],
-    ids=["former, present, a patch", "both the same", "one", "none has a revision"],
+    ids=["stale, current and patch", "two current", "one current", "none has a revision"],
 )
-def test_a_name_whose_template_is_not_the_present_one_declares_nothing_more(
+def test_manager_with_stale_template_is_pruned(
     api: Api, monkeypatch: pytest.MonkeyPatch, fields: list[dict[str, Any]], dropped: list[int]
 ) -> None:
     managers = [
@@ -30,5 +30,5 @@ def test_a_name_whose_template_is_not_the_present_one_declares_nothing_more(
     applied = list[tuple[str, Any, str]]()
     monkeypatch.setattr(api, "apply", lambda path, body, manager: applied.append((path, body["spec"], manager)))
     prune_stale_managed_fields(api, "valkey", [workload])
-    # Kubernetes lets nobody take the claims out.
+    # volumeClaimTemplates is immutable, so the apply must keep it.
     assert applied == [(SET, claims, f"pulumi-kubernetes-{n}") for n in dropped]

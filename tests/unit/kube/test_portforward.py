@@ -1,4 +1,4 @@
-"""The tunnel through the API server: bytes in order, errors where they are read, never a hang."""
+"""Tests of port-forwarding through the API server: ordering, error reporting, timeouts and TLS."""
 
 import json
 import socket
@@ -29,7 +29,7 @@ from valkeyctl.kube.portforward import (
     open_tunnel,
 )
 
-PONG_SERVER = Endpoint(Member(0, 0), "sessions-s0-0", "sessions-s0-0.sessions-headless.valkey.svc", "10.0.0.1")
+ENDPOINT = Endpoint(Member(0, 0), "sessions-s0-0", "sessions-s0-0.sessions-headless.valkey.svc", "10.0.0.1")
 
 RIGHT, WRONG = Credentials(password="right"), Credentials(password="wr0ng-secret")  # noqa: S106 - made up
 
@@ -67,27 +67,27 @@ def serving(*args: object, **kwargs: object) -> Iterator[ForwardServer]:
         server.close()
 
 
-def exactly(stream: object, size: int) -> bytes:
+def read_exactly(stream: object, size: int) -> bytes:
     data = b""
     while len(data) < size:
         data += stream.recv(1000)  # type: ignore[attr-defined]
     return data
 
 
-def test_bytes_arrive_in_order_whatever_their_size() -> None:
+def test_bytes_of_any_size_arrive_in_order() -> None:
     with serving(echo) as server:
         tunnel = open_tunnel(api_of(server), "valkey", "sessions-s0-0", 6379, 2)
         for size in (1, 125, 126, 70_000, 400_000):
             data = bytes(index % 251 for index in range(size))
             threading.Thread(target=tunnel.sendall, args=(data,)).start()
-            assert exactly(tunnel, size) == data
+            assert read_exactly(tunnel, size) == data
         tunnel.close()
         session = server.sessions[0]
         assert session.path == "/api/v1/namespaces/valkey/pods/sessions-s0-0/portforward?ports=6379"
         assert session.headers["authorization"] == "Bearer T"
 
 
-def test_a_ping_in_between_is_answered_and_not_seen() -> None:
+def test_websocket_ping_is_answered_transparently() -> None:
     def behave(session: Session) -> None:
         session.greet(6379)
         session.send(b"hello?", PING)
@@ -100,7 +100,7 @@ def test_a_ping_in_between_is_answered_and_not_seen() -> None:
         tunnel.close()
 
 
-def test_data_of_two_bytes_is_not_taken_for_the_greeting() -> None:
+def test_two_byte_payload_is_not_mistaken_for_port_header() -> None:
     def behave(session: Session) -> None:
         session.greet(6379)
         session.send(b"\x00ab")
@@ -108,24 +108,26 @@ def test_data_of_two_bytes_is_not_taken_for_the_greeting() -> None:
 
     with serving(behave) as server:
         tunnel = open_tunnel(api_of(server), "valkey", "p", 6379, 2)
-        assert exactly(tunnel, 4) == b"abcd"
+        assert read_exactly(tunnel, 4) == b"abcd"
 
 
 POD_ID = "39e3b00d" * 8
-#: As a kubelet with containerd begins whatever it says.
+#: The prefix of every error from a kubelet with containerd.
 FORWARDING = f"error forwarding port 6379 to pod {POD_ID}, uid : "
 IN_NAMESPACE = 'failed to execute portforward in network namespace "/var/run/netns/cni-9a50e3a4-5ae8-9c80": '
 NOT_RUNNING = "connection refused: the server is not running or not listening yet"
 
 
-DIALLED = "IPv4: dial tcp4 127.0.0.1:6379: connect: connection refused IPv6 dial tcp6: address localhost: no suitable"
+DIAL_ERROR = (
+    "IPv4: dial tcp4 127.0.0.1:6379: connect: connection refused IPv6 dial tcp6: address localhost: no suitable"
+)
 
 
 @pytest.mark.parametrize(
-    ("said", "told"),
+    ("kubelet_error", "expected"),
     [
         (
-            f'{FORWARDING}{IN_NAMESPACE}failed to connect to localhost:6379 inside namespace "{POD_ID}", {DIALLED}',
+            f'{FORWARDING}{IN_NAMESPACE}failed to connect to localhost:6379 inside namespace "{POD_ID}", {DIAL_ERROR}',
             NOT_RUNNING,
         ),
         (
@@ -136,31 +138,31 @@ DIALLED = "IPv4: dial tcp4 127.0.0.1:6379: connect: connection refused IPv6 dial
         (f"{FORWARDING}{IN_NAMESPACE}something odd", "port-forward: something odd"),
         ("all is " + "odd " * 200, f"port-forward: all is {'odd ' * 55}…"),
     ],
-    ids=["refused", "refused, told by socat", "stopped", "unknown", "unknown and long"],
+    ids=["refused", "refused (socat)", "stopped", "unknown", "unknown and long"],
 )
-def test_what_the_kubelet_says_is_told_to_a_person_where_it_is_read(said: str, told: str) -> None:
+def test_kubelet_error_is_summarized(kubelet_error: str, expected: str) -> None:
     def behave(session: Session) -> None:
         session.greet(6379)
         session.receive()
-        session.send(b"\x01" + said.encode())
+        session.send(b"\x01" + kubelet_error.encode())
         session.receive()
 
     with serving(behave) as server:
         with pytest.raises(errors.ConnectFailedError) as raised:
-            PortForwardDialer(api_of(server), "valkey", RIGHT).dial(PONG_SERVER, 2)
-        assert str(raised.value) == f"sessions-s0-0 (10.0.0.1:6379): {told}"
+            PortForwardDialer(api_of(server), "valkey", RIGHT).dial(ENDPOINT, 2)
+        assert str(raised.value) == f"sessions-s0-0 (10.0.0.1:6379): {expected}"
 
 
-def test_an_api_server_that_is_away_is_not_taken_for_a_server_that_is() -> None:
+def test_unreachable_api_server_is_distinguished_from_down_server() -> None:
     cluster = {"name": "k", "cluster": {"server": "http://127.0.0.1:1"}}
     config = {"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "k"}}], "clusters": [cluster]}
     with pytest.raises(
         errors.ConnectFailedError, match="port-forward: the API server cannot be reached: Connection refused"
     ):
-        PortForwardDialer(connect(json.dumps(config), None), "valkey", RIGHT).dial(PONG_SERVER, 2)
+        PortForwardDialer(connect(json.dumps(config), None), "valkey", RIGHT).dial(ENDPOINT, 2)
 
 
-def test_a_pod_that_dies_ends_the_stream_at_once() -> None:
+def test_pod_exit_ends_stream_immediately() -> None:
     def behave(session: Session) -> None:
         session.greet(6379)
         session.receive()
@@ -176,7 +178,7 @@ def test_a_pod_that_dies_ends_the_stream_at_once() -> None:
         tunnel.close()
 
 
-def test_a_close_frame_ends_the_stream() -> None:
+def test_close_frame_ends_stream() -> None:
     def behave(session: Session) -> None:
         session.greet(6379)
         session.send(b"\x00last")
@@ -191,7 +193,7 @@ def test_a_close_frame_ends_the_stream() -> None:
             tunnel.sendall(b"x")
 
 
-def test_silence_is_a_timeout_and_the_stream_goes_on_after_it() -> None:
+def test_stream_is_usable_after_read_timeout() -> None:
     def behave(session: Session) -> None:
         session.greet(6379)
         time.sleep(0.5)
@@ -207,7 +209,7 @@ def test_silence_is_a_timeout_and_the_stream_goes_on_after_it() -> None:
         assert tunnel.recv(10) == b"late"
 
 
-def test_a_handshake_that_never_comes_is_bounded() -> None:
+def test_handshake_times_out() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         config = {
             "current-context": "c",
@@ -221,30 +223,30 @@ def test_a_handshake_that_never_comes_is_bounded() -> None:
 
 
 @pytest.mark.parametrize(
-    ("status", "told"),
+    ("status", "expected"),
     [
         ("404 Not Found", "the Pod does not exist"),
         ("403 Forbidden", r"forbidden \(requires create on pods/portforward\): no, you may not$"),
         ("500 Internal Server Error", "the API server returned 500: no, you may not$"),
     ],
 )
-def test_a_refused_forward_says_why(status: str, told: str) -> None:
-    with serving(None, status=status) as server, pytest.raises(TunnelError, match=told):
+def test_rejected_handshake_reports_reason(status: str, expected: str) -> None:
+    with serving(None, status=status) as server, pytest.raises(TunnelError, match=expected):
         open_tunnel(api_of(server), "valkey", "p", 6379, 2)
 
 
-def test_the_server_is_trusted_only_by_the_kubeconfigs_authority(tmp_path: Path) -> None:
+def test_api_server_is_verified_against_kubeconfig_ca(tmp_path: Path) -> None:
     ours, theirs = Authority(tmp_path / "ours"), Authority(tmp_path / "theirs")
     with serving(echo, tls=ours.server("127.0.0.1")) as server:
         tunnel = open_tunnel(api_of(server, ca=str(ours.ca)), "valkey", "p", 6379, 2)
         tunnel.sendall(b"over TLS")
-        assert exactly(tunnel, 8) == b"over TLS"
+        assert read_exactly(tunnel, 8) == b"over TLS"
         with pytest.raises(ssl.SSLError):
             open_tunnel(api_of(server, ca=str(theirs.ca)), "valkey", "p", 6379, 2)
 
 
-def _tls_behind(context: ssl.SSLContext) -> tuple[socket.socket, int]:
-    """A TLS server that answers each line in capitals."""
+def _start_tls_server(context: ssl.SSLContext) -> tuple[socket.socket, int]:
+    """Start a TLS server that echoes its input in upper case."""
     listener = socket.create_server(("127.0.0.1", 0))
 
     def serve() -> None:
@@ -262,9 +264,9 @@ def _tls_behind(context: ssl.SSLContext) -> tuple[socket.socket, int]:
     return listener, listener.getsockname()[1]
 
 
-def test_tls_within_the_tunnel_is_verified_against_the_pods_name(tmp_path: Path) -> None:
+def test_tls_inside_tunnel_is_verified_against_pod_host(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
-    listener, port = _tls_behind(authority.server(PONG_SERVER.host))
+    listener, port = _start_tls_server(authority.server(ENDPOINT.host))
 
     def behave(session: Session) -> None:
         session.greet(6379)
@@ -274,18 +276,18 @@ def test_tls_within_the_tunnel_is_verified_against_the_pods_name(tmp_path: Path)
     with listener, serving(behave) as server:
         api = api_of(server)
         trusting = ssl.create_default_context(cafile=str(authority.ca))
-        stream = TlsStream(open_tunnel(api, "valkey", "p", 6379, 5), trusting, PONG_SERVER.host)
+        stream = TlsStream(open_tunnel(api, "valkey", "p", 6379, 5), trusting, ENDPOINT.host)
         data = b"hello " * 2_500
-        for _ in range(20):  # more than one frame and one record each, and far more in sum than any buffer holds
+        for _ in range(20):  # each spans several frames, and the total exceeds every buffer
             stream.sendall(data)
-            assert exactly(stream, len(data)) == data.upper()
+            assert read_exactly(stream, len(data)) == data.upper()
         stream.close()
         with pytest.raises(ssl.SSLCertVerificationError):
             TlsStream(open_tunnel(api, "valkey", "p", 6379, 5), trusting, "another.pod.svc")
 
 
-def _valkey_like(session: Session) -> None:
-    """Answers AUTH and PING as a server does, then dies on GET."""
+def _fake_valkey(session: Session) -> None:
+    """Reply to AUTH and PING like Valkey, and close the connection on GET."""
     session.greet(6379)
     while True:
         opcode, payload = session.receive()
@@ -299,10 +301,10 @@ def _valkey_like(session: Session) -> None:
             return
 
 
-def test_a_client_speaks_through_it_and_its_end_is_a_typed_error() -> None:
-    with serving(_valkey_like) as server:
+def test_valkey_client_works_and_raises_connection_error_on_close() -> None:
+    with serving(_fake_valkey) as server:
         dialer = PortForwardDialer(api_of(server), "valkey", RIGHT)
-        client = dialer.dial(PONG_SERVER, LONG_WAIT_S)
+        client = dialer.dial(ENDPOINT, LONG_WAIT_S)
         assert client.ping()
         began = time.monotonic()
         with pytest.raises(valkey.exceptions.ConnectionError):
@@ -310,21 +312,21 @@ def test_a_client_speaks_through_it_and_its_end_is_a_typed_error() -> None:
         assert time.monotonic() - began < TIMEOUT_S
 
 
-def test_a_wrong_password_is_refused_without_being_shown() -> None:
-    with serving(_valkey_like) as server:
+def test_wrong_password_is_rejected_and_not_shown() -> None:
+    with serving(_fake_valkey) as server:
         dialer = PortForwardDialer(api_of(server), "valkey", WRONG)
         with pytest.raises(errors.AuthFailedError) as raised:
-            dialer.dial(PONG_SERVER, 2)
+            dialer.dial(ENDPOINT, 2)
         assert "wr0ng-secret" not in f"{raised.value}{dialer!r}"
 
 
-def test_many_at_once() -> None:
-    with serving(_valkey_like) as server:
+def test_concurrent_tunnels() -> None:
+    with serving(_fake_valkey) as server:
         dialer = PortForwardDialer(api_of(server), "valkey", RIGHT)
         answers: list[object] = []
 
         def one() -> None:
-            answers.append(dialer.dial(PONG_SERVER, 10).ping())
+            answers.append(dialer.dial(ENDPOINT, 10).ping())
 
         threads = [threading.Thread(target=one) for _ in range(40)]
         for thread in threads:
@@ -335,6 +337,6 @@ def test_many_at_once() -> None:
         assert all(answers)
 
 
-def test_an_unknown_transport_is_refused() -> None:
+def test_unknown_transport_is_rejected() -> None:
     with serving(echo) as server, pytest.raises(KubeconfigError, match="portForward or direct"):
         dialer_for("carrierPigeon", api_of(server), "valkey", Credentials())

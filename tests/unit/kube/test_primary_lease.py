@@ -1,4 +1,4 @@
-"""The Lease that says who may take writes: what is read out of it, and written into it."""
+"""Tests of reading and writing the primary Lease."""
 
 from __future__ import annotations
 
@@ -40,20 +40,20 @@ def read(api: Api) -> PrimaryLease:
     return lease
 
 
-def test_made_it_is_held_by_nobody(api: Api) -> None:
+def test_new_lease_has_no_holder(api: Api) -> None:
     lease = read(api)
     assert (lease.holder, lease.previous_holder, lease.candidates, lease.duration_s) == (None, None, frozenset(), 7)
     ensure_primary_lease(api, "valkey", "sessions", "somebody else")
     assert read(api) == lease
 
 
-def test_where_there_is_none(fake: FakeApi) -> None:
+def test_missing_lease_reads_as_none_and_cannot_be_assigned(fake: FakeApi) -> None:
     api = connect(fake.kubeconfig, None)
     assert read_primary_lease(api, "valkey", "sessions") is None
     assert not assign_holder(api, "valkey", "sessions", ZERO, candidates=ALL)
 
 
-def test_the_first_holder_is_appointed_once(api: Api) -> None:
+def test_first_holder_is_assigned_once(api: Api) -> None:
     assert assign_holder(api, "valkey", "sessions", ONE, candidates=ALL)
     lease = read(api)
     assert lease.holder == HolderIdentity(ONE)
@@ -63,7 +63,7 @@ def test_the_first_holder_is_appointed_once(api: Api) -> None:
     assert read(api) == lease
 
 
-def test_of_two_that_write_one_is_refused(api: Api) -> None:
+def test_concurrent_write_causes_conflict(api: Api) -> None:
     lease = read(api)
     api.replace(PATH, with_holder(lease, HolderIdentity(ZERO, "a"), candidates=ALL))
     with pytest.raises(ApiConflictError):
@@ -71,7 +71,7 @@ def test_of_two_that_write_one_is_refused(api: Api) -> None:
     assert read(api).holder == HolderIdentity(ZERO, "a")
 
 
-def test_who_yields_is_named_until_it_has(api: Api) -> None:
+def test_previous_holder_is_recorded_until_cleared(api: Api) -> None:
     api.replace(PATH, with_holder(read(api), HolderIdentity(ZERO, "a"), candidates=ALL))
     api.replace(
         PATH,
@@ -88,7 +88,7 @@ def test_who_yields_is_named_until_it_has(api: Api) -> None:
     assert (lease.previous_holder, lease.candidates, lease.transitions) == (None, frozenset({ONE}), 2)
 
 
-def test_a_wish_is_gone_with_another_holder(api: Api) -> None:
+def test_switchover_request_is_cleared_when_holder_changes(api: Api) -> None:
     api.replace(PATH, with_holder(read(api), HolderIdentity(ZERO, "a"), candidates=ALL))
     request_switchover(api, "valkey", "sessions", TWO)
     assert read(api).switchover_target == TWO
@@ -102,7 +102,7 @@ def test_a_wish_is_gone_with_another_holder(api: Api) -> None:
     assert not read(api).switchover_to_any
 
 
-def test_that_the_holder_is_not_reached_is_said_until_it_renews(api: Api) -> None:
+def test_unreachable_report_is_cleared_on_renewal(api: Api) -> None:
     assign_holder(api, "valkey", "sessions", ZERO, candidates=ALL)
     before = read(api)
     api.replace(PATH, with_unreachable_report(before, HolderIdentity(ONE, "a")))
@@ -113,7 +113,7 @@ def test_that_the_holder_is_not_reached_is_said_until_it_renews(api: Api) -> Non
     assert read(api).unreachable_from is None
 
 
-def test_what_is_not_ours_is_nobody() -> None:
-    told = {"metadata": {"annotations": None}, "spec": {"holderIdentity": "other-s0-1/x"}}
-    assert parse_primary_lease(told, "sessions").holder is None
+def test_foreign_holder_identity_reads_as_no_holder() -> None:
+    manifest = {"metadata": {"annotations": None}, "spec": {"holderIdentity": "other-s0-1/x"}}
+    assert parse_primary_lease(manifest, "sessions").holder is None
     assert parse_primary_lease({}, "sessions") == PrimaryLease("sessions", None)

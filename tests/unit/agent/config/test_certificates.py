@@ -1,4 +1,4 @@
-"""Changed certificate files: loaded once, all or none, and tried again when they change again."""
+"""Tests of reloading changed TLS files into the server, and of reading a mounted Secret consistently."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from valkeyctl.agent.config.files import MountChangedError, read_consistent
 from valkeyctl.agent.config.live import CertificateReloader, ConfigRejectedError
 
 
-class StandIn:
-    """Speaks the protocol, and loads files as a server with TLS does: all that one command names, or none."""
+class FakeTlsServer:
+    """A RESP server whose `CONFIG SET` loads all the given TLS files, or none if they do not match."""
 
     def __init__(self, files: dict[str, Path]) -> None:
         self.files, self.loaded = files, {name: path.read_text() for name, path in files.items()}
@@ -35,25 +35,25 @@ class StandIn:
         connection, _ = self._listener.accept()
         with connection, connection.makefile("rwb") as stream:
             while head := stream.readline():
-                words: list[str] = []
+                args: list[str] = []
                 for _ in range(int(head[1:])):
                     length = int(stream.readline()[1:])
-                    words.append(stream.read(length + 2)[:-2].decode())
-                stream.write(self._answer(words))
+                    args.append(stream.read(length + 2)[:-2].decode())
+                stream.write(self._answer(args))
                 stream.flush()
 
-    def _answer(self, words: list[str]) -> bytes:
-        if words[1] == "GET":
-            told = [
+    def _answer(self, args: list[str]) -> bytes:
+        if args[1] == "GET":
+            parts = [
                 *(part for name, path in self.files.items() for part in (name, str(path))),
                 "tls-dh-params-file",
                 "",
             ]
-            return b"*%d\r\n" % len(told) + b"".join(b"$%d\r\n%b\r\n" % (len(p), p.encode()) for p in told)
+            return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(p), p.encode()) for p in parts)
         self.loads += 1
         self.at_load()
         self.at_load = lambda: None
-        found = {name: Path(path).read_text() for name, path in zip(words[2::2], words[3::2], strict=True)}
+        found = {name: Path(path).read_text() for name, path in zip(args[2::2], args[3::2], strict=True)}
         if len({text.split()[0] for text in found.values()}) > 1:
             return b"-ERR CONFIG SET failed - Unable to update TLS configuration. Check server logs.\r\n"
         self.loaded = found
@@ -61,122 +61,120 @@ class StandIn:
 
 
 @pytest.fixture
-def server(tmp_path: Path) -> Iterator[StandIn]:
+def server(tmp_path: Path) -> Iterator[FakeTlsServer]:
     files = {"tls-cert-file": tmp_path / "tls.crt", "tls-key-file": tmp_path / "tls.key"}
     for path in files.values():
         path.write_text("first pair")
-    made = StandIn(files)
+    made = FakeTlsServer(files)
     yield made
     made.close()
 
 
-def looks(certificates: CertificateReloader, link: ServerConnection, count: int) -> list[bool]:
-    """What so many looks say."""
+def poll(certificates: CertificateReloader, link: ServerConnection, count: int) -> list[bool]:
+    """Call `reload_if_changed` `count` times and return the results."""
     return [certificates.reload_if_changed(link) for _ in range(count)]
 
 
-def test_files_that_stay_are_loaded_once_since_nobody_knows_what_the_server_has_read(server: StandIn) -> None:
+def test_unchanged_files_are_loaded_once(server: FakeTlsServer) -> None:
     certificates = CertificateReloader()
     with server.link() as link:
-        assert looks(certificates, link, 4) == [False] * 4, "it is no news"
+        assert poll(certificates, link, 4) == [False] * 4, "the initial load is not reported as a change"
     assert server.loads == 1
 
 
-def test_files_that_changed_before_the_first_look_are_loaded(server: StandIn) -> None:
-    """While no agent ran, or between the server's start and the first look."""
+def test_files_changed_before_first_poll_are_loaded(server: FakeTlsServer) -> None:
+    """The files can change while the agent is down, or between the server's start and the first poll."""
     for path in server.files.values():
         path.write_text("second pair")
     with server.link() as link:
-        looks(CertificateReloader(), link, 2)
+        poll(CertificateReloader(), link, 2)
     assert set(server.loaded.values()) == {"second pair"}
 
 
-def test_renewed_files_are_loaded_once_when_they_stand_still(server: StandIn) -> None:
+def test_renewed_files_are_loaded_once_stable(server: FakeTlsServer) -> None:
     certificates = CertificateReloader()
     with server.link() as link:
-        looks(certificates, link, 2)
+        poll(certificates, link, 2)
         for path in server.files.values():
             path.write_text("second pair")
-        assert looks(certificates, link, 4) == [False, True, False, False]
+        assert poll(certificates, link, 4) == [False, True, False, False]
     assert (server.loads, set(server.loaded.values())) == (2, {"second pair"})
 
 
-def test_a_pair_that_is_half_written_at_one_look_is_waited_for(server: StandIn) -> None:
+def test_half_written_pair_is_not_loaded_until_complete(server: FakeTlsServer) -> None:
     certificates = CertificateReloader()
     with server.link() as link:
-        looks(certificates, link, 2)
+        poll(certificates, link, 2)
         server.files["tls-cert-file"].write_text("second pair")
         assert certificates.reload_if_changed(link) is False
         server.files["tls-key-file"].write_text("second pair")
-        assert looks(certificates, link, 2) == [False, True]
+        assert poll(certificates, link, 2) == [False, True]
     assert (server.loads, set(server.loaded.values())) == (2, {"second pair"})
 
 
-def test_a_pair_that_stays_half_written_is_refused_once_and_tried_when_it_is_whole(server: StandIn) -> None:
+def test_mismatched_pair_is_rejected_once_and_retried_on_change(server: FakeTlsServer) -> None:
     certificates = CertificateReloader()
     with server.link() as link:
-        looks(certificates, link, 2)
+        poll(certificates, link, 2)
         server.files["tls-cert-file"].write_text("second pair")
         certificates.reload_if_changed(link)
         with pytest.raises(ConfigRejectedError, match="Unable to update TLS configuration"):
             certificates.reload_if_changed(link)
-        assert looks(certificates, link, 2) == [False, False]
+        assert poll(certificates, link, 2) == [False, False]
         assert set(server.loaded.values()) == {"first pair"}
         server.files["tls-key-file"].write_text("second pair")
-        assert looks(certificates, link, 2) == [False, True]
+        assert poll(certificates, link, 2) == [False, True]
     assert (server.loads, set(server.loaded.values())) == (3, {"second pair"})
 
 
-def test_a_file_that_is_missing_at_one_look_is_no_change(server: StandIn) -> None:
+def test_briefly_missing_file_is_not_a_change(server: FakeTlsServer) -> None:
     certificates = CertificateReloader()
     with server.link() as link:
-        looks(certificates, link, 2)
+        poll(certificates, link, 2)
         server.files["tls-cert-file"].unlink()
-        assert looks(certificates, link, 3) == [False, False, False]
+        assert poll(certificates, link, 3) == [False, False, False]
         server.files["tls-cert-file"].write_text("first pair")
-        assert looks(certificates, link, 3) == [False, False, False]
+        assert poll(certificates, link, 3) == [False, False, False]
     assert server.loads == 1
 
 
-def test_what_comes_after_a_file_was_missing_is_loaded(server: StandIn) -> None:
+def test_file_recreated_with_new_content_is_loaded(server: FakeTlsServer) -> None:
     certificates = CertificateReloader()
     with server.link() as link:
-        looks(certificates, link, 2)
+        poll(certificates, link, 2)
         server.files["tls-cert-file"].unlink()
-        looks(certificates, link, 2)
+        poll(certificates, link, 2)
         for path in server.files.values():
             path.write_text("second pair")
-        assert looks(certificates, link, 2) == [False, True]
+        assert poll(certificates, link, 2) == [False, True]
     assert set(server.loaded.values()) == {"second pair"}
 
 
-def test_files_that_are_swapped_while_the_server_loads_them_are_loaded_again(server: StandIn) -> None:
+def test_files_swapped_during_load_are_loaded_again(server: FakeTlsServer) -> None:
     certificates = CertificateReloader()
     with server.link() as link:
-        looks(certificates, link, 2)
+        poll(certificates, link, 2)
         for path in server.files.values():
             path.write_text("second pair")
         certificates.reload_if_changed(link)
-        # The server finds the new certificate and the old key, and refuses them: that isn't worth a word.
+        # The server reads a mismatched certificate and key. The rejection is transient and must not raise.
         server.at_load = lambda: server.files["tls-cert-file"].write_text("third pair")
         assert certificates.reload_if_changed(link) is False
         server.files["tls-key-file"].write_text("third pair")
-        assert looks(certificates, link, 2) == [False, True]
+        assert poll(certificates, link, 2) == [False, True]
     assert set(server.loaded.values()) == {"third pair"}
 
 
-def test_a_file_that_can_not_be_read_from_here_does_not_keep_others_from_being_renewed(
-    server: StandIn, tmp_path: Path
-) -> None:
-    """An authority out of the server's own image, as an example."""
+def test_unreadable_file_does_not_block_renewal_of_others(server: FakeTlsServer, tmp_path: Path) -> None:
+    """For example, a CA file that exists only in the server's image."""
     elsewhere = tmp_path / "elsewhere.crt"
     server.files["tls-ca-cert-file"] = elsewhere
     certificates = CertificateReloader()
     with server.link() as link:
-        looks(certificates, link, 2)
+        poll(certificates, link, 2)
         for name in ("tls-cert-file", "tls-key-file"):
             server.files[name].write_text("second pair")
-        assert looks(certificates, link, 2) == [False, True]
+        assert poll(certificates, link, 2) == [False, True]
     assert set(server.loaded.values()) == {"second pair"}
 
 
@@ -199,8 +197,8 @@ class Volume:
             shutil.rmtree(former)
 
 
-def test_files_read_together_are_never_of_two_contents(tmp_path: Path) -> None:
-    """Read all the time while the volume is swapped all the time."""
+def test_read_consistent_never_mixes_secret_versions(tmp_path: Path) -> None:
+    """One thread reads while another swaps the volume continuously."""
     volume = Volume(tmp_path)
     volume.write("pair")
     files = [tmp_path / "..data" / name for name in ("tls.crt", "tls.key")]
@@ -221,7 +219,7 @@ def test_files_read_together_are_never_of_two_contents(tmp_path: Path) -> None:
         swapping.join()
 
 
-def test_a_swap_between_two_files_is_seen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_consistent_detects_swap_between_two_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     volume = Volume(tmp_path)
     volume.write("pair")
     files = [tmp_path / "..data" / name for name in ("tls.crt", "tls.key")]
@@ -241,7 +239,7 @@ def test_a_swap_between_two_files_is_seen(tmp_path: Path, monkeypatch: pytest.Mo
         read_consistent(files, timeout_s=0.0)
 
 
-def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
+def test_read_consistent_reports_missing_file(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError) as raised:
         read_consistent([tmp_path / "tls.key"])
     assert raised.value.filename == str(tmp_path / "tls.key")

@@ -1,4 +1,4 @@
-"""What a declared file comes to in one Pod."""
+"""Tests of computing the live settings for one Pod from the desired config file."""
 
 from __future__ import annotations
 
@@ -27,59 +27,57 @@ DEFAULTS = {"hz": "10", "maxmemory": "0", "save": "3600 1 300 100 60 10000"}
         ("locale-collate", ""),
     ],
 )
-def test_what_the_program_writes_is_read_as_it_was_meant(name: str, value: str) -> None:
+def test_rendered_directive_round_trips(name: str, value: str) -> None:
     text = f"# A comment.\n\n{directive('timeout', '5')}\n{directive(name, value)}\n"
     assert read_directives(text) == {"timeout": "5", name: value}
 
 
-def test_of_two_lines_the_last_one_holds() -> None:
+def test_last_duplicate_directive_wins() -> None:
     assert read_directives('hz "10"\nhz "20"\n') == {"hz": "20"}
 
 
-def test_a_removed_setting_goes_back_to_its_default_and_an_unknown_one_is_named() -> None:
-    what = desired_config('timeout "5"\n', 'hz "20"\nnew-thing "1"\ntimeout "9"\n', DEFAULTS)
-    assert what.settings == {"timeout": "5", "hz": "10"}
-    assert what.without_default == ("new-thing",)
-    assert what.text == 'timeout "5"\n'
+def test_removed_setting_reverts_to_default_or_is_reported() -> None:
+    result = desired_config('timeout "5"\n', 'hz "20"\nnew-thing "1"\ntimeout "9"\n', DEFAULTS)
+    assert result.settings == {"timeout": "5", "hz": "10"}
+    assert result.without_default == ("new-thing",)
+    assert result.text == 'timeout "5"\n'
 
 
-@pytest.mark.parametrize(("asked", "fits"), [("1000", True), ("1048576", False), ("0", False), ("2000000", False)])
-def test_memory_that_the_pod_does_not_have(asked: str, *, fits: bool) -> None:
-    what = desired_config(f'maxmemory "{asked}"\nhz "20"\n', 'maxmemory "500"\n', DEFAULTS, memory_limit=1 << 20)
-    assert what.settings == {"maxmemory": asked if fits else "500", "hz": "20"}
-    assert read_directives(what.text)["maxmemory"] == (asked if fits else "500")
-    assert bool(what.postponed) is not fits
+@pytest.mark.parametrize(("requested", "fits"), [("1000", True), ("1048576", False), ("0", False), ("2000000", False)])
+def test_maxmemory_beyond_pod_limit_is_postponed(requested: str, *, fits: bool) -> None:
+    result = desired_config(f'maxmemory "{requested}"\nhz "20"\n', 'maxmemory "500"\n', DEFAULTS, memory_limit=1 << 20)
+    assert result.settings == {"maxmemory": requested if fits else "500", "hz": "20"}
+    assert read_directives(result.text)["maxmemory"] == (requested if fits else "500")
+    assert bool(result.postponed) is not fits
 
 
-def test_memory_that_was_never_limited_stays_so_at_the_next_start() -> None:
-    what = desired_config('maxmemory "1048576"\n', 'hz "20"\n', DEFAULTS, memory_limit=1 << 20)
-    assert (what.settings, read_directives(what.text)) == ({"hz": "10"}, {})
+def test_postponed_maxmemory_stays_unset_if_never_set() -> None:
+    result = desired_config('maxmemory "1048576"\n', 'hz "20"\n', DEFAULTS, memory_limit=1 << 20)
+    assert (result.settings, read_directives(result.text)) == ({"hz": "10"}, {})
 
 
 @pytest.mark.parametrize(
-    ("before", "stays"),
+    ("before", "retained"),
     [
         ('shutdown-on-sigterm "default"\nhz "20"\n', {"shutdown-on-sigterm": "default"}),
         ('hz "20"\n', {}),
         ("save 900 1 300 10\n", {"save": "900 1 300 10"}),
     ],
-    ids=["another value before", "not declared before", "several words"],
+    ids=["previously different", "previously unset", "multiple arguments"],
 )
-def test_what_only_a_newer_server_can_have_waits_for_it_and_all_else_is_taken(
-    before: str, stays: dict[str, str]
-) -> None:
+def test_settings_for_newer_version_are_postponed_others_applied(before: str, retained: dict[str, str]) -> None:
     text = 'timeout "5"\nshutdown-on-sigterm "failover"\nsave 60 1\n'
-    what = desired_config(text, before, DEFAULTS, too_new={"shutdown-on-sigterm", "save"})
-    assert what.settings == {"timeout": "5", **stays, **({"hz": "10"} if "hz" in before else {})}
-    assert set(what.postponed) == {"shutdown-on-sigterm", "save"}
-    assert read_directives(what.text) == {"timeout": "5", **stays}, "or the server wouldn't start again in this Pod"
-    assert what.text.endswith("\n")
-    again = desired_config(text, what.text, DEFAULTS, too_new={"shutdown-on-sigterm", "save"})
-    assert (again.settings, again.text) == ({"timeout": "5", **stays}, what.text)
+    result = desired_config(text, before, DEFAULTS, too_new={"shutdown-on-sigterm", "save"})
+    assert result.settings == {"timeout": "5", **retained, **({"hz": "10"} if "hz" in before else {})}
+    assert set(result.postponed) == {"shutdown-on-sigterm", "save"}
+    assert read_directives(result.text) == {"timeout": "5", **retained}, "the old server must be able to restart"
+    assert result.text.endswith("\n")
+    again = desired_config(text, result.text, DEFAULTS, too_new={"shutdown-on-sigterm", "save"})
+    assert (again.settings, again.text) == ({"timeout": "5", **retained}, result.text)
 
 
 @pytest.mark.parametrize(
-    ("before", "asked", "in_touch", "has"),
+    ("before", "requested", "in_sync", "expected"),
     [
         ("0", "1", 0, "0"),
         (None, "1", 0, None),
@@ -92,18 +90,22 @@ def test_what_only_a_newer_server_can_have_waits_for_it_and_all_else_is_taken(
         ("1", "0", 0, "0"),
     ],
 )
-def test_a_primary_gets_a_higher_number_of_replicas_to_write_when_it_has_them(
-    before: str | None, asked: str, in_touch: float, has: str | None
+def test_min_replicas_is_raised_only_with_enough_replicas(
+    before: str | None, requested: str, in_sync: float, expected: str | None
 ) -> None:
-    kept = "" if before is None else f'{MIN_REPLICAS} "{before}"\n'
-    what = desired_config(f'{MIN_REPLICAS} "{asked}"\nhz "20"\n', kept, DEFAULTS, in_sync=in_touch)
-    assert what.settings == read_directives(what.text) == {"hz": "20", **({} if has is None else {MIN_REPLICAS: has})}
-    assert what.awaited_replicas == (0 if has == asked else int(asked))
-    assert set(what.postponed) == (set[str]() if has == asked else {MIN_REPLICAS})
+    applied = "" if before is None else f'{MIN_REPLICAS} "{before}"\n'
+    result = desired_config(f'{MIN_REPLICAS} "{requested}"\nhz "20"\n', applied, DEFAULTS, in_sync=in_sync)
+    assert (
+        result.settings
+        == read_directives(result.text)
+        == {"hz": "20", **({} if expected is None else {MIN_REPLICAS: expected})}
+    )
+    assert result.awaited_replicas == (0 if expected == requested else int(requested))
+    assert set(result.postponed) == (set[str]() if expected == requested else {MIN_REPLICAS})
 
 
 @pytest.mark.parametrize(
-    ("told", "count"),
+    ("replica_info", "count"),
     [
         ("state=online,offset=14,lag=1,type=replica", 1),
         ("state=online,offset=14,lag=0", 1),
@@ -112,12 +114,12 @@ def test_a_primary_gets_a_higher_number_of_replicas_to_write_when_it_has_them(
         ("state=wait_bgsave,offset=0,lag=0,type=replica", 0),
         ("state=send_bulk,offset=0,lag=0,type=replica", 0),
     ],
-    ids=["in touch", "an older server", "still loads the copy", "silent", "waits for the copy", "is sent the copy"],
+    ids=["in sync", "older version", "loading the RDB", "lagging", "waiting for BGSAVE", "receiving the RDB"],
 )
-def test_who_counts_as_in_touch(told: str, count: int) -> None:
-    facts = {"role": "master", "slave0": f"ip=10.0.0.1,port=6379,{told}"}
-    assert count_in_sync_replicas(facts) == count
-    assert count_in_sync_replicas({**facts, "role": "slave"}) == float("inf"), "a replica takes no writes anyway"
+def test_count_in_sync_replicas(replica_info: str, count: int) -> None:
+    info = {"role": "master", "slave0": f"ip=10.0.0.1,port=6379,{replica_info}"}
+    assert count_in_sync_replicas(info) == count
+    assert count_in_sync_replicas({**info, "role": "slave"}) == float("inf"), "a replica accepts no writes anyway"
     assert count_in_sync_replicas({}) == 0
 
 
@@ -133,35 +135,35 @@ def test_who_counts_as_in_touch(told: str, count: int) -> None:
         ("", set[str]()),
     ],
 )
-def test_a_server_can_not_have_what_the_next_known_line_can_not(version: str, names: set[str]) -> None:
+def test_unsupported_directives_come_from_next_known_minor_version(version: str, names: set[str]) -> None:
     assert unsupported_directives(version, {"9.1": "log-format", "8.1": "io-threads log-format"}) == names
 
 
-def test_what_is_for_a_larger_pod_waits_for_it() -> None:
-    def declared(maxmemory: int, buffer: int) -> str:
+def test_settings_for_larger_pod_wait_for_new_limit() -> None:
+    def desired(maxmemory: int, buffer: int) -> str:
         buffers = f"normal 0 0 0 replica {buffer} 0 0 pubsub 33554432 8388608 60"
         return f'client-output-buffer-limit {buffers}\nmaxmemory "{maxmemory}"\n'
 
-    def told(text: str, limit: int, kept: str = declared(750, 125)) -> dict[str, str]:
-        what = desired_config(text, kept, DEFAULTS, memory_limit=1000, new_memory_limit=limit)
-        assert read_directives(what.text) == what.settings
-        return dict(what.settings)
+    def resolve(text: str, limit: int, applied: str = desired(750, 125)) -> dict[str, str]:
+        result = desired_config(text, applied, DEFAULTS, memory_limit=1000, new_memory_limit=limit)
+        assert read_directives(result.text) == result.settings
+        return dict(result.settings)
 
-    before = read_directives(declared(750, 125))
-    assert told(declared(3000, 500), 4000) == before
-    assert told(declared(900, 300), 1500) == before, "it would fit, and leave next to nothing"
-    assert told(declared(750, 1125), 3000) == before, "a person says how much the dataset may take"
-    assert told(declared(750, 1125), 3000, 'maxmemory "750"\n') == {"maxmemory": "750"}
-    assert told(declared(600, 100), 800) == read_directives(declared(600, 100))
-    assert told(declared(600, 900), 2400) == {**before, "maxmemory": "600"}, "less is less at once"
+    before = read_directives(desired(750, 125))
+    assert resolve(desired(3000, 500), 4000) == before
+    assert resolve(desired(900, 300), 1500) == before, "it fits, but leaves too little headroom"
+    assert resolve(desired(750, 1125), 3000) == before, "maxmemory is set explicitly"
+    assert resolve(desired(750, 1125), 3000, 'maxmemory "750"\n') == {"maxmemory": "750"}
+    assert resolve(desired(600, 100), 800) == read_directives(desired(600, 100))
+    assert resolve(desired(600, 900), 2400) == {**before, "maxmemory": "600"}, "a decrease applies immediately"
 
 
-def test_without_a_limit_any_memory_fits() -> None:
+def test_any_maxmemory_fits_without_memory_limit() -> None:
     assert desired_config('maxmemory "0"\n', "", DEFAULTS).settings == {"maxmemory": "0"}
 
 
 @pytest.mark.parametrize(
-    ("name", "declared", "found", "same"),
+    ("name", "desired", "found", "same"),
     [
         ("notify-keyspace-events", "KEA", "AKE", True),
         ("notify-keyspace-events", "Kg$lshzxetd", "AK", True),
@@ -173,9 +175,9 @@ def test_without_a_limit_any_memory_fits() -> None:
         ("maxmemory-policy", "noeviction", "allkeys-lru", False),
     ],
 )
-def test_what_counts_as_the_same_value(name: str, declared: str, found: str, *, same: bool) -> None:
-    assert same_value(name, declared, found) is same
+def test_same_value_normalizes_equivalent_forms(name: str, desired: str, found: str, *, same: bool) -> None:
+    assert same_value(name, desired, found) is same
 
 
-def test_a_setting_that_the_server_does_not_tell_differs() -> None:
+def test_setting_missing_from_config_get_counts_as_changed() -> None:
     assert changed_settings({"hz": "10", "new-thing": "1"}, {"hz": "10"}) == {"new-thing": "1"}

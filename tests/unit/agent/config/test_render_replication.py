@@ -1,4 +1,4 @@
-"""The file that a dataset's server starts with, and its users."""
+"""Tests of the valkey.conf and ACL file rendered for a member of a replication group."""
 
 from __future__ import annotations
 
@@ -15,58 +15,60 @@ from valkeyctl.dataplane.model import Address
 
 
 @pytest.fixture
-def here(tmp_path: Path) -> Environment:
+def env(tmp_path: Path) -> Environment:
     (tmp_path / "sentinel").write_bytes(b"between us")
     return replace(make_environment(tmp_path), architecture="replica", sentinel_secret=tmp_path / "sentinel")
 
 
-def text(here: Environment) -> str:
-    render.write(here)
-    return (here.run / render.SERVER_FILE).read_text()
+def rendered(env: Environment) -> str:
+    render.write(env)
+    return (env.run / render.SERVER_FILE).read_text()
 
 
-def test_before_anything_was_judged_it_takes_no_writes(here: Environment) -> None:
-    assert 'replicaof "127.0.0.1" 1' in text(here)
+def test_server_starts_read_only_by_default(env: Environment) -> None:
+    assert 'replicaof "127.0.0.1" 1' in rendered(env)
 
 
-def test_it_follows_who_was_judged_to_be_the_primary(here: Environment) -> None:
-    render.set_start_role(here, Address("t-s0-1.t-headless.n.svc", 6379))
-    written = text(here)
+def test_server_starts_as_replica_of_chosen_primary(env: Environment) -> None:
+    render.set_start_role(env, Address("t-s0-1.t-headless.n.svc", 6379))
+    written = rendered(env)
     assert 'replicaof "t-s0-1.t-headless.n.svc" 6379' in written
-    assert f'replica-announce-ip "{here.host}"' in written
+    assert f'replica-announce-ip "{env.host}"' in written
     assert "replica-announce-port 6379" in written
     assert "cluster-announce" not in written
-    render.set_start_role(here, None)
-    assert 'replicaof "127.0.0.1" 1' in text(here)
+    render.set_start_role(env, None)
+    assert 'replicaof "127.0.0.1" 1' in rendered(env)
 
 
-def test_only_who_is_judged_to_be_it_starts_writable(here: Environment) -> None:
-    render.set_start_role(here, None, writable=True)
-    assert "replicaof" not in text(here)
+def test_writable_start_omits_replicaof(env: Environment) -> None:
+    render.set_start_role(env, None, writable=True)
+    assert "replicaof" not in rendered(env)
 
 
-def test_a_cluster_s_file_says_nothing_of_it(here: Environment) -> None:
-    render.set_start_role(here, None)
-    written = text(replace(here, architecture="cluster"))
+def test_cluster_config_has_no_replication_directives(env: Environment) -> None:
+    render.set_start_role(env, None)
+    written = rendered(replace(env, architecture="cluster"))
     assert "replicaof" not in written
     assert "replica-announce" not in written
     assert "cluster-announce-hostname" in written
 
 
-def test_replicas_sign_in_as_a_user_that_no_other_instance_knows(here: Environment) -> None:
-    """Two may have the same password."""
-    assert 'primaryuser "_replica.t.n"' in text(here)
-    users = (here.run / "users.acl").read_text().splitlines()
-    hashed = sha256(here.secret.read_bytes()).hexdigest()
+def test_replication_user_is_unique_per_instance(env: Environment) -> None:
+    """Two instances may share a password."""
+    assert 'primaryuser "_replica.t.n"' in rendered(env)
+    users = (env.run / "users.acl").read_text().splitlines()
+    hashed = sha256(env.secret.read_bytes()).hexdigest()
     assert users[1] == f"user _replica.t.n on #{hashed} +ping +replconf +psync +sync"
-    assert "primaryuser" not in text(replace(here, architecture="cluster"))
-    assert "_replica" not in (here.run / "users.acl").read_text()
+    assert "primaryuser" not in rendered(replace(env, architecture="cluster"))
+    assert "_replica" not in (env.run / "users.acl").read_text()
 
 
-@pytest.mark.parametrize(("architecture", "known"), [("failover", True), ("replica", False), ("cluster", False)])
-def test_sentinels_have_a_user_where_they_watch(here: Environment, architecture: str, *, known: bool) -> None:
-    text(replace(here, architecture=architecture))
-    users = (here.run / "users.acl").read_text()
-    assert ("user _sentinel on" in users) is known
-    assert (sha256(b"between us").hexdigest() in users) is known
+@pytest.mark.parametrize(("architecture", "has_user"), [("failover", True), ("replica", False), ("cluster", False)])
+def test_sentinel_user_exists_only_in_failover_architecture(
+    env: Environment, architecture: str, *, has_user: bool
+) -> None:
+    rendered(replace(env, architecture=architecture))
+    users = (env.run / "users.acl").read_text()
+    assert ("user _sentinel on" in users) is has_user
+    assert (sha256(b"between us").hexdigest() in users) is has_user
     assert "between us" not in users

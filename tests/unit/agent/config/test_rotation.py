@@ -1,4 +1,4 @@
-"""The steps of a changed password, with a clock of the test's own."""
+"""Tests of the phases of a password rotation, with a fake clock."""
 
 from __future__ import annotations
 
@@ -11,107 +11,107 @@ OLD, NEW, NEWER = b"old", b"new", b"newer"
 
 
 @dataclass
-class Scene:
-    """One member, the others that don't take the new password yet, and what was told."""
+class Harness:
+    """A `Rotation` with a fake server and clock. `pending` lists peers that reject the new password."""
 
-    kept: Passwords = field(default_factory=lambda: Passwords(OLD, primary=OLD))
-    lacking: list[str] = field(default_factory=lambda: ["s0-1"])
-    refuses: bool = False
+    initial: Passwords = field(default_factory=lambda: Passwords(OLD, primary=OLD))
+    pending: list[str] = field(default_factory=lambda: ["s0-1"])
+    rejects: bool = False
     at: float = 1000.0
-    told: list[Passwords] = field(default_factory=list[Passwords])
-    notes: list[str] = field(default_factory=list[str])
+    applied_history: list[Passwords] = field(default_factory=list[Passwords])
+    log_lines: list[str] = field(default_factory=list[str])
 
     def __post_init__(self) -> None:
         self.rotation = Rotation(
-            self.kept,
-            apply=self._tell,
-            members_without=lambda _password: list(self.lacking),
-            log=self.notes.append,
+            self.initial,
+            apply=self._apply,
+            members_without=lambda _password: list(self.pending),
+            log=self.log_lines.append,
             timeouts=RotationTimeouts(grace_s=120, switch_s=30, deadline_s=600),
             now=lambda: self.at,
         )
 
-    def _tell(self, passwords: Passwords) -> bool:
-        if not self.refuses:
-            self.told.append(passwords)
-        return not self.refuses
+    def _apply(self, passwords: Passwords) -> bool:
+        if not self.rejects:
+            self.applied_history.append(passwords)
+        return not self.rejects
 
     def after(self, seconds: float) -> Passwords:
-        """What the server was last told, so much later."""
+        """Advance the clock by `seconds` and return the passwords last applied."""
         for _ in range(int(seconds * 2)):
             self.at += 0.5
             self.rotation.advance()
         return self.rotation.applied
 
 
-def test_the_same_password_is_no_change() -> None:
-    scene = Scene()
-    scene.rotation.change(OLD)
-    assert (scene.rotation.in_progress, scene.after(1000), scene.told) == (False, scene.kept, [])
+def test_same_password_starts_no_rotation() -> None:
+    harness = Harness()
+    harness.rotation.change(OLD)
+    assert (harness.rotation.in_progress, harness.after(1000), harness.applied_history) == (False, harness.initial, [])
 
 
-def test_both_are_taken_at_once_and_the_old_one_is_still_shown_to_others() -> None:
-    scene = Scene()
-    scene.rotation.change(NEW)
-    assert scene.told == [Passwords(NEW, (OLD,), OLD)]
+def test_both_passwords_are_accepted_and_primaryauth_stays_old() -> None:
+    harness = Harness()
+    harness.rotation.change(NEW)
+    assert harness.applied_history == [Passwords(NEW, (OLD,), OLD)]
 
 
-def test_the_new_one_is_shown_to_others_when_all_take_it_and_the_old_one_goes_later() -> None:
-    scene = Scene()
-    scene.rotation.change(NEW)
-    assert scene.after(10).primary == OLD
-    scene.lacking.clear()
-    assert scene.after(2) == Passwords(NEW, (OLD,), NEW)
-    assert scene.after(115) == Passwords(NEW, (OLD,), NEW)
-    assert scene.after(5) == Passwords(NEW, (), NEW)
-    assert not scene.rotation.in_progress
-    assert not any("never confirmed" in note for note in scene.notes)
+def test_primaryauth_switches_once_confirmed_then_old_password_expires() -> None:
+    harness = Harness()
+    harness.rotation.change(NEW)
+    assert harness.after(10).primary == OLD
+    harness.pending.clear()
+    assert harness.after(2) == Passwords(NEW, (OLD,), NEW)
+    assert harness.after(115) == Passwords(NEW, (OLD,), NEW)
+    assert harness.after(5) == Passwords(NEW, (), NEW)
+    assert not harness.rotation.in_progress
+    assert not any("never confirmed" in line for line in harness.log_lines)
 
 
-def test_a_member_that_is_never_heard_of_holds_up_nothing_for_ever_and_is_named() -> None:
-    scene = Scene()
-    scene.rotation.change(NEW)
-    assert scene.after(29).primary == OLD
-    assert scene.after(2).primary == NEW
-    assert scene.after(560).previous == (OLD,)
-    assert scene.after(10).previous == ()
-    assert "s0-1" in scene.notes[-1]
+def test_unconfirmed_member_times_out_and_is_logged() -> None:
+    harness = Harness()
+    harness.rotation.change(NEW)
+    assert harness.after(29).primary == OLD
+    assert harness.after(2).primary == NEW
+    assert harness.after(560).previous == (OLD,)
+    assert harness.after(10).previous == ()
+    assert "s0-1" in harness.log_lines[-1]
 
 
-def test_a_second_change_on_the_way_keeps_all_that_may_be_in_use() -> None:
-    scene = Scene(lacking=[])
-    scene.rotation.change(NEW)
-    scene.after(5)
-    scene.rotation.change(NEWER)
-    assert scene.rotation.applied == Passwords(NEWER, (NEW, OLD), NEW)
-    assert scene.after(125) == Passwords(NEWER, (), NEWER)
+def test_second_change_keeps_all_passwords_in_use() -> None:
+    harness = Harness(pending=[])
+    harness.rotation.change(NEW)
+    harness.after(5)
+    harness.rotation.change(NEWER)
+    assert harness.rotation.applied == Passwords(NEWER, (NEW, OLD), NEW)
+    assert harness.after(125) == Passwords(NEWER, (), NEWER)
 
 
-def test_a_change_that_is_taken_back_makes_the_old_one_the_new_one() -> None:
-    scene = Scene(lacking=[])
-    scene.rotation.change(NEW)
-    scene.rotation.change(OLD)
-    assert scene.rotation.applied == Passwords(OLD, (NEW,), OLD)
-    assert scene.after(125) == Passwords(OLD, (), OLD)
+def test_reverted_change_restores_old_password() -> None:
+    harness = Harness(pending=[])
+    harness.rotation.change(NEW)
+    harness.rotation.change(OLD)
+    assert harness.rotation.applied == Passwords(OLD, (NEW,), OLD)
+    assert harness.after(125) == Passwords(OLD, (), OLD)
 
 
-def test_a_server_that_refuses_is_told_again_at_the_next_word_of_the_secret() -> None:
-    scene = Scene(refuses=True)
-    scene.rotation.change(NEW)
-    assert scene.rotation.applied == scene.kept
-    scene.refuses = False
-    scene.rotation.change(NEW)
-    assert scene.rotation.applied.current == NEW
+def test_rejected_change_is_retried_on_next_secret_update() -> None:
+    harness = Harness(rejects=True)
+    harness.rotation.change(NEW)
+    assert harness.rotation.applied == harness.initial
+    harness.rejects = False
+    harness.rotation.change(NEW)
+    assert harness.rotation.applied.current == NEW
 
 
-def test_another_agent_process_goes_on_with_what_is_open() -> None:
-    scene = Scene(kept=Passwords(NEW, (OLD,), OLD), lacking=[])
-    scene.rotation.change(NEW)
-    assert scene.told == []
-    assert scene.after(125) == Passwords(NEW, (), NEW)
+def test_restarted_agent_resumes_rotation() -> None:
+    harness = Harness(initial=Passwords(NEW, (OLD,), OLD), pending=[])
+    harness.rotation.change(NEW)
+    assert harness.applied_history == []
+    assert harness.after(125) == Passwords(NEW, (), NEW)
 
 
-def test_the_file_of_users_has_a_hash_of_each_accepted_password_and_no_password() -> None:
+def test_acl_file_contains_hashes_but_no_passwords() -> None:
     text = users_file(Passwords(NEW, (OLD, NEW), OLD))
     assert text.startswith("user default on ")
     assert text.count("#") == 2
@@ -121,5 +121,5 @@ def test_the_file_of_users_has_a_hash_of_each_accepted_password_and_no_password(
     assert "nopass" not in text
 
 
-def test_passwords_are_never_shown() -> None:
+def test_repr_hides_passwords() -> None:
     assert "very" not in repr(Passwords(b"very-secret", (b"very-old",), b"very-secret"))

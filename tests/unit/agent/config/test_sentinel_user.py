@@ -1,4 +1,4 @@
-"""With which passwords Sentinels may sign in at a server, while theirs changes."""
+"""Tests of the passwords that the `_sentinel` ACL user accepts during a Sentinel password rotation."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.sentinel import SentinelMode, SentinelModeDeps
 
 
-class Server:
-    """Takes everything."""
+class FakeServer:
+    """A server connection that replies OK to every command."""
 
     def execute(self, *_commands: object) -> list[bytes]:
         return [b"OK"]
 
-    def __enter__(self) -> Server:
+    def __enter__(self) -> FakeServer:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -34,7 +34,7 @@ class Server:
 
 
 @pytest.fixture
-def here(tmp_path: Path) -> Environment:
+def env(tmp_path: Path) -> Environment:
     (tmp_path / "sentinel").write_bytes(b"one")
     environment = replace(make_environment(tmp_path), architecture="failover", sentinel_secret=tmp_path / "sentinel")
     AppliedConfig(environment.run).initialize(environment.config, environment.secret)
@@ -45,55 +45,55 @@ def hashed(*passwords: str) -> tuple[str, ...]:
     return tuple(sha256(one.encode()).hexdigest() for one in passwords)
 
 
-def admitting(here: Environment, all_have_it: Callable[[], bool]) -> SentinelUserSync:
-    return SentinelUserSync(here, lambda: cast("Any", Server()), all_have_it, Log(to=io.StringIO()))
+def user_sync(env: Environment, rotation_done: Callable[[], bool]) -> SentinelUserSync:
+    return SentinelUserSync(env, lambda: cast("Any", FakeServer()), rotation_done, Log(to=io.StringIO()))
 
 
-def taken(here: Environment) -> tuple[str, ...]:
-    """What stands in the file of users."""
-    users = (here.run / "users.acl").read_text().splitlines()
+def accepted_hashes(env: Environment) -> tuple[str, ...]:
+    """Return the password hashes of `_sentinel` in the ACL file."""
+    users = (env.run / "users.acl").read_text().splitlines()
     line = next(line for line in users if line.startswith("user _sentinel "))
     return tuple(word[1:] for word in line.split() if word.startswith("#"))
 
 
-def test_sentinels_that_run_are_let_in_however_often_their_password_changes(here: Environment) -> None:
-    """Until `up` has started them anew they sign in with the one that they began with."""
+def test_old_passwords_stay_valid_until_sentinels_restart(env: Environment) -> None:
+    """A Sentinel authenticates with its original password until `pulumi up` restarts it."""
     renewed = False
-    looking = admitting(here, lambda: renewed)
-    looking.sync()
+    syncer = user_sync(env, lambda: renewed)
+    syncer.sync()
     for password, accepted in (
         ("two", ("two", "one")),
         ("three", ("three", "two", "one")),
         ("two", ("two", "three", "one")),
     ):
-        here.sentinel_secret.write_text(password)
-        looking.sync()
-        assert taken(here) == hashed(*accepted)
+        env.sentinel_secret.write_text(password)
+        syncer.sync()
+        assert accepted_hashes(env) == hashed(*accepted)
     renewed = True
-    looking.sync()
-    assert taken(here) == hashed("two")
+    syncer.sync()
+    assert accepted_hashes(env) == hashed("two")
 
 
-def test_there_is_an_end_to_what_is_taken(here: Environment) -> None:
+def test_number_of_accepted_passwords_is_bounded(env: Environment) -> None:
     many = [str(number) for number in range(3 * acl.MAX_SENTINEL_PASSWORDS)]
     for password in ("one", *many):
-        here.sentinel_secret.write_text(password)
-        render.write(here)
-        acl.record_sentinel_hashes(here, acl.desired_sentinel_hashes(here))
-    assert len(taken(here)) == acl.MAX_SENTINEL_PASSWORDS
-    assert {*hashed("one", many[-1], many[-2])} <= {*taken(here)}
+        env.sentinel_secret.write_text(password)
+        render.write(env)
+        acl.record_sentinel_hashes(env, acl.desired_sentinel_hashes(env))
+    assert len(accepted_hashes(env)) == acl.MAX_SENTINEL_PASSWORDS
+    assert {*hashed("one", many[-1], many[-2])} <= {*accepted_hashes(env)}
 
 
-def test_an_agent_signs_in_at_them_with_any_of_these(here: Environment, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[tuple[bytes, ...]] = []
+def test_agent_queries_sentinels_with_all_known_passwords(env: Environment, monkeypatch: pytest.MonkeyPatch) -> None:
+    calls: list[tuple[bytes, ...]] = []
 
     def query(_at: object, _name: object, passwords: tuple[bytes, ...], *_: object, **_more: object) -> None:
-        asked.append(passwords)
+        calls.append(passwords)
 
     monkeypatch.setattr("valkeyctl.agent.failover.sentinel_client.query", query)
-    parts = SimpleNamespace(environment=here, desired=SimpleNamespace(current=None), log=Log(to=io.StringIO()))
-    decider = SentinelMode(cast("SentinelModeDeps", parts), lambda _deadline: "")
+    deps = SimpleNamespace(environment=env, desired=SimpleNamespace(current=None), log=Log(to=io.StringIO()))
+    mode = SentinelMode(cast("SentinelModeDeps", deps), lambda _deadline: "")
     for password in ("one", "two", "three"):
-        here.sentinel_secret.write_text(password)
-        decider.query()
-    assert asked[-1] == (b"three", b"two", b"one")
+        env.sentinel_secret.write_text(password)
+        mode.query()
+    assert calls[-1] == (b"three", b"two", b"one")

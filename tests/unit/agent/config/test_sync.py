@@ -21,13 +21,13 @@ from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError
         pytest.param(ApiForbiddenError("forbidden", status=403), False, id="a scale-in removed the Pod from the Role"),
     ],
 )
-def test_a_rotation_does_not_wait_for_removed_members(
+def test_rotation_does_not_wait_for_removed_members(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pod: object, *, awaited: bool
 ) -> None:
     monkeypatch.setattr(sync, "connect_authenticated", Mock(side_effect=ConnectionRefusedError))
     runtime, api = Mock(environment=make_environment(tmp_path)), Mock()
     runtime.peers.addresses.return_value = {OTHER: "127.9.0.2"}
     api.with_timeout.return_value.find.side_effect = [pod]
-    part = sync.ConfigSync(runtime, variables={})
-    part._api = api
-    assert list(part._members_without(b"new")) == ([str(OTHER)] if awaited else [])
+    config_sync = sync.ConfigSync(runtime, variables={})
+    config_sync._api = api
+    assert list(config_sync._members_without(b"new")) == ([str(OTHER)] if awaited else [])

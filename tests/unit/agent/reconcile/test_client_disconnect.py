@@ -1,4 +1,4 @@
-"""Whose connections are ended when a server has lost the role, and when."""
+"""Tests of which clients are disconnected (`CLIENT KILL`) after a primary is demoted, and when."""
 
 from __future__ import annotations
 
@@ -18,77 +18,77 @@ CLIENTS = (
 )
 
 
-def test_members_system_users_and_who_comes_through_the_pod_itself_stay() -> None:
+def test_members_system_users_and_loopback_clients_are_exempt() -> None:
     assert list(external_client_ids(CLIENTS, (POD, "10.0.0.2"))) == ["3", "7"]
     assert list(external_client_ids("", ())) == []
 
 
 @dataclass
-class Here:
-    """A server with one client, and the Service that leads to it or doesn't."""
+class FakeServer:
+    """A server with one client. `routed_here` is whether the read-write Service points to it."""
 
-    led_here: bool = True
-    ended: list[str] = field(default_factory=list[str])
-    refuses: bool = False
+    routed_here: bool = True
+    killed: list[str] = field(default_factory=list[str])
+    unreachable: bool = False
     kind: str = "normal"
 
-    def __enter__(self) -> Here:
+    def __enter__(self) -> FakeServer:
         return self
 
     def __exit__(self, *_: object) -> None:
         pass
 
     def execute(self, *commands: Command) -> list[Reply]:
-        if self.refuses:
+        if self.unreachable:
             raise ConnectionResetError
-        self.ended += [str(command[3]) for command in commands if command[1] == "KILL"]
+        self.killed += [str(command[3]) for command in commands if command[1] == "KILL"]
         return [CLIENTS.splitlines()[0].encode() if command[3] == self.kind else b"" for command in commands]
 
-    def dismissal(self) -> ClientDisconnector:
-        return ClientDisconnector(lambda: self, lambda: self.led_here, lambda: (POD,), Log())  # type: ignore[arg-type, return-value]
+    def disconnector(self) -> ClientDisconnector:
+        return ClientDisconnector(lambda: self, lambda: self.routed_here, lambda: (POD,), Log())  # type: ignore[arg-type, return-value]
 
 
-def test_they_are_sent_away_once_the_service_leads_elsewhere_and_once_more() -> None:
-    here = Here()
-    dismissal = here.dismissal()
-    dismissal.update(0, is_primary=True)
-    dismissal.update(1, is_primary=False)
-    assert here.ended == [], "they would come back"
-    here.led_here = False
-    dismissal.update(2, is_primary=False)
-    dismissal.update(2.5, is_primary=False)
-    assert here.ended == ["3"]
-    dismissal.update(2 + DISCONNECT_RETRY_S, is_primary=False)
-    dismissal.update(9, is_primary=False)
-    assert here.ended == ["3", "3"]
+def test_clients_are_killed_twice_after_service_moves() -> None:
+    server = FakeServer()
+    disconnector = server.disconnector()
+    disconnector.update(0, is_primary=True)
+    disconnector.update(1, is_primary=False)
+    assert server.killed == [], "they would reconnect to this server"
+    server.routed_here = False
+    disconnector.update(2, is_primary=False)
+    disconnector.update(2.5, is_primary=False)
+    assert server.killed == ["3"]
+    disconnector.update(2 + DISCONNECT_RETRY_S, is_primary=False)
+    disconnector.update(9, is_primary=False)
+    assert server.killed == ["3", "3"]
 
 
-def test_so_is_who_has_subscribed() -> None:
-    """With RESP 3 its writes may come over the same connection; and a replica tells nobody that a key has expired."""
-    here = Here(led_here=False, kind="pubsub")
-    dismissal = here.dismissal()
-    dismissal.update(0, is_primary=True)
-    dismissal.update(1, is_primary=False)
-    assert here.ended == ["3"]
+def test_pubsub_clients_are_killed_too() -> None:
+    """With RESP3 a subscriber can write on the same connection, and a replica sends no expiry events."""
+    server = FakeServer(routed_here=False, kind="pubsub")
+    disconnector = server.disconnector()
+    disconnector.update(0, is_primary=True)
+    disconnector.update(1, is_primary=False)
+    assert server.killed == ["3"]
 
 
-def test_clients_of_a_replica_and_of_a_primary_stay() -> None:
-    here = Here(led_here=False)
-    dismissal = here.dismissal()
-    dismissal.update(0, is_primary=False)
-    dismissal.update(1, is_primary=True)
-    assert here.ended == []
-    dismissal.update(2, is_primary=False)
-    dismissal.update(3, is_primary=True)
-    dismissal.update(9, is_primary=True)
-    assert here.ended == ["3"], "it has the role again"
+def test_clients_are_killed_only_while_demoted() -> None:
+    server = FakeServer(routed_here=False)
+    disconnector = server.disconnector()
+    disconnector.update(0, is_primary=False)
+    disconnector.update(1, is_primary=True)
+    assert server.killed == []
+    disconnector.update(2, is_primary=False)
+    disconnector.update(3, is_primary=True)
+    disconnector.update(9, is_primary=True)
+    assert server.killed == ["3"], "no second kill once it is the primary again"
 
 
-def test_a_server_that_can_t_be_asked_is_asked_again() -> None:
-    here = Here(led_here=False, refuses=True)
-    dismissal = here.dismissal()
-    dismissal.update(0, is_primary=True)
-    dismissal.update(1, is_primary=False)
-    here.refuses = False
-    dismissal.update(2, is_primary=False)
-    assert here.ended == ["3"]
+def test_kill_is_retried_after_connection_error() -> None:
+    server = FakeServer(routed_here=False, unreachable=True)
+    disconnector = server.disconnector()
+    disconnector.update(0, is_primary=True)
+    disconnector.update(1, is_primary=False)
+    server.unreachable = False
+    disconnector.update(2, is_primary=False)
+    assert server.killed == ["3"]

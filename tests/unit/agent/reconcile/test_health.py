@@ -1,4 +1,4 @@
-"""What is off in a server's view is seen by that view alone, in words that stay the same as long as it stays off."""
+"""Tests of the cluster health check, which uses only the local server's view, and of its debouncing."""
 
 from dataclasses import replace
 
@@ -26,47 +26,47 @@ UP = ReplicaLink(up=True, syncing=False, was_up=True)
 DOWN = replace(UP, up=False)
 
 
-def named(host: str) -> Member | None:
+def member_of(host: str) -> Member | None:
     return member_of_host("t", host) if host.partition(".")[2] == "headless.test.svc" else None
 
 
-def troubles(view: View, at: Member, *, declared: bool = True) -> list[str]:
-    return list(cluster_problems(view.nodes[at], named, SPEC.members if declared else ()))
+def problems(view: View, at: Member, *, with_spec: bool = True) -> list[str]:
+    return list(cluster_problems(view.nodes[at], member_of, SPEC.members if with_spec else ()))
 
 
-def test_nothing_is_off_in_a_healthy_cluster_in_no_members_view() -> None:
+def test_healthy_cluster_has_no_problems_in_any_view() -> None:
     view = formed().view()
     for member in SPEC.members:
-        assert troubles(view, member) == []
-        assert troubles(view, member, declared=False) == []
+        assert problems(view, member) == []
+        assert problems(view, member, with_spec=False) == []
 
 
-def test_a_fresh_server_knows_nobody() -> None:
-    found = troubles(views.World(SPEC).view(), S10)
+def test_new_node_reports_missing_slots_and_peers() -> None:
+    found = problems(views.World(SPEC).view(), S10)
     assert "cluster_state is not ok" in found
     assert "slots 0-16383 have no owner" in found
     assert "s2-1 is missing from CLUSTER NODES" in found
 
 
-def seen_of(view: View, about: Member, at: Member, **facts: object) -> View:
-    return change_peers(view, view.nodes[about].node_id, [at], lambda p: replace(p, **facts))  # type: ignore[arg-type]
+def with_peer(view: View, about: Member, at: Member, **fields: object) -> View:
+    return change_peers(view, view.nodes[about].node_id, [at], lambda p: replace(p, **fields))  # type: ignore[arg-type]
 
 
-def forgotten(view: View, about: Member, at: Member) -> View:
+def without_peer(view: View, about: Member, at: Member) -> View:
     return change_peers(view, view.nodes[about].node_id, [at], lambda _: None)
 
 
 VIEW = formed().view()
 HOSTS = {member: node.endpoint.host for member, node in VIEW.nodes.items()}
-OFF = {
+UNHEALTHY_VIEWS = {
     "cluster_state is not ok": change(VIEW, S00, state_ok=False),
-    "s1-0 has failed": seen_of(VIEW, S10, S00, failed=True, linked=False),
-    "s1-0 is unreachable": seen_of(VIEW, S10, S00, suspect=True),
-    "s1-1 is unreachable": seen_of(VIEW, S11, S00, linked=False),
+    "s1-0 has failed": with_peer(VIEW, S10, S00, failed=True, linked=False),
+    "s1-0 is unreachable": with_peer(VIEW, S10, S00, suspect=True),
+    "s1-1 is unreachable": with_peer(VIEW, S11, S00, linked=False),
     "slots 0-9 have no owner": change(VIEW, S00, slots=VIEW.nodes[S00].slots - SlotSet.span(0, 9)),
     "slots 5, 7 are migrating or importing": change(VIEW, S00, migrating={7: "x" * 40}, importing={5: "x" * 40}),
     "the replication link is down": change(VIEW, S00, role=Role.REPLICA, link=DOWN),
-    "s1-1 is missing from CLUSTER NODES": forgotten(VIEW, S11, S00),
+    "s1-1 is missing from CLUSTER NODES": without_peer(VIEW, S11, S00),
     "a CLUSTER MEET handshake is in progress": views.add_peer(VIEW, views.foreign_peer(1, handshake=True), [S00]),
     "u-s0-0.headless.test.svc is not a member of the instance": views.add_peer(VIEW, views.foreign_peer(1), [S00]),
     "s2-0 has two node IDs": views.add_peer(
@@ -75,30 +75,29 @@ OFF = {
     "s9-0 is not in the spec": views.add_peer(
         VIEW, views.foreign_peer(1, host=HOSTS[S00].replace("s0-0", "s9-0"), slots=SlotSet()), [S00]
     ),
-    "s1-1 replicates s2-0": seen_of(VIEW, S11, S00, primary_id=VIEW.nodes[S20].node_id),
-    "s1-1 replicates an unknown node": seen_of(VIEW, S11, S00, primary_id="f" * 40),
-    "s1-1 is a second primary in the shard of s1-0": seen_of(VIEW, S11, S00, primary_id="", role=Role.PRIMARY),
-    "s1-0 and s1-1 both own slots": seen_of(
+    "s1-1 replicates s2-0": with_peer(VIEW, S11, S00, primary_id=VIEW.nodes[S20].node_id),
+    "s1-1 replicates an unknown node": with_peer(VIEW, S11, S00, primary_id="f" * 40),
+    "s1-1 is a second primary in the shard of s1-0": with_peer(VIEW, S11, S00, primary_id="", role=Role.PRIMARY),
+    "s1-0 and s1-1 both own slots": with_peer(
         VIEW, S11, S00, primary_id="", role=Role.PRIMARY, slots=SlotSet.span(5461, 5470)
     ),
 }
 
 
-@pytest.mark.parametrize("what", OFF)
-def test_what_is_off_is_said(what: str) -> None:
-    assert what in troubles(OFF[what], S00)
-    assert troubles(OFF[what], S00) == troubles(OFF[what], S00)
+@pytest.mark.parametrize("problem", UNHEALTHY_VIEWS)
+def test_problem_is_reported_with_stable_text(problem: str) -> None:
+    assert problem in problems(UNHEALTHY_VIEWS[problem], S00)
+    assert problems(UNHEALTHY_VIEWS[problem], S00) == problems(UNHEALTHY_VIEWS[problem], S00)
 
 
-def test_a_shard_that_is_declared_without_slots_is_no_trouble() -> None:
-    """Nor is its primary, which has none."""
+def test_shard_without_slots_is_healthy() -> None:
     empty = Member(2, 0)
     view = change(VIEW, S00, slots=VIEW.nodes[S00].slots | VIEW.nodes[S20].slots)
-    view = seen_of(view, empty, S00, slots=SlotSet())
-    assert troubles(view, S00) == []
+    view = with_peer(view, empty, S00, slots=SlotSet())
+    assert problems(view, S00) == []
 
 
-# --- the whole of a judgement ---------------------------------------------------------------------------------------
+# --- check_cluster ---
 
 ENVIRONMENT = Environment("t-s0-0", "test", "t", "10.0.0.1", "t-s0-0.headless.test.svc", S00)
 INFO = (
@@ -116,113 +115,113 @@ def state(nodes: str = NODES, phase: ServerPhase = ServerPhase.SERVING) -> Serve
     return ServerState(1, phase, 10.0, 5.0, nodes.encode(), cluster, INFO)
 
 
-def test_who_seems_alive_gives_the_turns() -> None:
+def test_rank_follows_live_members() -> None:
     found = check_cluster(ENVIRONMENT, state())
     assert found == HealthResult(("s1-0 has failed",), frozenset({S00, S01}), Role.PRIMARY)
     assert [found.rank(member) for member in (S00, S01, S10)] == [0, 1, 2]
 
 
-def test_members_that_know_nobody_have_turns_of_their_own() -> None:
-    turns = {member: HealthResult(alive=frozenset({member})).rank(member) for member in (S00, S01, S10)}
-    assert turns == {S00: 0, S10: 1, S01: 4}
+def test_isolated_members_get_distinct_ranks() -> None:
+    ranks = {member: HealthResult(alive=frozenset({member})).rank(member) for member in (S00, S01, S10)}
+    assert ranks == {S00: 0, S10: 1, S01: 4}
     far = Member(100, 5)
     assert HealthResult(alive=frozenset({far})).rank(far) == 10
 
 
 @pytest.mark.parametrize(
-    "told", [state(phase=ServerPhase.DOWN), state(nodes=""), state(nodes="nonsense"), state(NODES[:50])]
+    "polled", [state(phase=ServerPhase.DOWN), state(nodes=""), state(nodes="nonsense"), state(NODES[:50])]
 )
-def test_a_server_that_does_not_tell_is_not_judged(told: ServerState) -> None:
-    assert check_cluster(ENVIRONMENT, told) == HealthResult()
+def test_unavailable_or_malformed_view_gives_empty_result(polled: ServerState) -> None:
+    assert check_cluster(ENVIRONMENT, polled) == HealthResult()
 
 
-# --- patience -------------------------------------------------------------------------------------------------------
+# --- HealthDebouncer ---
 
 
-def off(*what: str, alive: tuple[Member, ...] = (S00, S01)) -> HealthResult:
-    return HealthResult(what, frozenset(alive), Role.PRIMARY)
+def result(*problem: str, alive: tuple[Member, ...] = (S00, S01)) -> HealthResult:
+    return HealthResult(problem, frozenset(alive), Role.PRIMARY)
 
 
-def test_what_passes_within_a_second_is_left_to_the_servers() -> None:
-    patience = HealthDebouncer()
-    assert not patience.is_due(off("a"), S00, 100.0)
-    assert not patience.is_due(off("a"), S00, 100.0 + DEBOUNCE_S / 2)
-    assert not patience.is_due(off(), S00, 100.0 + DEBOUNCE_S)
-    assert not patience.is_due(off("a"), S00, 102.0), "it came anew"
-    assert patience.is_due(off("a"), S00, 102.0 + DEBOUNCE_S)
+def test_transient_problem_is_debounced() -> None:
+    debouncer = HealthDebouncer()
+    assert not debouncer.is_due(result("a"), S00, 100.0)
+    assert not debouncer.is_due(result("a"), S00, 100.0 + DEBOUNCE_S / 2)
+    assert not debouncer.is_due(result(), S00, 100.0 + DEBOUNCE_S)
+    assert not debouncer.is_due(result("a"), S00, 102.0), "a recurrence restarts the debounce"
+    assert debouncer.is_due(result("a"), S00, 102.0 + DEBOUNCE_S)
 
 
-def test_the_second_waits_for_the_first() -> None:
-    patience = HealthDebouncer()
-    patience.is_due(off("a"), S01, 100.0)
-    assert not patience.is_due(off("a"), S01, 100.0 + DEBOUNCE_S)
-    assert patience.is_due(off("a"), S01, 100.0 + DEBOUNCE_S + STAGGER_S)
+def test_lower_ranked_member_is_staggered() -> None:
+    debouncer = HealthDebouncer()
+    debouncer.is_due(result("a"), S01, 100.0)
+    assert not debouncer.is_due(result("a"), S01, 100.0 + DEBOUNCE_S)
+    assert debouncer.is_due(result("a"), S01, 100.0 + DEBOUNCE_S + STAGGER_S)
 
 
-def test_trying_in_vain_becomes_rare_until_the_view_changes() -> None:
-    patience, now, waits = HealthDebouncer(), 100.0, list[float]()
-    patience.is_due(off("a"), S00, now)
-    assert patience.first_attempt
+def test_failed_attempts_back_off_until_problems_change() -> None:
+    debouncer, now, waits = HealthDebouncer(), 100.0, list[float]()
+    debouncer.is_due(result("a"), S00, now)
+    assert debouncer.first_attempt
     for _ in range(7):
         since = now
-        while not patience.is_due(off("a"), S00, now):
+        while not debouncer.is_due(result("a"), S00, now):
             now += 0.5
         waits.append(now - since)
-        patience.record_attempt(now, settled=False)
-        assert not patience.first_attempt
+        debouncer.record_attempt(now, settled=False)
+        assert not debouncer.first_attempt
     assert waits == [DEBOUNCE_S, MIN_BACKOFF_S, 10.0, 20.0, 40.0, MAX_BACKOFF_S, MAX_BACKOFF_S]
-    assert not patience.is_due(off("a", "b"), S00, now + 1)
-    assert patience.first_attempt
-    assert patience.is_due(off("a", "b"), S00, now + MIN_BACKOFF_S / 2)
+    assert not debouncer.is_due(result("a", "b"), S00, now + 1)
+    assert debouncer.first_attempt
+    assert debouncer.is_due(result("a", "b"), S00, now + MIN_BACKOFF_S / 2)
 
 
-def test_a_view_that_changes_all_the_time_puts_nothing_off() -> None:
-    patience, now = HealthDebouncer(), 100.0
-    while not patience.is_due(off(f"change at {now}"), S00, now):
+def test_changing_problems_do_not_delay_reconcile() -> None:
+    debouncer, now = HealthDebouncer(), 100.0
+    while not debouncer.is_due(result(f"change at {now}"), S00, now):
         now += 0.25
         assert now <= 100.0 + DEBOUNCE_S
 
 
-def test_while_somebody_is_at_it_it_is_looked_at_again_soon() -> None:
-    patience = HealthDebouncer()
-    patience.is_due(off("a"), S00, 100.0)
-    patience.postpone(101.0, 2.0)
-    assert not patience.is_due(off("a"), S00, 102.9)
-    assert patience.is_due(off("a"), S00, 103.0)
-    assert patience.first_attempt
+def test_postpone_delays_without_counting_an_attempt() -> None:
+    debouncer = HealthDebouncer()
+    debouncer.is_due(result("a"), S00, 100.0)
+    debouncer.postpone(101.0, 2.0)
+    assert not debouncer.is_due(result("a"), S00, 102.9)
+    assert debouncer.is_due(result("a"), S00, 103.0)
+    assert debouncer.first_attempt
 
 
-def test_what_was_told_and_went_away_by_itself_is_told_once_more() -> None:
-    patience = HealthDebouncer()
-    patience.is_due(off("a"), S00, 100.0)
-    patience.record_attempt(101.0, settled=False)
-    assert not patience.is_due(off(), S00, 110.0)
-    assert patience.is_due(off(), S00, 110.0 + DEBOUNCE_S)
-    patience.record_attempt(111.0, settled=True)
-    assert not patience.is_due(off(), S00, 1e6)
+def test_unsettled_problem_that_clears_triggers_one_more_reconcile() -> None:
+    debouncer = HealthDebouncer()
+    debouncer.is_due(result("a"), S00, 100.0)
+    debouncer.record_attempt(101.0, settled=False)
+    assert not debouncer.is_due(result(), S00, 110.0)
+    assert debouncer.is_due(result(), S00, 110.0 + DEBOUNCE_S)
+    debouncer.record_attempt(111.0, settled=True)
+    assert not debouncer.is_due(result(), S00, 1e6)
 
 
-def test_while_the_own_server_does_not_tell_nothing_is_taken_for_well() -> None:
-    patience = HealthDebouncer()
-    patience.is_due(off("a"), S00, 100.0)
-    patience.record_attempt(101.0, settled=True)
-    assert not patience.is_due(HealthResult(), S00, 102.0)
-    assert patience.first_attempt is False, "it is the same trouble, as far as is known"
-    assert not patience.is_due(off("a"), S00, 103.0)
-    assert patience.is_due(off("a"), S00, 101.0 + MIN_BACKOFF_S)
+def test_unknown_health_does_not_reset_backoff() -> None:
+    debouncer = HealthDebouncer()
+    debouncer.is_due(result("a"), S00, 100.0)
+    debouncer.record_attempt(101.0, settled=True)
+    assert not debouncer.is_due(HealthResult(), S00, 102.0)
+    assert debouncer.first_attempt is False, "the problem is assumed to persist"
+    assert not debouncer.is_due(result("a"), S00, 103.0)
+    assert debouncer.is_due(result("a"), S00, 101.0 + MIN_BACKOFF_S)
 
 
-def test_what_is_owed_is_told_also_while_the_own_server_does_not_tell() -> None:
-    patience = HealthDebouncer()
-    patience.is_due(off("a"), S00, 100.0)
-    patience.record_attempt(101.0, settled=False)
-    assert not patience.is_due(HealthResult(), S00, 102.0)
-    assert patience.is_due(HealthResult(), S00, 101.0 + MIN_BACKOFF_S)
+def test_unsettled_attempt_is_retried_while_health_is_unknown() -> None:
+    debouncer = HealthDebouncer()
+    debouncer.is_due(result("a"), S00, 100.0)
+    debouncer.record_attempt(101.0, settled=False)
+    assert not debouncer.is_due(HealthResult(), S00, 102.0)
+    assert debouncer.is_due(HealthResult(), S00, 101.0 + MIN_BACKOFF_S)
 
 
-def test_what_went_well_owes_nothing() -> None:
-    patience = HealthDebouncer()
-    patience.is_due(off("a"), S00, 100.0)
-    patience.record_attempt(101.0, settled=True)
-    assert not patience.is_due(off(), S00, 110.0)
-    assert not patience.is_due(off(), S00, 1e6)
+def test_settled_attempt_needs_no_follow_up() -> None:
+    debouncer = HealthDebouncer()
+    debouncer.is_due(result("a"), S00, 100.0)
+    debouncer.record_attempt(101.0, settled=True)
+    assert not debouncer.is_due(result(), S00, 110.0)
+    assert not debouncer.is_due(result(), S00, 1e6)

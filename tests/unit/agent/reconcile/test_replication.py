@@ -1,4 +1,4 @@
-"""Whom the agent that heals takes for the primary, where Sentinels decide."""
+"""Tests of the plans that an agent's `ReplicationReconciler` makes in each failover mode."""
 
 from __future__ import annotations
 
@@ -16,46 +16,46 @@ from valkeyctl.dataplane.replication.plan import Action, Demote, Promote
 from valkeyctl.dataplane.view import Role
 
 
-def decided(way: Any, view: ReplicationView, *withheld: Member) -> Plan[Action]:
-    """What is done by an agent that may not read the Pods of `forbidden_members`."""
-    nobody: Any = SimpleNamespace(update=lambda _spec, _view: None)
-    attending: Any = SimpleNamespace(
-        directory=SimpleNamespace(forbidden_members=withheld, terminating_members=frozenset)
+def plan_for(failover: Any, view: ReplicationView, *forbidden: Member) -> Plan[Action]:
+    """Return the plan of an agent that RBAC forbids to read the Pods of `forbidden`."""
+    stub: Any = SimpleNamespace(update=lambda _spec, _view: None)
+    reporter: Any = SimpleNamespace(
+        directory=SimpleNamespace(forbidden_members=forbidden, terminating_members=frozenset)
     )
-    return ReplicationReconciler(attending, nobody, SPEC, nobody, way, nobody)._plan(SPEC, view)
+    return ReplicationReconciler(reporter, stub, SPEC, stub, failover, stub)._plan(SPEC, view)
 
 
-@pytest.mark.parametrize(("asked", "demoted"), [(B, {A}), (A, {B}), (None, set())])
-def test_of_two_primaries_none_steps_back_by_an_old_word(asked: Member | None, demoted: set[Member]) -> None:
-    """Seen: Sentinels had just promoted B, and the agent that healed made it a replica of A again. They failed over
-    once more, and what A had taken meanwhile was lost.
-    """
+@pytest.mark.parametrize(("refreshed", "demoted"), [(B, {A}), (A, {B}), (None, set())])
+def test_primary_is_refreshed_before_demoting_one_of_two(refreshed: Member | None, demoted: set[Member]) -> None:
+    """With a stale primary, the agent would demote the member that the Sentinels just promoted, and lose writes."""
     world = formed()
     promote_manually(world, B)
-    way: Any = SimpleNamespace(
+    failover: Any = SimpleNamespace(
         primary=lambda: A,
-        refresh_primary=lambda: asked,
+        refresh_primary=lambda: refreshed,
         selects_primary=lambda: True,
         changes_roles=False,
         unfenced=False,
     )
-    what = decided(way, world.view())
-    steps = actions_of(what)
+    planned = plan_for(failover, world.view())
+    steps = actions_of(planned)
     assert {step.member for step in steps if isinstance(step, Demote)} == demoted
-    assert all(step.to == name(asked) for step in steps if isinstance(step, Demote) and asked)
+    assert all(step.to == name(refreshed) for step in steps if isinstance(step, Demote) and refreshed)
 
 
-def test_nobody_begins_empty_while_a_member_that_was_to_go_may_have_the_data() -> None:
-    """An `up` with fewer replicas narrows the agents' rights first, and was killed before it told them."""
-    way: Any = SimpleNamespace(selects_primary=lambda: False, changes_roles=False, unfenced=True, required_offsets=dict)
+def test_empty_member_is_not_promoted_while_unreadable_pod_may_have_data() -> None:
+    """A scale-in narrowed the agents' RBAC Role, and was killed before it published the desired state."""
+    failover: Any = SimpleNamespace(
+        selects_primary=lambda: False, changes_roles=False, unfenced=True, required_offsets=dict
+    )
     world = formed()
     for member in (A, B):
         world.remove(member)
         world.recreate(member, Role.REPLICA)
     view = gone(world.view(), C)
-    assert any(isinstance(step, Promote) for step in actions_of(decided(way, view)))
-    assert not any(isinstance(step, Promote) for step in actions_of(decided(way, view, C)))
+    assert any(isinstance(step, Promote) for step in actions_of(plan_for(failover, view)))
+    assert not any(isinstance(step, Promote) for step in actions_of(plan_for(failover, view, C)))
 
 
-def actions_of(what: Plan[Action]) -> tuple[Action, ...]:
-    return what.actions if isinstance(what, Steps) else ()
+def actions_of(planned: Plan[Action]) -> tuple[Action, ...]:
+    return planned.actions if isinstance(planned, Steps) else ()

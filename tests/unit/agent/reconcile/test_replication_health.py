@@ -1,4 +1,4 @@
-"""What the own server's view means in a dataset, and what its state says."""
+"""Tests of the health check and readiness of a replication group's member."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from valkeyctl.dataplane.view import Role
 
 ME, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
 ALL = (ME, SECOND, THIRD)
-PLACE = Environment("t-s0-0", "n", "t", "10.0.0.1", "t-s0-0.t-headless.n.svc", ME)
+ENV = Environment("t-s0-0", "n", "t", "10.0.0.1", "t-s0-0.t-headless.n.svc", ME)
 COMMON = {
     "run_id": "1" * 40,
     "valkey_version": "9.1.0",
@@ -27,8 +27,8 @@ COMMON = {
 }
 
 
-def state(announces: str = PLACE.host, **told: str) -> ServerState:
-    info = "\r\n".join(f"{name}:{value}" for name, value in {**COMMON, **told}.items())
+def state(announces: str = ENV.host, **fields: str) -> ServerState:
+    info = "\r\n".join(f"{name}:{value}" for name, value in {**COMMON, **fields}.items())
     now = time.monotonic()
     replies = [info.encode(), [b"replica-announce-ip", announces.encode()], [b"min-replicas-to-write", b"1"]]
     return REPLICATION_POLL.read(ServerState(1, ServerPhase.SERVING, now, now), replies)
@@ -36,28 +36,28 @@ def state(announces: str = PLACE.host, **told: str) -> ServerState:
 
 def primary(*replicas: tuple[int, str]) -> ServerState:
     listed = {
-        f"slave{number}": f"ip=t-s0-{ordinal}.t-headless.n.svc,port=6379,state={how},offset=1000,lag=0"
-        for number, (ordinal, how) in enumerate(replicas)
+        f"slave{number}": f"ip=t-s0-{ordinal}.t-headless.n.svc,port=6379,state={sync_state},offset=1000,lag=0"
+        for number, (ordinal, sync_state) in enumerate(replicas)
     }
     return state(role="master", connected_slaves=str(len(replicas)), **listed)
 
 
-def replica(ordinal: int | None, link: str = "up", syncing: str = "0", **told: str) -> ServerState:
+def replica(ordinal: int | None, link: str = "up", syncing: str = "0", **fields: str) -> ServerState:
     host = "127.0.0.1" if ordinal is None else f"t-s0-{ordinal}.t-headless.n.svc"
     port = "1" if ordinal is None else "6379"
     given = {"master_host": host, "master_port": port, "master_link_status": link, "master_sync_in_progress": syncing}
-    return state(role="slave", slave_repl_offset="1000", **given, **told)
+    return state(role="slave", slave_repl_offset="1000", **given, **fields)
 
 
-def troubles(looked: ServerState, decided: Member | None = None, seen: tuple[str, ...] = ()) -> tuple[str, ...]:
+def problems(polled: ServerState, elected: Member | None = None, other: tuple[str, ...] = ()) -> tuple[str, ...]:
     found = check_replication(
-        PLACE, looked, ALL, member_at=lambda host: member_of_host("t", host), primary=decided, other_problems=seen
+        ENV, polled, ALL, member_at=lambda host: member_of_host("t", host), primary=elected, other_problems=other
     )
     return found.problems
 
 
 @pytest.mark.parametrize(
-    ("looked", "decided", "expected"),
+    ("polled", "elected", "expected"),
     [
         (primary((1, "online"), (2, "online")), None, ()),
         (primary((1, "online"), (2, "online")), ME, ()),
@@ -78,39 +78,39 @@ def troubles(looked: ServerState, decided: Member | None = None, seen: tuple[str
         ),
     ],
 )
-def test_what_is_off(looked: ServerState, decided: Member | None, expected: tuple[str, ...]) -> None:
-    assert troubles(looked, decided) == expected
+def test_problems_are_reported(polled: ServerState, elected: Member | None, expected: tuple[str, ...]) -> None:
+    assert problems(polled, elected) == expected
 
 
-def test_what_others_have_seen_counts_too() -> None:
-    assert troubles(replica(1), seen=("a Sentinel forgot it",)) == ("a Sentinel forgot it",)
+def test_other_problems_are_included() -> None:
+    assert problems(replica(1), other=("a Sentinel forgot it",)) == ("a Sentinel forgot it",)
 
 
-def test_one_that_announces_another_name_is_put_right() -> None:
-    looked = state(announces="", role="master")
-    assert "replica-announce-ip is not this Pod's DNS name" in troubles(looked)
+def test_wrong_announced_host_is_a_problem() -> None:
+    polled = state(announces="", role="master")
+    assert "replica-announce-ip is not this Pod's DNS name" in problems(polled)
 
 
-def test_nothing_is_known_while_the_server_doesn_t_tell() -> None:
+def test_down_server_gives_empty_result() -> None:
     now = time.monotonic()
     found = check_replication(
-        PLACE, ServerState(1, ServerPhase.DOWN, now, now), ALL, member_at=lambda _host: None, primary=None
+        ENV, ServerState(1, ServerPhase.DOWN, now, now), ALL, member_at=lambda _host: None, primary=None
     )
     assert (found.problems, found.role) == ((), None)
 
 
-def test_turns_are_by_ordinals_and_pass_over_who_is_gone() -> None:
-    named = lambda host: member_of_host("t", host)  # noqa: E731
-    found = check_replication(PLACE, replica(1, "down"), ALL, member_at=named, primary=None)
+def test_live_members_exclude_disconnected_ones() -> None:
+    member_at = lambda host: member_of_host("t", host)  # noqa: E731
+    found = check_replication(ENV, replica(1, "down"), ALL, member_at=member_at, primary=None)
     assert found.alive == {ME, THIRD}
     assert found.role is Role.REPLICA
-    found = check_replication(PLACE, primary((2, "online")), ALL, member_at=named, primary=None)
+    found = check_replication(ENV, primary((2, "online")), ALL, member_at=member_at, primary=None)
     assert found.alive == {ME, THIRD}
     assert found.role is Role.PRIMARY
 
 
 @pytest.mark.parametrize(
-    ("looked", "why"),
+    ("polled", "reason"),
     [
         (primary(), ""),
         (replica(1), ""),
@@ -119,14 +119,14 @@ def test_turns_are_by_ordinals_and_pass_over_who_is_gone() -> None:
         (replica(1, syncing="1"), "not yet in sync"),
     ],
 )
-def test_ready_is_a_primary_and_a_replica_in_sync(looked: ServerState, why: str) -> None:
-    assert isinstance(looked, ReplicationServerState)
-    assert why in looked.not_ready_reason
-    assert bool(why) is bool(looked.not_ready_reason)
+def test_only_primary_and_synced_replica_are_ready(polled: ServerState, reason: str) -> None:
+    assert isinstance(polled, ReplicationServerState)
+    assert reason in polled.not_ready_reason
+    assert bool(reason) is bool(polled.not_ready_reason)
 
 
-@pytest.mark.parametrize("least", [b"?", [b"min-replicas-to-write"], [b"min-replicas-to-write", b"?"]])
-def test_an_answer_of_another_kind_is_nonsense(least: Reply) -> None:
+@pytest.mark.parametrize("min_replicas", [b"?", [b"min-replicas-to-write"], [b"min-replicas-to-write", b"?"]])
+def test_malformed_config_get_reply_raises(min_replicas: Reply) -> None:
     now, announced = time.monotonic(), [b"replica-announce-ip", b""]
     with pytest.raises(MalformedReplyError):
-        REPLICATION_POLL.read(ServerState(1, ServerPhase.SERVING, now, now), [b"role:master", announced, least])
+        REPLICATION_POLL.read(ServerState(1, ServerPhase.SERVING, now, now), [b"role:master", announced, min_replicas])

@@ -1,4 +1,4 @@
-"""Which Pods bear which role label, and in what order it is written."""
+"""Tests of the role labels on Pods, and of the order in which they are written."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PODS = "/api/v1/namespaces/valkey/pods/sessions-s0-"
 
 @pytest.fixture
 def fake() -> Iterator[FakeApi]:
-    """The first Pod was the primary until now."""
+    """Return an API server in which Pod 0 is labeled as the primary."""
     server = FakeApi()
     for ordinal, role in enumerate(("primary", "replica", None)):
         server.put(f"{PODS}{ordinal}", {"metadata": {"labels": {} if role is None else {ROLE_LABEL: role}}})
@@ -31,41 +31,41 @@ def fake() -> Iterator[FakeApi]:
 
 
 def labels(fake: FakeApi, ordinal: int) -> RoleLabels:
-    """Those that the agent of this member writes; a fourth member is declared, and has no Pod yet."""
-    place = SimpleNamespace(namespace="valkey", instance="sessions", pod=f"sessions-s0-{ordinal}")
-    known = SimpleNamespace(others=[Member(0, other) for other in range(4) if other != ordinal])
+    """Return the `RoleLabels` of one member. The spec has a fourth member, which has no Pod yet."""
+    env = SimpleNamespace(namespace="valkey", instance="sessions", pod=f"sessions-s0-{ordinal}")
+    desired = SimpleNamespace(others=[Member(0, other) for other in range(4) if other != ordinal])
     api = connect(fake.kubeconfig, None)
-    return RoleLabels(cast(Any, place), cast(Any, known), lambda: api, Log(to=io.StringIO()))
+    return RoleLabels(cast(Any, env), cast(Any, desired), lambda: api, Log(to=io.StringIO()))
 
 
-def told(fake: FakeApi) -> list[str | None]:
+def roles(fake: FakeApi) -> list[str | None]:
     return [fake.objects[f"{PODS}{ordinal}"]["metadata"]["labels"].get(ROLE_LABEL) for ordinal in range(3)]
 
 
-def test_whoever_leads_labels_all_pods_and_its_own_last(fake: FakeApi) -> None:
+def test_primary_labels_all_pods_and_its_own_last(fake: FakeApi) -> None:
     new = labels(fake, 1)
     new.label_all()
-    assert told(fake) == ["replica", "primary", "replica"]
+    assert roles(fake) == ["replica", "primary", "replica"]
     written = [path for method, path in fake.seen if method == "PATCH"]
     assert written == [f"{PODS}0", f"{PODS}2", f"{PODS}1"]
     new.label_all()
     assert [path for method, path in fake.seen if method == "PATCH"] == written
 
 
-def test_a_pod_that_it_has_no_right_to_any_more_keeps_no_other_from_its_label(fake: FakeApi) -> None:
-    """An `up` is taking it out."""
+def test_forbidden_pod_does_not_block_other_labels(fake: FakeApi) -> None:
+    """A scale-in has removed the Pod from the RBAC Role."""
     fake.fault = lambda _method, path: 403 if path == f"{PODS}2" else None
     labels(fake, 1).label_all()
-    assert told(fake) == ["replica", "primary", None]
+    assert roles(fake) == ["replica", "primary", None]
 
 
-def test_a_label_that_somebody_took_away_comes_back(fake: FakeApi) -> None:
+def test_removed_label_is_restored(fake: FakeApi) -> None:
     own = labels(fake, 2)
     own.update(Role.REPLICA, 0.0)
     own.update(Role.REPLICA, LABEL_DELAY_S - 1)
     assert fake.seen == []
     own.update(Role.REPLICA, LABEL_DELAY_S)
-    assert told(fake) == ["primary", "replica", "replica"]
+    assert roles(fake) == ["primary", "replica", "replica"]
     fake.objects[f"{PODS}2"]["metadata"]["labels"].clear()
     own.update(Role.REPLICA, LABEL_DELAY_S + LABEL_CHECK_S)
-    assert told(fake) == ["primary", "replica", "replica"]
+    assert roles(fake) == ["primary", "replica", "replica"]

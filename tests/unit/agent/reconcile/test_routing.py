@@ -1,4 +1,4 @@
-"""Where a primary's agent leads clients, when its right to do so may have ended a while ago."""
+"""Tests of the EndpointSlice updates by a primary's agent, whose role may be stale."""
 
 from __future__ import annotations
 
@@ -28,18 +28,18 @@ from valkeyctl.kube.client import Api, connect
 from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, pods_in, slice_path, write_endpoints
 
 ME, OTHER = Member(0, 0), Member(0, 1)
-PLACE = Environment("t-s0-0", "n", "t", "10.0.0.1", "t-s0-0.t-headless.n.svc", ME, architecture="failover")
+ENV = Environment("t-s0-0", "n", "t", "10.0.0.1", "t-s0-0.t-headless.n.svc", ME, architecture="failover")
 RW, RO = slice_path("n", "t-rw"), slice_path("n", "t-ro")
 PODS = "/api/v1/namespaces/n/pods/"
 
 
-def at(member: Member) -> Endpoint:
-    return Endpoint(member, pod_name("t", member), PLACE.host_of(member), f"10.0.0.{member.ordinal + 1}")
+def endpoint(member: Member) -> Endpoint:
+    return Endpoint(member, pod_name("t", member), ENV.host_of(member), f"10.0.0.{member.ordinal + 1}")
 
 
-def looked(role: str, *followers: Member, lag_s: int = 0) -> ReplicationServerState:
-    """What the own server says at this moment."""
-    told = {
+def polled(role: str, *replicas: Member, lag_s: int = 0) -> ReplicationServerState:
+    """Return a fresh poll result of the local server."""
+    fields = {
         "role": role,
         "loading": "0",
         "run_id": "1",
@@ -48,29 +48,30 @@ def looked(role: str, *followers: Member, lag_s: int = 0) -> ReplicationServerSt
         "master_replid2": "0",
         "master_repl_offset": "9",
         "second_repl_offset": "-1",
-        **({"master_host": PLACE.host_of(OTHER), "master_port": "6379"} if role == "slave" else {}),
+        **({"master_host": ENV.host_of(OTHER), "master_port": "6379"} if role == "slave" else {}),
         **{
-            f"slave{n}": f"ip={at(m).host},port=6379,state=online,offset=9,lag={lag_s}" for n, m in enumerate(followers)
+            f"slave{n}": f"ip={endpoint(m).host},port=6379,state=online,offset=9,lag={lag_s}"
+            for n, m in enumerate(replicas)
         },
     }
-    info = "".join(f"{name}:{value}\r\n" for name, value in told.items()).encode()
+    info = "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
     return ReplicationServerState(1, ServerPhase.SERVING, time.monotonic(), 0.0, info=info)
 
 
 @dataclass
-class Scene:
-    """One member's agent as far as it leads clients; what it would hear is what a test sets.
+class Harness:
+    """The fake dependencies of one member's `ClientRouter`.
 
-    `role` is what its server is by now, `seen` the last look at it.
+    `role` is the server's current role, and `last_poll` the latest poll result, which may be stale.
     """
 
     fake: FakeApi
-    seen: ReplicationServerState
+    last_poll: ReplicationServerState
     role: str = "master"
-    named: Member = ME
+    elected: Member = ME
     epoch: int = 1
-    asked: int = 0
-    told: Mapping[Member, MemberStatus] = field(default_factory=dict[Member, MemberStatus])
+    sentinel_queries: int = 0
+    statuses: Mapping[Member, MemberStatus] = field(default_factory=dict[Member, MemberStatus])
 
     @property
     def api(self) -> Api:
@@ -78,14 +79,14 @@ class Scene:
 
     @property
     def state(self) -> ReplicationServerState:
-        return self.seen
+        return self.last_poll
 
     def refresh(self, _timeout_s: float) -> ReplicationServerState:
-        self.seen = looked(self.role, *([OTHER] if self.role == "master" else []))
-        return self.seen
+        self.last_poll = polled(self.role, *([OTHER] if self.role == "master" else []))
+        return self.last_poll
 
     def query(self, members: Collection[Member], _timeout_s: float) -> Mapping[Member, MemberStatus]:
-        return {member: tale for member, tale in self.told.items() if member in members}
+        return {member: status for member, status in self.statuses.items() if member in members}
 
     def addresses(self) -> Mapping[Member, str]:
         return {}
@@ -93,32 +94,33 @@ class Scene:
     def update_addresses(self, _addresses: Mapping[Member, str]) -> None:
         pass
 
-    def council(self, *_: object, **_more: object) -> SentinelQuorum:
-        """What the Sentinels say now."""
-        self.asked += 1
-        words = [SentinelReply(Address(f"s{n}"), Address(at(self.named).host), self.epoch, others=2) for n in range(3)]
-        return SentinelQuorum(tuple(words), 3)
+    def query_sentinels(self, *_: object, **_more: object) -> SentinelQuorum:
+        """Return the Sentinels' current replies."""
+        self.sentinel_queries += 1
+        replies = [
+            SentinelReply(Address(f"s{n}"), Address(endpoint(self.elected).host), self.epoch, others=2)
+            for n in range(3)
+        ]
+        return SentinelQuorum(tuple(replies), 3)
 
-    def clients(self, decider: FailoverMode) -> ClientRouter:
-        """The real ones."""
+    def router(self, mode: FailoverMode) -> ClientRouter:
+        """Return a real `ClientRouter` that uses this harness."""
         log = Log(to=io.StringIO())
-        runtime = SimpleNamespace(environment=PLACE, log=log, server=self, peers=self, stopping=threading.Event())
+        runtime = SimpleNamespace(environment=ENV, log=log, server=self, peers=self, stopping=threading.Event())
         stub = cast(Any, self)
-        return ClientRouter(cast(Any, runtime), self.desired, stub, lambda: self.api, decider, connect=stub)
+        return ClientRouter(cast(Any, runtime), self.desired, stub, lambda: self.api, mode, connect=stub)
 
     @property
     def desired(self) -> DesiredStateCache:
-        return DesiredStateCache(PLACE, self.addresses)
+        return DesiredStateCache(ENV, self.addresses)
 
-    def by_sentinels(self) -> SentinelMode:
-        parts = SimpleNamespace(
-            environment=PLACE, watch=self, peers=self, desired=self.desired, log=Log(to=io.StringIO())
-        )
-        return SentinelMode(cast("Any", parts), lambda _deadline: "")
+    def sentinel_mode(self) -> SentinelMode:
+        deps = SimpleNamespace(environment=ENV, watch=self, peers=self, desired=self.desired, log=Log(to=io.StringIO()))
+        return SentinelMode(cast("Any", deps), lambda _deadline: "")
 
     def route_to(self, member: Member) -> None:
-        """Somebody else writes the endpoints."""
-        write_endpoints(self.api, "n", "t", desired_endpoints(at(member), []))
+        """Point the EndpointSlices to `member`, as another writer would."""
+        write_endpoints(self.api, "n", "t", desired_endpoints(endpoint(member), []))
 
     def rw(self) -> tuple[str, ...]:
         return pods_in(self.fake.objects[RW])
@@ -128,69 +130,71 @@ class Scene:
 
 
 @pytest.fixture
-def scene(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
-    """ClientRouter are led to this member."""
+def harness(monkeypatch: pytest.MonkeyPatch) -> Iterator[Harness]:
+    """Yield a harness whose Services point to `ME`."""
     fake = FakeApi()
     owners = [{"kind": "StatefulSet", "name": "t-s0", "controller": True}]
     for member in (ME, OTHER):
         metadata = {"labels": {}, "ownerReferences": owners}
-        fake.put(f"{PODS}{at(member).pod}", {"metadata": metadata, "status": {"podIP": at(member).address}})
-    made = Scene(fake, looked("master", OTHER))
-    monkeypatch.setattr(sentinel_client, "query", made.council)
+        fake.put(f"{PODS}{endpoint(member).pod}", {"metadata": metadata, "status": {"podIP": endpoint(member).address}})
+    made = Harness(fake, polled("master", OTHER))
+    monkeypatch.setattr(sentinel_client, "query", made.query_sentinels)
     ensure_endpoints(made.api, "n", "t", "acme", architecture="failover", family="IPv4")
     made.route_to(ME)
     yield made
     fake.close()
 
 
-def replaced(scene: Scene) -> None:
-    """The other one was promoted, and its agent has led clients there."""
-    scene.named, scene.epoch = OTHER, scene.epoch + 1
-    scene.told = {OTHER: primary(OTHER)}
-    scene.route_to(OTHER)
+def fail_over(harness: Harness) -> None:
+    """Simulate a failover to `OTHER`, whose agent has updated the EndpointSlices."""
+    harness.elected, harness.epoch = OTHER, harness.epoch + 1
+    harness.statuses = {OTHER: primary(OTHER)}
+    harness.route_to(OTHER)
 
 
-def test_who_was_replaced_while_it_was_frozen_does_not_lead_clients_back(scene: Scene) -> None:
-    """Its server still says that it is the primary, and lists the other one as a replica."""
-    decider = scene.by_sentinels()
-    decider.query()
-    clients = scene.clients(decider)
-    clients.update(scene.seen, 0.0)
-    assert scene.rw() == (at(ME).pod,)
-    replaced(scene)
-    clients.update(scene.seen, ENDPOINTS_CHECK_S)
-    assert scene.rw() == (at(OTHER).pod,)
-    clients.update(scene.seen, ENDPOINTS_CHECK_S + 1)
-    assert scene.rw() == (at(OTHER).pod,)
+def test_replaced_primary_does_not_route_clients_back(harness: Harness) -> None:
+    """After a freeze, the server still reports the primary role and lists its successor as a replica."""
+    mode = harness.sentinel_mode()
+    mode.query()
+    router = harness.router(mode)
+    router.update(harness.last_poll, 0.0)
+    assert harness.rw() == (endpoint(ME).pod,)
+    fail_over(harness)
+    router.update(harness.last_poll, ENDPOINTS_CHECK_S)
+    assert harness.rw() == (endpoint(OTHER).pod,)
+    router.update(harness.last_poll, ENDPOINTS_CHECK_S + 1)
+    assert harness.rw() == (endpoint(OTHER).pod,)
 
 
-def test_nor_does_who_cannot_ask_the_sentinels(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The network between Pods is cut, and the API server is reached."""
-    decider = scene.by_sentinels()
-    decider.query()
-    clients = scene.clients(decider)
-    clients.update(scene.seen, 0.0)
-    replaced(scene)
+def test_primary_without_sentinel_quorum_does_not_route_clients_back(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The Pod network is partitioned, but the API server is reachable."""
+    mode = harness.sentinel_mode()
+    mode.query()
+    router = harness.router(mode)
+    router.update(harness.last_poll, 0.0)
+    fail_over(harness)
     monkeypatch.setattr(sentinel_client, "query", lambda *_, **__: SentinelQuorum((), 3))
-    clients.update(scene.seen, ENDPOINTS_CHECK_S)
-    assert scene.rw() == (at(OTHER).pod,)
+    router.update(harness.last_poll, ENDPOINTS_CHECK_S)
+    assert harness.rw() == (endpoint(OTHER).pod,)
 
 
-def test_nor_who_has_given_the_role_away_since_its_server_was_looked_at(scene: Scene) -> None:
-    """The Sentinels notice a planned handover a second later."""
-    decider = scene.by_sentinels()
-    decider.query()
-    clients = scene.clients(decider)
-    clients.update(scene.seen, 0.0)
-    scene.role = "slave"
-    scene.route_to(OTHER)
-    clients.update(scene.seen, ENDPOINTS_CHECK_S)
-    assert scene.rw() == (at(OTHER).pod,)
+def test_demoted_primary_with_stale_poll_does_not_route_clients_back(harness: Harness) -> None:
+    """The Sentinels notice a switchover about a second late."""
+    mode = harness.sentinel_mode()
+    mode.query()
+    router = harness.router(mode)
+    router.update(harness.last_poll, 0.0)
+    harness.role = "slave"
+    harness.route_to(OTHER)
+    router.update(harness.last_poll, ENDPOINTS_CHECK_S)
+    assert harness.rw() == (endpoint(OTHER).pod,)
 
 
 @dataclass
-class Holder:
-    """Holds the Lease, for as long as a test says."""
+class FakeLeaseMode:
+    """A failover mode that holds the primary Lease while `holds` is true."""
 
     holds: bool = True
 
@@ -202,64 +206,64 @@ class Holder:
         return self.holds
 
 
-def test_nor_whose_lease_ran_out_while_it_asked_where_its_replicas_are(scene: Scene) -> None:
-    decider = Holder()
-    clients = scene.clients(cast("FailoverMode", decider))
+def test_primary_that_loses_lease_mid_update_does_not_route_clients_back(harness: Harness) -> None:
+    mode = FakeLeaseMode()
+    router = harness.router(cast("FailoverMode", mode))
 
-    def is_late(method: str, path: str) -> None:
-        if method == "GET" and path.startswith(PODS) and decider.holds:
-            decider.holds = False
-            scene.route_to(OTHER)
+    def lose_lease(method: str, path: str) -> None:
+        if method == "GET" and path.startswith(PODS) and mode.holds:
+            mode.holds = False
+            harness.route_to(OTHER)
 
-    scene.fake.fault = is_late
-    clients.update(scene.seen, 0.0)
-    assert not decider.holds
-    assert scene.rw() == (at(OTHER).pod,)
+    harness.fake.fault = lose_lease
+    router.update(harness.last_poll, 0.0)
+    assert not mode.holds
+    assert harness.rw() == (endpoint(OTHER).pod,)
 
 
-def test_a_successor_is_led_to_without_another_question_to_the_sentinels(scene: Scene) -> None:
-    """One of them may be lost with the former primary: then each question takes a second."""
-    scene.route_to(OTHER)
-    scene.named = OTHER
-    decider = scene.by_sentinels()
-    decider.query()
-    clients = scene.clients(decider)
-    scene.seen = looked("master")
-    clients.update(scene.seen, 0.0)
-    assert scene.rw() == (at(OTHER).pod,)
-    scene.named, scene.epoch = ME, 2
-    decider.query()
-    asked = scene.asked
-    clients.update(scene.seen, 0.1)
-    assert scene.rw() == (at(ME).pod,)
-    assert scene.asked == asked
+def test_new_primary_routes_clients_without_another_sentinel_query(harness: Harness) -> None:
+    """A Sentinel may be lost with the old primary, and then each query takes a second."""
+    harness.route_to(OTHER)
+    harness.elected = OTHER
+    mode = harness.sentinel_mode()
+    mode.query()
+    router = harness.router(mode)
+    harness.last_poll = polled("master")
+    router.update(harness.last_poll, 0.0)
+    assert harness.rw() == (endpoint(OTHER).pod,)
+    harness.elected, harness.epoch = ME, 2
+    mode.query()
+    sentinel_queries = harness.sentinel_queries
+    router.update(harness.last_poll, 0.1)
+    assert harness.rw() == (endpoint(ME).pod,)
+    assert harness.sentinel_queries == sentinel_queries
 
 
 @pytest.mark.parametrize("follows", [True, False])
-def test_who_was_given_the_role_is_led_to_while_the_former_one_follows_it(scene: Scene, *, follows: bool) -> None:
-    """The Sentinels still name that one."""
-    replaced(scene)
-    scene.told = {OTHER: replica(OTHER, upstream=ME, linked=follows)}
-    decider = scene.by_sentinels()
-    decider.query()
-    scene.clients(decider).update(scene.seen, 0.0)
-    assert scene.rw() == (at(ME if follows else OTHER).pod,)
+def test_switchover_target_routes_clients_once_old_primary_replicates_it(harness: Harness, *, follows: bool) -> None:
+    """The Sentinels still report the old primary."""
+    fail_over(harness)
+    harness.statuses = {OTHER: replica(OTHER, upstream=ME, linked=follows)}
+    mode = harness.sentinel_mode()
+    mode.query()
+    harness.router(mode).update(harness.last_poll, 0.0)
+    assert harness.rw() == (endpoint(ME if follows else OTHER).pod,)
 
 
-def test_without_a_decider_only_who_is_led_to_already_writes(scene: Scene) -> None:
-    clients = scene.clients(ManualMode(lambda: None, lambda: False, lambda _deadline: ""))
-    clients.update(scene.seen, 0.0)
-    assert clients.problems == ()
-    scene.route_to(OTHER)
-    clients.update(scene.seen, ENDPOINTS_CHECK_S)
-    assert scene.rw() == (at(OTHER).pod,)
-    assert clients.problems != ()
+def test_manual_mode_writes_endpoints_only_if_already_routed_here(harness: Harness) -> None:
+    router = harness.router(ManualMode(lambda: None, lambda: False, lambda _deadline: ""))
+    router.update(harness.last_poll, 0.0)
+    assert router.problems == ()
+    harness.route_to(OTHER)
+    router.update(harness.last_poll, ENDPOINTS_CHECK_S)
+    assert harness.rw() == (endpoint(OTHER).pod,)
+    assert router.problems != ()
 
 
-def test_readers_leave_a_replica_whose_machine_is_lost(scene: Scene) -> None:
-    """Nothing ends its connection, so that the primary lists it as online for a minute more."""
-    clients = scene.clients(cast("FailoverMode", Holder()))
-    clients.update(looked("master", OTHER, lag_s=1), 0.0)
-    assert scene.ro() == (at(OTHER).pod,)
-    clients.update(looked("master", OTHER, lag_s=int(MAX_REPLICA_LAG_S)), 1.0)
-    assert scene.ro() == (at(ME).pod,)
+def test_lagging_replica_is_removed_from_read_only_service(harness: Harness) -> None:
+    """After a Kubernetes node is lost, the primary lists its replica as online for another minute."""
+    router = harness.router(cast("FailoverMode", FakeLeaseMode()))
+    router.update(polled("master", OTHER, lag_s=1), 0.0)
+    assert harness.ro() == (endpoint(OTHER).pod,)
+    router.update(polled("master", OTHER, lag_s=int(MAX_REPLICA_LAG_S)), 1.0)
+    assert harness.ro() == (endpoint(ME).pod,)
