@@ -8,7 +8,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
 
 ME, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
-STREAM = "a" * 40
+REPLICATION_ID = "a" * 40
 
 
 def down(member: Member = ME, data: DataState | None = None) -> MemberStatus:
@@ -25,7 +25,7 @@ def replica(
     linked: bool = False,
 ) -> MemberStatus:
     """Return the status of a running replica that has data from the primary."""
-    data = DataState(DataKind.IN_MEMORY, STREAM, offset)
+    data = DataState(DataKind.IN_MEMORY, REPLICATION_ID, offset)
     return MemberStatus(
         member,
         ProcessState.UP,
@@ -46,10 +46,14 @@ def empty(member: Member) -> MemberStatus:
 def primary(member: Member) -> MemberStatus:
     """Return the status of the running primary."""
     return MemberStatus(
-        member, ProcessState.UP, role=Role.PRIMARY, data=DataState(DataKind.IN_MEMORY, STREAM, 2000), established=True
+        member,
+        ProcessState.UP,
+        role=Role.PRIMARY,
+        data=DataState(DataKind.IN_MEMORY, REPLICATION_ID, 2000),
+        established=True,
     )
 
 
-SNAPSHOT = DataState(DataKind.RDB, STREAM, 500, 1.0)
-LOG, FULL_LOG = DataState(DataKind.AOF, written_at=1.0), DataState(DataKind.COMPLETE_AOF, written_at=1.0)
+RDB = DataState(DataKind.RDB, REPLICATION_ID, 500, 1.0)
+AOF, COMPLETE_AOF = DataState(DataKind.AOF, written_at=1.0), DataState(DataKind.COMPLETE_AOF, written_at=1.0)
 NOTHING = DataState()

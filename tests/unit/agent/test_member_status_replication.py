@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.agent.replication_statuses import LOG, ME, SECOND, down, primary, replica
+from tests.unit.agent.replication_statuses import AOF, ME, SECOND, down, primary, replica
 from valkeyctl.agent.member_status import MemberStatus
 
 
-@pytest.mark.parametrize("status", [down(), down(data=LOG), replica(SECOND, linked=True), primary(ME)])
+@pytest.mark.parametrize("status", [down(), down(data=AOF), replica(SECOND, linked=True), primary(ME)])
 def test_status_round_trips(status: MemberStatus) -> None:
     assert MemberStatus.decode(status.encode()) == status
 

@@ -90,7 +90,7 @@ def test_agent_queries_sentinels_with_all_known_passwords(env: Environment, monk
     def query(_at: object, _name: object, passwords: tuple[bytes, ...], *_: object, **_more: object) -> None:
         calls.append(passwords)
 
-    monkeypatch.setattr("valkeyctl.agent.failover.sentinel_client.query", query)
+    monkeypatch.setattr("valkeyctl.agent.failover.sentinel_client.query_all", query)
     deps = SimpleNamespace(environment=env, desired=SimpleNamespace(current=None), log=Log(to=io.StringIO()))
     mode = SentinelMode(cast("SentinelModeDeps", deps), lambda _deadline: "")
     for password in ("one", "two", "three"):

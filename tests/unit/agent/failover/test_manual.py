@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.desired_states import group_state
-from tests.unit.agent.replication_statuses import LOG, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
+from tests.unit.agent.replication_statuses import AOF, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
 from valkeyctl.agent.failover.base import PEER_WAIT_S, PeerStatuses, StartAs, Wait, start_as
 from valkeyctl.dataplane.candidates import DataState
 from valkeyctl.dataplane.model import Member
@@ -33,7 +33,7 @@ def upstream_of(decision: StartAs | Wait) -> Member | None:
         ({SECOND: empty(SECOND), THIRD: empty(THIRD)}, None),
     ],
 )
-@pytest.mark.parametrize("data", [NOTHING, LOG])
+@pytest.mark.parametrize("data", [NOTHING, AOF])
 def test_server_starts_as_replica_of_unambiguous_primary(
     peers: PeerStatuses, upstream: Member | None, data: DataState
 ) -> None:
@@ -51,10 +51,10 @@ def test_unformed_group_starts_without_waiting() -> None:
 
 
 def test_single_member_starts_writable() -> None:
-    decision = start_as(ALONE, down(data=LOG), {}, 0.0, was_replica=False)
+    decision = start_as(ALONE, down(data=AOF), {}, 0.0, was_replica=False)
     assert isinstance(decision, StartAs)
     assert decision.writable
-    assert start_as(replace(ALONE, persistent=True), down(data=LOG), {}, 0.0, was_replica=False) == decision
+    assert start_as(replace(ALONE, persistent=True), down(data=AOF), {}, 0.0, was_replica=False) == decision
     assert start_as(ALONE, down(), {}, 0.0, was_replica=False) == decision  # no volume, so no data was lost
 
 
@@ -63,4 +63,4 @@ def test_single_member_with_lost_volume_is_not_writable() -> None:
 
 
 def test_former_replica_is_not_writable_after_scale_in() -> None:
-    assert upstream_of(start_as(ALONE, down(data=LOG), {}, PEER_WAIT_S, was_replica=True)) is None
+    assert upstream_of(start_as(ALONE, down(data=AOF), {}, PEER_WAIT_S, was_replica=True)) is None

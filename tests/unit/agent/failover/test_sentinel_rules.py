@@ -9,12 +9,12 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.agent.replication_statuses import (
-    FULL_LOG,
-    LOG,
+    AOF,
+    COMPLETE_AOF,
     ME,
     NOTHING,
+    RDB,
     SECOND,
-    SNAPSHOT,
     THIRD,
     down,
     empty,
@@ -51,17 +51,17 @@ QUORUMS = {
     "no replies": (SentinelQuorum((), 3), None),
     "failover in progress": (quorum_of("me", failing_over=True), ME),
 }
-DATA = {"nothing": NOTHING, "RDB": SNAPSHOT, "AOF": LOG, "fsynced AOF": FULL_LOG}
+DATA = {"nothing": NOTHING, "RDB": RDB, "AOF": AOF, "fsynced AOF": COMPLETE_AOF}
 PEERS: dict[str, PeerStatuses] = {
     "two in sync": {SECOND: replica(SECOND), THIRD: replica(THIRD)},
     "one in sync, one unreachable": {SECOND: replica(SECOND)},
     "two empty": {SECOND: empty(SECOND), THIRD: empty(THIRD)},
     "one empty, one unreachable": {THIRD: empty(THIRD)},
     "two with old RDBs": {
-        SECOND: down(SECOND, replace(SNAPSHOT, offset=400)),
-        THIRD: down(THIRD, replace(SNAPSHOT, offset=300)),
+        SECOND: down(SECOND, replace(RDB, offset=400)),
+        THIRD: down(THIRD, replace(RDB, offset=300)),
     },
-    "one with a newer RDB": {SECOND: down(SECOND, replace(SNAPSHOT, offset=600)), THIRD: empty(THIRD)},
+    "one with a newer RDB": {SECOND: down(SECOND, replace(RDB, offset=600)), THIRD: empty(THIRD)},
     "a primary": {SECOND: primary(SECOND), THIRD: replica(THIRD, upstream=SECOND, linked=True)},
     "two primaries": {SECOND: primary(SECOND), THIRD: primary(THIRD)},
     "replica of unreachable peer": {SECOND: replica(SECOND, upstream=THIRD, linked=True)},
@@ -136,12 +136,12 @@ def test_aof_shortens_wait_for_unresponsive_peers() -> None:
 def test_primary_waits_for_imminent_failover() -> None:
     """Starting just before `down-after-milliseconds` expires could produce two writable primaries."""
     replies = tuple(SentinelReply(Address(f"s{n}"), Address("me"), 1, others=2, silent_s=3.5) for n in range(3))
-    late = StartupState(down(data=FULL_LOG), PEERS["two in sync"], SentinelQuorum(replies, 3), ME, ALL)
+    late = StartupState(down(data=COMPLETE_AOF), PEERS["two in sync"], SentinelQuorum(replies, 3), ME, ALL)
     assert isinstance(start_as(late), Wait)
     assert not getattr(start_as(replace(late, waited_s=60.0)), "writable", True)
     for early in (
         replace(late, down_after_s=30.0),
-        replace(late, peers={SECOND: down(SECOND, LOG), THIRD: down(THIRD, LOG)}),
+        replace(late, peers={SECOND: down(SECOND, AOF), THIRD: down(THIRD, AOF)}),
     ):
         assert getattr(start_as(early), "writable", False), "no failover is imminent"
 
@@ -152,7 +152,7 @@ def test_running_primary_is_writable_despite_short_down_after() -> None:
     back = replace(primary(ME), role=Role.REPLICA)
     state = StartupState(back, PEERS["two in sync"], SentinelQuorum(replies, 3), ME, ALL, down_after_s=2.0)
     assert getattr(start_as(state), "writable", False)
-    assert isinstance(start_as(replace(state, me=down(data=FULL_LOG))), Wait), (
+    assert isinstance(start_as(replace(state, me=down(data=COMPLETE_AOF))), Wait), (
         "a stopped server may still be marked down"
     )
 
@@ -162,7 +162,7 @@ def test_primary_marked_down_starts_immediately_but_not_writable() -> None:
     replies = tuple(
         SentinelReply(Address(f"s{n}"), Address("me"), 1, others=2, down=True, silent_s=25.0) for n in range(3)
     )
-    late = StartupState(down(data=FULL_LOG), PEERS["two in sync"], SentinelQuorum(replies, 3), ME, ALL)
+    late = StartupState(down(data=COMPLETE_AOF), PEERS["two in sync"], SentinelQuorum(replies, 3), ME, ALL)
     decision = start_as(late)
     assert isinstance(decision, StartAs)
     assert not decision.writable
@@ -208,7 +208,7 @@ def replica_start(primary: MemberStatus | None, waited_s: float = 0.0, **flags: 
     """Return the decision for a replica with an AOF, when the Sentinels report SECOND and no other peer runs."""
     replies = tuple(SentinelReply(Address(f"s{n}"), Address("second"), 1, others=2, **flags) for n in range(3))
     peers = {} if primary is None else {SECOND: primary}
-    return start_as(StartupState(down(data=LOG), peers, SentinelQuorum(replies, 3), SECOND, ALL, waited_s=waited_s))
+    return start_as(StartupState(down(data=AOF), peers, SentinelQuorum(replies, 3), SECOND, ALL, waited_s=waited_s))
 
 
 STARTS = StartAs("the Sentinels report it as the primary", SECOND)
@@ -216,7 +216,7 @@ STARTS = StartAs("the Sentinels report it as the primary", SECOND)
 
 def test_replica_waits_for_primary_that_is_about_to_start() -> None:
     """The primary's AOF may contain writes that were not replicated."""
-    held = down(SECOND, LOG)
+    held = down(SECOND, AOF)
     assert isinstance(replica_start(held), Wait)
     assert isinstance(replica_start(held, DEFAULT_TIMEOUTS.with_aof_s), Wait)
     assert isinstance(replica_start(held, DEFAULT_TIMEOUTS.absent_s), Wait), "the container restart may be delayed"
@@ -243,10 +243,10 @@ def test_replica_waits_for_discovery_of_primary() -> None:
     ("primary", "allowed"),
     [
         pytest.param(None, True, id="unreachable"),
-        pytest.param(down(SECOND, LOG), False, id="newer data on disk"),
+        pytest.param(down(SECOND, AOF), False, id="newer data on disk"),
         pytest.param(down(SECOND, NOTHING), True, id="empty"),
         pytest.param(primary(SECOND), False, id="running"),
-        pytest.param(MemberStatus(SECOND, ProcessState.LOADING, data=LOG, role=Role.REPLICA), False, id="loading"),
+        pytest.param(MemberStatus(SECOND, ProcessState.LOADING, data=AOF, role=Role.REPLICA), False, id="loading"),
     ],
 )
 def test_replica_requests_failover_only_if_primary_has_no_newer_data(
@@ -263,7 +263,7 @@ def test_replica_requests_failover_only_if_primary_has_no_newer_data(
 def test_in_sync_replica_may_request_failover() -> None:
     quorum, reported = QUORUMS["all report another"]
     me = replica(ME, upstream=SECOND)
-    assert may_replace(StartupState(me, {SECOND: down(SECOND, LOG)}, quorum, reported, ALL))
+    assert may_replace(StartupState(me, {SECOND: down(SECOND, AOF)}, quorum, reported, ALL))
 
 
 def from_disk(member: Member, data: DataState) -> MemberStatus:
@@ -331,7 +331,7 @@ def test_unsynced_replica_waits_long_for_primary_with_aof(
 ) -> None:
     """A primary that is crash-looping or being replaced must not return as the replica of an empty server."""
     quorum, reported = QUORUMS["all report another"]
-    peers = {SECOND: replace(down(SECOND, LOG), stopping=leaves)}
+    peers = {SECOND: replace(down(SECOND, AOF), stopping=leaves)}
     at = StartupState(replace(from_disk(ME, has), synced=False), peers, quorum, reported, (ME, SECOND))
     assert not may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.alive_s - 0.1))
     assert may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.alive_s))
@@ -340,21 +340,21 @@ def test_unsynced_replica_waits_long_for_primary_with_aof(
 @pytest.mark.parametrize(
     ("stuck", "peers", "sentinels"),
     [
-        (True, {SECOND: down(SECOND, LOG), THIRD: down(THIRD, LOG)}, "failover in progress"),
-        (False, {SECOND: down(SECOND, LOG), THIRD: down(THIRD, LOG)}, "all report me"),
-        (False, {SECOND: down(SECOND, LOG), THIRD: down(THIRD, LOG)}, "all report another"),
-        (False, {SECOND: down(SECOND, LOG), THIRD: replica(THIRD)}, "failover in progress"),
-        (False, {SECOND: down(SECOND, LOG)}, "failover in progress"),
+        (True, {SECOND: down(SECOND, AOF), THIRD: down(THIRD, AOF)}, "failover in progress"),
+        (False, {SECOND: down(SECOND, AOF), THIRD: down(THIRD, AOF)}, "all report me"),
+        (False, {SECOND: down(SECOND, AOF), THIRD: down(THIRD, AOF)}, "all report another"),
+        (False, {SECOND: down(SECOND, AOF), THIRD: replica(THIRD)}, "failover in progress"),
+        (False, {SECOND: down(SECOND, AOF)}, "failover in progress"),
     ],
 )
 def test_failover_is_stuck_only_if_all_members_report_down(stuck: bool, peers: PeerStatuses, sentinels: str) -> None:  # noqa: FBT001
     quorum, reported = QUORUMS[sentinels]
-    assert is_failover_stuck(StartupState(down(data=LOG), peers, quorum, reported, ALL)) is stuck
+    assert is_failover_stuck(StartupState(down(data=AOF), peers, quorum, reported, ALL)) is stuck
 
 
 def test_detached_running_server_is_ranked_by_loaded_data() -> None:
     quorum, reported = QUORUMS["all report me"]
-    me = replace(empty(ME), data=DataState(DataKind.RDB, SNAPSHOT.replication_id, 500, 1.0))
+    me = replace(empty(ME), data=DataState(DataKind.RDB, RDB.replication_id, 500, 1.0))
     decision = start_as(StartupState(me, PEERS["two with old RDBs"], quorum, reported, ALL))
     assert isinstance(decision, StartAs)
     assert decision.writable

@@ -18,7 +18,7 @@ def partitioned(view: ReplicationView, member: Member) -> ReplicationView:
     """Return the view with `member` cut off by a network partition."""
     for other in view.nodes:
         if other != member:
-            view = change(view, other, link=DOWN, cut_off_s=60)
+            view = change(view, other, link=DOWN, link_down_s=60)
     return unreachable(view, member)
 
 
@@ -66,7 +66,7 @@ def test_unreachable_replica_does_not_block_promotion() -> None:
 def test_any_unreachable_member_blocks_if_primary_is_unknown() -> None:
     view = formed().view()
     for member in (A, B):
-        view = change(view, member, role=view.nodes[C].role, upstream=None, link=DOWN, cut_off_s=60)
+        view = change(view, member, role=view.nodes[C].role, upstream=None, link=DOWN, link_down_s=60)
     view = unreachable(view, C)
     planned = Steps((Promote(A),))
     filtered = block_unfenced_promotion(planned, SPEC, view)

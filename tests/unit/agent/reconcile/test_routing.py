@@ -138,7 +138,7 @@ def harness(monkeypatch: pytest.MonkeyPatch) -> Iterator[Harness]:
         metadata = {"labels": {}, "ownerReferences": owners}
         fake.put(f"{PODS}{endpoint(member).pod}", {"metadata": metadata, "status": {"podIP": endpoint(member).address}})
     made = Harness(fake, polled("master", OTHER))
-    monkeypatch.setattr(sentinel_client, "query", made.query_sentinels)
+    monkeypatch.setattr(sentinel_client, "query_all", made.query_sentinels)
     ensure_endpoints(made.api, "n", "t", "acme", architecture="failover", family="IPv4")
     made.route_to(ME)
     yield made
@@ -175,7 +175,7 @@ def test_primary_without_sentinel_quorum_does_not_route_clients_back(
     router = harness.router(mode)
     router.update(harness.last_poll, 0.0)
     fail_over(harness)
-    monkeypatch.setattr(sentinel_client, "query", lambda *_, **__: SentinelQuorum((), 3))
+    monkeypatch.setattr(sentinel_client, "query_all", lambda *_, **__: SentinelQuorum((), 3))
     router.update(harness.last_poll, ENDPOINTS_CHECK_S)
     assert harness.rw() == (endpoint(OTHER).pod,)
 
