@@ -126,7 +126,7 @@ class Probe:
     def count_keys(self) -> int:
         """Return the total number of keys on the primaries."""
         nodes = {endpoint.member: _parse(endpoint, replies) for endpoint, replies in self._query().items()}
-        return sum(int(str(self._fleet.ask(member, "DBSIZE"))) for member, node in nodes.items() if node.is_primary)
+        return sum(int(str(self._fleet.execute(member, "DBSIZE"))) for member, node in nodes.items() if node.is_primary)
 
     def _query(self) -> dict[Endpoint, _Replies]:
         def query(client: valkey.Valkey) -> _Replies:

@@ -27,14 +27,14 @@ def ready(pods: Pods) -> bool:
 
 def run_id(pods: Pods, member: Member) -> str:
     """Return the `run_id` of a member's server, which changes on every restart."""
-    found = re.search(r"run_id:(\w+)", str(pods.ask(member, "INFO", "server")))
+    found = re.search(r"run_id:(\w+)", str(pods.execute(member, "INFO", "server")))
     assert found
     return found[1]
 
 
 def is_primary(pods: Pods, member: Member) -> bool:
     """Return whether a member reports the primary role."""
-    return "role:master" in str(pods.ask(member, "INFO", "replication"))
+    return "role:master" in str(pods.execute(member, "INFO", "replication"))
 
 
 def fill(pods: Pods, shard: int, count: int = 50) -> dict[str, str]:

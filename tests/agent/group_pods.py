@@ -262,13 +262,13 @@ class GroupPods(Pods):
         endpoint_slice = self.fake.objects.get(slice_path(NAMESPACE, service))
         return () if endpoint_slice is None else pods_in(endpoint_slice)
 
-    def ask(self, member: Member, *command: str | int) -> object:
+    def execute(self, member: Member, *command: str | int) -> object:
         """Send a command to a member's server, and retry if a demotion closes the connection."""
-        return _retry_on_disconnect(partial(super().ask, member, *command))
+        return _retry_on_disconnect(partial(super().execute, member, *command))
 
     def info(self, member: Member) -> dict[str, str]:
         """Return the fields of a server's `INFO replication`."""
-        text = str(self.ask(member, "INFO", "replication"))
+        text = str(self.execute(member, "INFO", "replication"))
         pairs = (line.partition(":") for line in text.splitlines())
         return {name: value for name, _, value in pairs}
 

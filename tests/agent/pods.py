@@ -292,7 +292,7 @@ class Pods:
         """Return a client for a member's server."""
         return self.pods[member].client()
 
-    def ask(self, member: Member, *command: str | int) -> object:
+    def execute(self, member: Member, *command: str | int) -> object:
         """Send a command to a member's server, and return the unparsed reply."""
         with self.client(member) as client:
             client.response_callbacks.clear()

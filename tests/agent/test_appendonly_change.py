@@ -20,7 +20,7 @@ def test_server_loads_newer_of_rdb_and_aof(version: str, before: str, after: str
         pods.up()
         keys = pods.fill()
         if before == "no":
-            pods.ask(FIRST, "SAVE")
+            pods.execute(FIRST, "SAVE")
         pods.kill_pod(FIRST)
         pods.settings = {**pods.settings, "appendonly": after}
         pods.start_pod(FIRST)
@@ -28,6 +28,6 @@ def test_server_loads_newer_of_rdb_and_aof(version: str, before: str, after: str
         assert pods.has_keys(FIRST, keys)
         # The agent applies the desired value right after startup, which writes the data in the other format.
         serving_since = time.monotonic()
-        eventually(lambda: pods.ask(FIRST, "CONFIG", "GET", "appendonly") == ["appendonly", after], pods)
+        eventually(lambda: pods.execute(FIRST, "CONFIG", "GET", "appendonly") == ["appendonly", after], pods)
         assert time.monotonic() - serving_since < CONFIG_SYNC_DELAY_S
         assert "WARNING" not in pods.logs()

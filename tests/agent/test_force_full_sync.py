@@ -20,14 +20,14 @@ def test_full_sync_discards_writes_made_on_replica(version: str) -> None:
         group.follow(SECOND, FIRST)
         group.await_link(SECOND, to=FIRST)
         group.write(FIRST, "kept", 3)
-        group.ask(SECOND, "CONFIG", "SET", "replica-read-only", "no")
-        group.ask(SECOND, "SET", "stray", "1")
-        group.ask(SECOND, "CONFIG", "SET", "replica-read-only", "yes")
+        group.execute(SECOND, "CONFIG", "SET", "replica-read-only", "no")
+        group.execute(SECOND, "SET", "stray", "1")
+        group.execute(SECOND, "CONFIG", "SET", "replica-read-only", "yes")
         assert force_full_sync(connection)
         connection.close()
         group.await_link(SECOND, to=FIRST)
-        assert group.ask(SECOND, "GET", "stray") is None
-        assert group.ask(SECOND, "GET", "kept:0") == "0"
+        assert group.execute(SECOND, "GET", "stray") is None
+        assert group.execute(SECOND, "GET", "kept:0") == "0"
 
 
 def test_full_sync_request_keeps_data_of_primary() -> None:
@@ -37,4 +37,4 @@ def test_full_sync_request_keeps_data_of_primary() -> None:
         connection = ServerConnection(group.servers[FIRST].address, PORT, 5.0)
         assert force_full_sync(connection)
         connection.close()
-        assert group.ask(FIRST, "GET", "kept:0") == "0"
+        assert group.execute(FIRST, "GET", "kept:0") == "0"

@@ -22,7 +22,7 @@ START_DELAY_S = 20.0
 
 def aof_rewrite_done(pods: Pods, member: Member) -> bool:
     """Return whether the server has no AOF rewrite running or scheduled."""
-    info = str(pods.ask(member, "INFO", "persistence"))
+    info = str(pods.execute(member, "INFO", "persistence"))
     return "aof_rewrite_in_progress:0" in info and "aof_rewrite_scheduled:0" in info
 
 

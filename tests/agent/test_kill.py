@@ -26,7 +26,7 @@ def test_killed_primary_fails_over_and_rejoins_as_replica(version: str, settings
         cluster.form(pods)
         keys = cluster.fill(pods, 0)
         if settings:
-            pods.ask(Member(0, 0), "SAVE")
+            pods.execute(Member(0, 0), "SAVE")
         with Writer(pods, 0) as writer:
             time.sleep(1.0)
             pods.pods[Member(0, 0)].kill_server()
@@ -70,7 +70,7 @@ def test_restarted_primary_cannot_reclaim_slots_with_higher_epoch(version: str, 
     """
     with Pods(SPEC, version) as pods:
         cluster.form(pods)
-        ids = {str(pods.ask(Member(shard, 0), "CLUSTER", "MYID")): shard for shard in range(3)}
+        ids = {str(pods.execute(Member(shard, 0), "CLUSTER", "MYID")): shard for shard in range(3)}
         shard, other = ids[min(ids)], ids[max(ids)]
         keys = cluster.fill(pods, shard)
         nodes_conf = pods.pods[Member(shard, 0)].folder / "data" / "nodes.conf"
@@ -94,13 +94,13 @@ def test_data_on_disk_survives_kill_of_all_servers(version: str, settings: dict[
         keys = {shard: cluster.fill(pods, shard) for shard in range(3)}
         if settings is RDB:
             for member in SPEC.members:
-                pods.ask(member, "SAVE")
+                pods.execute(member, "SAVE")
         else:
             time.sleep(2.5)  # wait for the AOF fsync
         for pod in pods.pods.values():
             pod.kill_server()
         eventually(
-            lambda: all("cluster_state:ok" in str(pods.ask(m, "CLUSTER", "INFO")) for m in SPEC.members), pods, 60
+            lambda: all("cluster_state:ok" in str(pods.execute(m, "CLUSTER", "INFO")) for m in SPEC.members), pods, 60
         )
         eventually(lambda: cluster.ready(pods), pods, 60)
         for shard in range(3):

@@ -88,7 +88,7 @@ def test_replica_with_highest_offset_is_promoted() -> None:
         assert behind is not None
         # Freeze the agent, so that it does not repair the replication link immediately.
         behind.send_signal(signal.SIGSTOP)
-        pods.ask(SECOND, "REPLICAOF", "127.0.0.1", 1)
+        pods.execute(SECOND, "REPLICAOF", "127.0.0.1", 1)
         with pods.client(FIRST) as client:
             client.set("late", "1")
             assert client.wait(1, 5000)
@@ -130,7 +130,7 @@ def test_restart_of_all_pods_without_volumes_recreates_empty_group() -> None:
 def test_manually_promoted_replica_is_demoted() -> None:
     with group_pods("9.1", LEASE_STATE) as pods:
         keys = form(pods)
-        pods.ask(SECOND, "REPLICAOF", "NO", "ONE")
+        pods.execute(SECOND, "REPLICAOF", "NO", "ONE")
         eventually(lambda: pods.settled(FIRST), pods)
         assert pods.has_keys(SECOND, keys)
 

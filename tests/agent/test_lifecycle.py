@@ -26,12 +26,12 @@ def test_agent_restart_does_not_restart_server() -> None:
     with Pods(SPEC, "9.1") as pods:
         cluster.form(pods)
         pod = pods.pods[PRIMARY]
-        before = pods.ask(PRIMARY, "INFO", "server")
+        before = pods.execute(PRIMARY, "INFO", "server")
         pod.kill_agent()
-        pods.ask(PRIMARY, "SET", key_in(SPEC.layout[0], 1), "x")
+        pods.execute(PRIMARY, "SET", key_in(SPEC.layout[0], 1), "x")
         pod.start_agent()
         eventually(lambda: pod.probe("/ready")[0] == 200, pods)
-        assert _run_id(pods.ask(PRIMARY, "INFO", "server")) == _run_id(before)
+        assert _run_id(pods.execute(PRIMARY, "INFO", "server")) == _run_id(before)
 
 
 @pytest.mark.core

@@ -41,7 +41,7 @@ def test_no_keys_are_lost_when_target_is_killed_mid_migration(version: str) -> N
             assert client.wait(1, 20_000) == 1
         migration = threading.Thread(target=cluster_helpers.run, args=(pods, AFTER))
         migration.start()
-        while int(str(pods.ask(TARGET, "DBSIZE"))) <= len(keys) // len(MOVED):
+        while int(str(pods.execute(TARGET, "DBSIZE"))) <= len(keys) // len(MOVED):
             assert migration.is_alive()
             time.sleep(0.001)
         pods.pods[TARGET].kill_server()
@@ -63,11 +63,11 @@ def test_no_keys_are_lost_when_target_is_killed_before_owning_a_slot(version: st
         with pods.client(SOURCE) as client:
             for key in keys:
                 client.set(key, key)
-        sent = [key for key in keys if pods.ask(SOURCE, "CLUSTER", "KEYSLOT", key) == slot]
-        pods.ask(TARGET, "CLUSTER", "SETSLOT", slot, "IMPORTING", _node_id(pods, SOURCE))
-        pods.ask(SOURCE, "CLUSTER", "SETSLOT", slot, "MIGRATING", _node_id(pods, TARGET))
+        sent = [key for key in keys if pods.execute(SOURCE, "CLUSTER", "KEYSLOT", key) == slot]
+        pods.execute(TARGET, "CLUSTER", "SETSLOT", slot, "IMPORTING", _node_id(pods, SOURCE))
+        pods.execute(SOURCE, "CLUSTER", "SETSLOT", slot, "MIGRATING", _node_id(pods, TARGET))
         to = (pods.pods[TARGET].address, PORT, "", 0, 5000, "AUTH", pods.password, "KEYS")
-        assert pods.ask(SOURCE, "MIGRATE", *to, *sent) == "OK"
+        assert pods.execute(SOURCE, "MIGRATE", *to, *sent) == "OK"
         eventually(lambda: _size(pods, REPLICA) == len(sent), pods)
         if recovery == "restarted":
             pods.pods[TARGET].kill_server()
@@ -79,8 +79,8 @@ def test_no_keys_are_lost_when_target_is_killed_before_owning_a_slot(version: st
 
 
 def _node_id(pods: Pods, member: Member) -> str:
-    return str(pods.ask(member, "CLUSTER", "MYID"))
+    return str(pods.execute(member, "CLUSTER", "MYID"))
 
 
 def _size(pods: Pods, member: Member) -> int:
-    return int(str(pods.ask(member, "DBSIZE")))
+    return int(str(pods.execute(member, "DBSIZE")))

@@ -33,7 +33,7 @@ def run_prestop_hook(pod: Pod, timeout_s: int = 2) -> str:
 
 def epoch(pods: Pods) -> str:
     """Return the replica's `cluster_current_epoch` line, which changes when it starts an election."""
-    return next(line for line in str(pods.ask(REPLICA, "CLUSTER", "INFO")).splitlines() if "current_epoch" in line)
+    return next(line for line in str(pods.execute(REPLICA, "CLUSTER", "INFO")).splitlines() if "current_epoch" in line)
 
 
 @pytest.mark.core
@@ -60,14 +60,14 @@ def test_switchover_is_retried_promptly_when_vote_request_is_lost() -> None:
     """Valkey alone would wait 5 s for the votes, with writes paused for the whole time."""
     with Pods(SPEC, "8.1", {"enable-debug-command": "yes"}) as pods:
         cluster.form(pods)
-        voters = [str(pods.ask(Member(shard, 0), "CLUSTER", "MYID")) for shard in (1, 2)]
+        voters = [str(pods.execute(Member(shard, 0), "CLUSTER", "MYID")) for shard in (1, 2)]
         before = epoch(pods)
 
         def cut_links() -> None:
             deadline = time.monotonic() + 10
             while epoch(pods) == before and time.monotonic() < deadline:
                 for voter in voters:
-                    pods.ask(REPLICA, "DEBUG", "CLUSTERLINK", "KILL", "to", voter)
+                    pods.execute(REPLICA, "DEBUG", "CLUSTERLINK", "KILL", "to", voter)
 
         cutting = threading.Thread(target=cut_links)
         with Writer(pods, 0) as writer:
@@ -90,7 +90,7 @@ def test_switchover_is_skipped_without_in_sync_replica() -> None:
     with Pods(SPEC, "8.1") as pods:
         cluster.form(pods)
         pods.pods[REPLICA].stop()
-        eventually(lambda: "connected_slaves:0" in str(pods.ask(PRIMARY, "INFO", "replication")), pods)
+        eventually(lambda: "connected_slaves:0" in str(pods.execute(PRIMARY, "INFO", "replication")), pods)
         assert run_prestop_hook(pods.pods[PRIMARY]) == "handover.sh: switchover skipped: no replica is in sync"
 
 
@@ -108,7 +108,7 @@ def test_no_replica_is_promoted_when_failover_is_disabled() -> None:
     with Pods(SPEC, "8.1") as pods:
         cluster.form(pods)
         for member in SPEC.members:
-            pods.ask(member, "CONFIG", "SET", "cluster-replica-no-failover", "yes")
+            pods.execute(member, "CONFIG", "SET", "cluster-replica-no-failover", "yes")
         pod = pods.pods[PRIMARY]
         assert run_prestop_hook(pod) == "handover.sh: switchover failed: no replica was promoted"
         pod.stopped = True

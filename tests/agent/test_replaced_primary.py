@@ -22,12 +22,12 @@ def test_former_primary_waits_for_its_successor_before_starting(version: str) ->
     with Pods(SPEC, version, {"save": "3600 1"}) as pods:
         cluster.form(pods)
         keys = cluster.fill(pods, 0)
-        pods.ask(FORMER, "SAVE")
+        pods.execute(FORMER, "SAVE")
         pods.pods[FORMER].stop()
         eventually(lambda: cluster.is_primary(pods, SUCCESSOR), pods)
         newer = key_in(SPEC.layout[0], 1000)
-        eventually(lambda: pods.ask(SUCCESSOR, "SET", newer, "after it was replaced"), pods)
-        pods.ask(SUCCESSOR, "SAVE")
+        eventually(lambda: pods.execute(SUCCESSOR, "SET", newer, "after it was replaced"), pods)
+        pods.execute(SUCCESSOR, "SAVE")
         for member in set(SPEC.members) - {FORMER}:
             pods.pods[member].stop()
 

@@ -35,7 +35,7 @@ def test_replica_does_not_sync_from_server_of_another_instance(pods: GroupPods) 
         with foreign.client() as client:
             client.set("foreign", "key")
             hosts.write_text(original.replace(f"{pods.pods[FIRST].address} ", f"{address} "))
-            pods.ask(FIRST, "CLIENT", "KILL", "TYPE", "replica")
+            pods.execute(FIRST, "CLIENT", "KILL", "TYPE", "replica")
             eventually(lambda: USER in [item["username"] for item in client.acl_log()], pods)
             assert pods.has_keys(SECOND, keys)
         hosts.write_text(original)
@@ -46,6 +46,6 @@ def test_replica_does_not_sync_from_server_of_another_instance(pods: GroupPods) 
 
 
 def test_deleted_replication_user_is_recreated_on_primary(pods: GroupPods) -> None:
-    pods.ask(FIRST, "ACL", "DELUSER", USER)
+    pods.execute(FIRST, "ACL", "DELUSER", USER)
     eventually(lambda: f"recreated the replication user {USER}" in pods.pods[SECOND].log(), pods)
     eventually(lambda: pods.settled(FIRST), pods)

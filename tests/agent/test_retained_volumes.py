@@ -40,20 +40,20 @@ def test_stale_volume_of_forgotten_node_is_set_aside_on_scale_out(
         cluster.form(pods)
         keys = cluster.fill(pods, 2)
         if settings is RDB:
-            pods.ask(forgotten, "SAVE")
-        forgotten_id = str(pods.ask(forgotten, "CLUSTER", "MYID"))
+            pods.execute(forgotten, "SAVE")
+        forgotten_id = str(pods.execute(forgotten, "CLUSTER", "MYID"))
         scale_in(pods, forgotten)
         # A key that is deleted now must not reappear from the old volume.
         deleted = next(key for key in keys if Fleet.slot(key) in TWO.layout[0])
-        pods.ask(Member(0, 0), "DEL", deleted)
+        pods.execute(Member(0, 0), "DEL", deleted)
         del keys[deleted]
         pods.spec = THREE
         for member in THREE.shard_members(2):
             pods.pods[member].start()
-        eventually(lambda: all(pods.ask(member, "PING") for member in THREE.shard_members(2)), pods)
+        eventually(lambda: all(pods.execute(member, "PING") for member in THREE.shard_members(2)), pods)
         run(pods, THREE)
         eventually(lambda: cluster.ready(pods), pods)
-        assert forgotten_id not in str(pods.ask(Member(0, 0), "CLUSTER", "NODES"))
+        assert forgotten_id not in str(pods.execute(Member(0, 0), "CLUSTER", "NODES"))
         folders = list((pods.pods[forgotten].folder / "data").glob("set-aside-*"))
         assert [{data, "nodes.conf"} <= {left.name for left in folder.iterdir()} for folder in folders] == [True]
         assert forgotten_id in (folders[0] / "nodes.conf").read_text()

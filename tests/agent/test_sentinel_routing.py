@@ -24,7 +24,7 @@ RW = slice_path(NAMESPACE, primary_service_name(INSTANCE))
 def test_routing_follows_switchover_before_sentinels_notice(version: str) -> None:
     with sentinel_group(version) as (pods, sentinels):
         keys = pods.fill()
-        pods.ask(FIRST, "FAILOVER", "TO", pods.pods[SECOND].host, PORT, "TIMEOUT", 5000)
+        pods.execute(FIRST, "FAILOVER", "TO", pods.pods[SECOND].host, PORT, "TIMEOUT", 5000)
         eventually(lambda: pods.primaries() == [SECOND], pods)
         assert seconds_until(lambda: pods.rw() == (pods.pods[SECOND].name,), pods) < MAX_ROUTING_DELAY_S
         assert seconds_until(lambda: _labeled(pods, SECOND), pods) < MAX_ROUTING_DELAY_S

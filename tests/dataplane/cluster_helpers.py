@@ -121,10 +121,10 @@ def fail_over(fleet: Fleet, replica: Member) -> None:
     know which primary the replica follows.
     """
     deadline, requested_at = time.monotonic() + DEADLINE_S, float("-inf")
-    while "role:master" not in str(fleet.ask(replica, "INFO", "replication")):
+    while "role:master" not in str(fleet.execute(replica, "INFO", "replication")):
         assert time.monotonic() < deadline
         if time.monotonic() - requested_at > 6:
-            fleet.ask(replica, "CLUSTER", "FAILOVER")
+            fleet.execute(replica, "CLUSTER", "FAILOVER")
             requested_at = time.monotonic()
         time.sleep(0.05)
 
@@ -142,12 +142,14 @@ def assert_ready(fleet: Fleet, view: View, spec: Spec | None = None) -> None:
                 f"{member} does not replicate {primary}"
             )
     for member in spec.members:
-        info = str(fleet.ask(member, "CLUSTER", "INFO"))
+        info = str(fleet.execute(member, "CLUSTER", "INFO"))
         assert "cluster_state:ok" in info
         assert "cluster_slots_assigned:16384" in info
         assert "cluster_slots_ok:16384" in info
         assert f"cluster_size:{sum(1 for slots in status.layout if slots)}\r" in info
-        nodes = [line for line in str(fleet.ask(member, "CLUSTER", "NODES")).splitlines() if "handshake" not in line]
+        nodes = [
+            line for line in str(fleet.execute(member, "CLUSTER", "NODES")).splitlines() if "handshake" not in line
+        ]
         assert len(nodes) == len(spec.members), f"a stale entry on {member}: {nodes}"
         assert not any("fail" in line or "[" in line for line in nodes), "found a failed node or an open slot"
 

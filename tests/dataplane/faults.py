@@ -166,7 +166,7 @@ class Faults:
         """Run and log a command, and return whether it succeeded."""
         failure = ""
         try:
-            self._fleet.ask(node.member, *command)
+            self._fleet.execute(node.member, *command)
         except (valkey.ValkeyError, OSError) as error:
             failure = f": {error}"
         self._log(f"manual command on {node.member}: {' '.join(map(str, command))}{failure}")

@@ -185,7 +185,7 @@ class ClusterLifecycle:
         lines: list[str] = []
         for member in sorted(self._fleet.directory()):
             try:
-                lines += [f"CLUSTER NODES on {member}:", str(self._fleet.ask(member, "CLUSTER", "NODES"))]
+                lines += [f"CLUSTER NODES on {member}:", str(self._fleet.execute(member, "CLUSTER", "NODES"))]
             except (valkey.ValkeyError, OSError) as error:
                 lines.append(f"{member}: {error}")
         return lines

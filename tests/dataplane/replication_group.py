@@ -95,7 +95,7 @@ class ReplicationGroup:
         """Return a new client for the server of `member`."""
         return self.servers[member].client()
 
-    def ask(self, member: Member, *command: str | int) -> object:
+    def execute(self, member: Member, *command: str | int) -> object:
         """Run one command on the server of `member`, and return the reply."""
         with self.client(member) as client:
             return client.execute_command(*command)
@@ -114,7 +114,7 @@ class ReplicationGroup:
 
     def follow(self, member: Member, other: Member) -> None:
         """Make `member` replicate from `other` with a manual `REPLICAOF`."""
-        self.ask(member, "REPLICAOF", self.servers[other].host, PORT)
+        self.execute(member, "REPLICAOF", self.servers[other].host, PORT)
 
     def await_link(self, member: Member, *, to: Member) -> None:
         """Wait until the replication link from `member` to `to` is up."""

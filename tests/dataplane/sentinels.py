@@ -249,7 +249,7 @@ class ReplicationGroup:
                     time.sleep(0.05)
         return taken
 
-    def ask(self, member: Member, *command: str | int) -> object:
+    def execute(self, member: Member, *command: str | int) -> object:
         """Run one command on a data server or a Sentinel, and return the unparsed reply."""
         server = self.sentinels[member] if isinstance(member, Sentinel) else self.servers[member]
         with server.client() as client:
@@ -258,7 +258,7 @@ class ReplicationGroup:
 
     def execute_on_sentinel(self, ordinal: int, *command: str | int) -> object:
         """Run one command on a Sentinel, and return the unparsed reply."""
-        return self.ask(sentinel(ordinal), *command)
+        return self.execute(sentinel(ordinal), *command)
 
     def named_primary(self, ordinal: int) -> Address:
         """Return the primary address that a Sentinel gives to clients."""
@@ -284,7 +284,7 @@ class ReplicationGroup:
 
     def role(self, member: Member) -> str:
         """Return the role that `ROLE` reports: "master" or "slave"."""
-        reply: list[str] = self.ask(member, "ROLE")  # type: ignore[assignment]
+        reply: list[str] = self.execute(member, "ROLE")  # type: ignore[assignment]
         return reply[0]
 
     def assert_matches_spec(self, spec: SentinelSpec, primary: Member) -> None:

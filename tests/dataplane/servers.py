@@ -231,9 +231,9 @@ class Fleet:
 
     def ids(self) -> dict[Member, str]:
         """Return the node ID of each running member."""
-        return {member: str(self.ask(member, "CLUSTER", "MYID")) for member in self.directory()}
+        return {member: str(self.execute(member, "CLUSTER", "MYID")) for member in self.directory()}
 
-    def ask(self, member: Member, *command: str | int) -> object:
+    def execute(self, member: Member, *command: str | int) -> object:
         """Run one command on the server of `member`, and return the unparsed reply."""
         with self.client(member) as client:
             client.response_callbacks.clear()
@@ -246,12 +246,12 @@ class Fleet:
 
     def meet(self, one: Member, other: Member) -> None:
         """Send `CLUSTER MEET` to `one` with the address of `other`."""
-        self.ask(one, "CLUSTER", "MEET", self.servers[other].address, PORT, BUS_PORT)
+        self.execute(one, "CLUSTER", "MEET", self.servers[other].address, PORT, BUS_PORT)
 
     def await_state_ok(self, member: Member) -> None:
         """Wait until `member` reports `cluster_state:ok`."""
         deadline = time.monotonic() + READY_S
-        while "cluster_state:ok" not in str(self.ask(member, "CLUSTER", "INFO")):
+        while "cluster_state:ok" not in str(self.execute(member, "CLUSTER", "INFO")):
             assert time.monotonic() < deadline
             time.sleep(0.02)
 

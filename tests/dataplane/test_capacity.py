@@ -74,7 +74,7 @@ def test_leaving_shards_are_measured_unless_unreachable_or_denied(version: str) 
         cluster_helpers.run_fresh(fleet)
         fill(fleet, 1, THREE.layout[1], 150)
         measured = measure(fleet, one_shard)
-        assert sum(measured.keys.values()) == fleet.ask(Member(1, 0), "DBSIZE") == 150
+        assert sum(measured.keys.values()) == fleet.execute(Member(1, 0), "DBSIZE") == 150
         assert set(measured.sizes) == set(union(THREE.layout[1:])), "slots without keys must be measured too"
         assert measured.size_of(THREE.layout[2]) == 0
         assert_about(sum(measured.sizes.values()), 150)
@@ -89,7 +89,9 @@ def test_leaving_shards_are_measured_unless_unreachable_or_denied(version: str) 
 
         names = [name for name in REQUIRED_COMMANDS if name != "cluster|countkeysinslot"]
         for member in THREE.members:
-            fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names))
+            fleet.execute(
+                member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names)
+            )
         fleet.login = Credentials("op", "secret")
         with ConnectionPool(fleet.dialer, timeout_s=LONG_TIMEOUT_S, max_parallel=8) as pool:
             measured = measure_slots(pool, outgoing_slots(state), fleet.directory())

@@ -61,7 +61,7 @@ def run(fleet: Fleet, spec: Spec, warnings: list[str], **settings: str) -> View:
 
 
 def keys(fleet: Fleet) -> int:
-    return sum(int(str(fleet.ask(member, "DBSIZE"))) for member in FOUR.members)
+    return sum(int(str(fleet.execute(member, "DBSIZE"))) for member in FOUR.members)
 
 
 @core_on("9.1")
@@ -108,7 +108,7 @@ def test_scale_in_waits_until_larger_maxmemory_is_applied(version: str) -> None:
         def raise_maxmemory() -> None:
             time.sleep(1.0)
             for shard in range(3):
-                fleet.ask(Member(shard, 0), "CONFIG", "SET", "maxmemory", larger_limit)
+                fleet.execute(Member(shard, 0), "CONFIG", "SET", "maxmemory", larger_limit)
 
         agents = threading.Thread(target=raise_maxmemory)
         agents.start()

@@ -37,7 +37,7 @@ def disk_status(fleet: Fleet, member: Member, *, appendonly: bool = False) -> Me
 def await_known(fleet: Fleet, member: Member, node_id: str) -> None:
     """Wait until `member` has completed the handshake with `node_id`."""
     deadline = time.monotonic() + READY_S
-    while f"{node_id} " not in str(fleet.ask(member, "CLUSTER", "NODES")):
+    while f"{node_id} " not in str(fleet.execute(member, "CLUSTER", "NODES")):
         assert time.monotonic() < deadline
         time.sleep(0.02)
 
@@ -73,9 +73,9 @@ def test_rdb_offsets_of_primary_and_replica_are_comparable(version: str) -> None
         first, second = Member(0, primaries(view)[0].ordinal), Member(0, 1 - primaries(view)[0].ordinal)
         slots = layout_of(view)[0]
         write(fleet, first, slots, 5)
-        fleet.ask(first, "SAVE")
+        fleet.execute(first, "SAVE")
         write(fleet, first, slots, 20)
-        fleet.ask(second, "SAVE")
+        fleet.execute(second, "SAVE")
         end = observe_once(fleet).nodes[second]
         fleet.stop(first, second)
         old_primary, replica = disk_status(fleet, first), disk_status(fleet, second)
@@ -96,11 +96,11 @@ def test_rdb_offset_increases_across_primary_restarts(version: str) -> None:
         view = run_fresh(fleet)
         first, slots = primaries(view)[0], layout_of(view)[0]
         # Disable failover, so that the primary keeps its role however slowly it restarts.
-        fleet.ask(Member(0, 1 - first.ordinal), "CONFIG", "SET", "cluster-replica-no-failover", "yes")
+        fleet.execute(Member(0, 1 - first.ordinal), "CONFIG", "SET", "cluster-replica-no-failover", "yes")
         positions: list[tuple[str, int]] = []
         for _ in range(3):
             write(fleet, first, slots, 10)
-            fleet.ask(first, "SAVE")
+            fleet.execute(first, "SAVE")
             fleet.stop(first)
             data = disk_status(fleet, first).data
             assert data.offset is not None
@@ -136,13 +136,13 @@ def test_aof_write_failure_on_full_disk_is_reported(version: str) -> None:
         aof_dir.mkdir()
         (aof_dir / "temp-appendonly.aof.incr").symlink_to("/dev/full")
         assert observe_once(fleet).nodes[member].disk_problem == ""
-        fleet.ask(member, "CONFIG", "SET", "appendonly", "yes")
+        fleet.execute(member, "CONFIG", "SET", "appendonly", "yes")
         deadline = time.monotonic() + READY_S
         while not (problem := observe_once(fleet).nodes[member].disk_problem):
             assert time.monotonic() < deadline
             # The server refuses writes after the first one that it could not persist.
             with suppress(valkey.ValkeyError):
-                fleet.ask(member, "SET", "a", "b")
+                fleet.execute(member, "SET", "a", "b")
         assert problem == "the last AOF write failed"
         assert report(fleet.spec, observe_once(fleet)).phase is Phase.DEGRADED
 
@@ -153,20 +153,20 @@ def test_rdb_save_failure_is_reported_only_if_it_blocks_writes(version: str) -> 
         member = Member(0, 0)
         (fleet.servers[member].directory / "dump.rdb" / "in the way").mkdir(parents=True)
         with pytest.raises(valkey.ValkeyError):
-            fleet.ask(member, "SAVE")
-        fleet.ask(member, "BGSAVE")
+            fleet.execute(member, "SAVE")
+        fleet.execute(member, "BGSAVE")
         deadline = time.monotonic() + READY_S
-        while "rdb_last_bgsave_status:err" not in str(fleet.ask(member, "INFO", "persistence")):
+        while "rdb_last_bgsave_status:err" not in str(fleet.execute(member, "INFO", "persistence")):
             assert time.monotonic() < deadline
             time.sleep(0.02)
-        fleet.ask(member, "SET", "a", "b")
+        fleet.execute(member, "SET", "a", "b")
         assert observe_once(fleet).nodes[member].disk_problem == "", "no RDB is needed without save points"
-        fleet.ask(member, "CONFIG", "SET", "save", "3600 1")
+        fleet.execute(member, "CONFIG", "SET", "save", "3600 1")
         with pytest.raises(valkey.ValkeyError, match="MISCONF"):
-            fleet.ask(member, "SET", "a", "b")
+            fleet.execute(member, "SET", "a", "b")
         assert observe_once(fleet).nodes[member].disk_problem == "the last RDB save failed"
-        fleet.ask(member, "CONFIG", "SET", "stop-writes-on-bgsave-error", "no")
-        fleet.ask(member, "SET", "a", "b")
+        fleet.execute(member, "CONFIG", "SET", "stop-writes-on-bgsave-error", "no")
+        fleet.execute(member, "SET", "a", "b")
         assert observe_once(fleet).nodes[member].disk_problem == ""
 
 
@@ -181,7 +181,7 @@ def test_server_that_never_synced_has_no_data(version: str, options: Mapping[str
         primary_id = fleet.ids()[Member(0, 0)]
         await_known(fleet, Member(0, 1), primary_id)
         fleet.servers[Member(0, 0)].freeze()
-        fleet.ask(Member(0, 1), "CLUSTER", "REPLICATE", primary_id)
+        fleet.execute(Member(0, 1), "CLUSTER", "REPLICATE", primary_id)
         fleet.stop(Member(0, 1))
         orphan = disk_status(fleet, Member(0, 1), appendonly=bool(options))
         assert (orphan.role, orphan.primary_id) == (Role.REPLICA, primary_id)
@@ -194,7 +194,7 @@ def test_former_primary_is_held_for_replica_with_newer_epoch(version: str) -> No
         first = primaries(view)[0]
         second = Member(0, 1 - first.ordinal)
         fleet.stop(first)
-        fleet.ask(second, "CLUSTER", "FAILOVER", "TAKEOVER")
+        fleet.execute(second, "CLUSTER", "FAILOVER", "TAKEOVER")
         fleet.await_state_ok(second)
         fleet.stop(second)
         old_primary, new_primary = disk_status(fleet, first), disk_status(fleet, second)

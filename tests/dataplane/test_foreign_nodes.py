@@ -23,7 +23,7 @@ def other_cluster(version: str) -> Fleet:
 def await_text(fleet: Fleet, member: Member, text: str) -> None:
     """Wait until the `CLUSTER NODES` output of `member` contains `text`."""
     deadline = time.monotonic() + 15
-    while text not in str(fleet.ask(member, "CLUSTER", "NODES")):
+    while text not in str(fleet.execute(member, "CLUSTER", "NODES")):
         assert time.monotonic() < deadline
         time.sleep(0.05)
 
@@ -36,9 +36,9 @@ def test_reconcile_is_blocked_by_foreign_node_with_slots(version: str) -> None:
         cluster_helpers.run(fleet)
         foreign = other.servers[Member(0, 0)]
         # Free the slots first. If both sides claimed them, the servers would resolve the conflict themselves.
-        fleet.ask(Member(1, 0), "CLUSTER", "DELSLOTSRANGE", 6000, 6010)
-        other.ask(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 6000, 6005)
-        fleet.ask(Member(0, 0), "CLUSTER", "MEET", foreign.address, PORT, BUS_PORT)
+        fleet.execute(Member(1, 0), "CLUSTER", "DELSLOTSRANGE", 6000, 6010)
+        other.execute(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 6000, 6005)
+        fleet.execute(Member(0, 0), "CLUSTER", "MEET", foreign.address, PORT, BUS_PORT)
         await_text(fleet, Member(1, 0), "connected 6000-6005")
         before = cluster_helpers.commands_counted(fleet)
         error = cluster_helpers.expect_blocked(fleet)
@@ -55,7 +55,7 @@ def test_new_member_leaves_foreign_cluster(version: str) -> None:
         other.start()
         cluster_helpers.run(other)
         ours = fleet.servers[Member(2, 0)]
-        other.ask(Member(0, 0), "CLUSTER", "MEET", ours.address, PORT, BUS_PORT)
+        other.execute(Member(0, 0), "CLUSTER", "MEET", ours.address, PORT, BUS_PORT)
         await_text(fleet, Member(2, 0), "u-s")
         before = cluster_helpers.commands_counted(other)
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
@@ -70,9 +70,9 @@ def test_cluster_is_repaired_while_empty_foreign_node_is_joined(version: str) ->
         fleet.start()
         cluster_helpers.run(fleet)
         other.start()
-        fleet.ask(Member(1, 0), "CLUSTER", "SETSLOT", 6000, "MIGRATING", fleet.ids()[Member(0, 0)])
+        fleet.execute(Member(1, 0), "CLUSTER", "SETSLOT", 6000, "MIGRATING", fleet.ids()[Member(0, 0)])
         foreign = other.servers[Member(0, 0)]
-        fleet.ask(Member(0, 0), "CLUSTER", "MEET", foreign.address, PORT, BUS_PORT)
+        fleet.execute(Member(0, 0), "CLUSTER", "MEET", foreign.address, PORT, BUS_PORT)
         for member in SPEC.members:
             await_text(fleet, member, "u-s0-0")
         before = cluster_helpers.commands_counted(other)
@@ -93,7 +93,7 @@ def test_reconcile_waits_for_unknown_node_without_hostname(version: str) -> None
         nameless.start(Member(0, 0))
         foreign = nameless.servers[Member(0, 0)].address
         foreign_id = nameless.ids()[Member(0, 0)]
-        fleet.ask(Member(0, 0), "CLUSTER", "MEET", foreign, PORT, BUS_PORT)
+        fleet.execute(Member(0, 0), "CLUSTER", "MEET", foreign, PORT, BUS_PORT)
         await_text(fleet, Member(0, 0), foreign_id)
         before = cluster_helpers.commands_counted(fleet)
         with pytest.raises(errors.DeadlineExceededError) as caught:
@@ -108,22 +108,22 @@ def test_nodes_with_keys_in_same_slots_are_not_joined(version: str) -> None:
     with Fleet(spec, version) as fleet:
         fleet.start()
         for member in spec.members:
-            fleet.ask(member, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+            fleet.execute(member, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
             fleet.await_state_ok(member)
             cluster_helpers.write(fleet, member, spec.layout[0], 1)
         before = cluster_helpers.commands_counted(fleet)
         error = cluster_helpers.expect_blocked(fleet)
         cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
         assert "s0-0 and s1-0 are not connected, both claim slots 0-16383, and both hold keys" in str(error)
-        assert [fleet.ask(member, "DBSIZE") for member in spec.members] == [1, 1]
+        assert [fleet.execute(member, "DBSIZE") for member in spec.members] == [1, 1]
 
 
 def test_empty_node_yields_conflicting_slots_to_node_with_keys(version: str) -> None:
     spec = cluster_helpers.spec_of(2, 0, node_timeout_ms=NODE_TIMEOUT_MS)
     with Fleet(spec, version) as fleet:
         fleet.start()
-        fleet.ask(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 0, 8191)
-        fleet.ask(Member(1, 0), "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        fleet.execute(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 0, 8191)
+        fleet.execute(Member(1, 0), "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         fleet.await_state_ok(Member(0, 0))
         keys = cluster_helpers.write(fleet, Member(0, 0), spec.layout[0], 5)
         view = cluster_helpers.run(fleet)

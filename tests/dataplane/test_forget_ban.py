@@ -68,7 +68,7 @@ def assert_slots_stay_covered(fleet: Fleet) -> None:
     """Assert that every node keeps all slots covered for `WATCH_S`, long enough for a ban to take effect."""
     until = time.monotonic() + WATCH_S
     while time.monotonic() < until:
-        assert all("cluster_slots_ok:16384" in str(fleet.ask(m, "CLUSTER", "INFO")) for m in fleet.directory())
+        assert all("cluster_slots_ok:16384" in str(fleet.execute(m, "CLUSTER", "INFO")) for m in fleet.directory())
         time.sleep(0.05)
 
 
@@ -89,7 +89,7 @@ def test_banned_node_gets_new_id_before_receiving_slots(version: str, moment: st
         keys = fill(fleet)
         drain(fleet, start_new_members(fleet, THREE))
         banned_id = fleet.ids()[LEAVING]
-        fleet.ask(Member(0, 0), "CLUSTER", "FORGET", banned_id)
+        fleet.execute(Member(0, 0), "CLUSTER", "FORGET", banned_id)
         with writing(fleet) as written:
             if moment == "known again":
                 meet_until_known(fleet, LEAVING)
@@ -126,7 +126,7 @@ def test_forgotten_member_stays_known_once_ready(version: str, ordinal: int) -> 
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         ids = fleet.ids()
-        fleet.ask(Member(1, 0), "CLUSTER", "FORGET", ids[Member(0, ordinal)])
+        fleet.execute(Member(1, 0), "CLUSTER", "FORGET", ids[Member(0, ordinal)])
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)
         assert_nodes_stay_known(fleet, set(ids.values()))

@@ -66,7 +66,7 @@ def test_node_timeout_is_shortened_during_formation_and_restored(version: str) -
             "with the full timeout, the node waits 5 s before serving"
         )
         for member in spec.members:
-            assert fleet.ask(member, "CONFIG", "GET", "cluster-node-timeout") == ["cluster-node-timeout", "15000"]
+            assert fleet.execute(member, "CONFIG", "GET", "cluster-node-timeout") == ["cluster-node-timeout", "15000"]
 
 
 def test_node_timeout_left_short_by_killed_run_is_restored(version: str) -> None:
@@ -74,11 +74,11 @@ def test_node_timeout_left_short_by_killed_run_is_restored(version: str) -> None
     with Fleet(spec, version) as fleet:
         fleet.start()
         cluster_helpers.run(fleet)
-        fleet.ask(Member(1, 0), "CONFIG", "SET", "cluster-node-timeout", "500")
+        fleet.execute(Member(1, 0), "CONFIG", "SET", "cluster-node-timeout", "500")
         reports = cluster_helpers.ProgressLog()
         cluster_helpers.run(fleet, progress=reports)
         assert reports.done == (SetNodeTimeout(Member(1, 0), NODE_TIMEOUT_MS).describe(),)
-        timeout = fleet.ask(Member(1, 0), "CONFIG", "GET", "cluster-node-timeout")
+        timeout = fleet.execute(Member(1, 0), "CONFIG", "GET", "cluster-node-timeout")
         assert timeout == ["cluster-node-timeout", str(NODE_TIMEOUT_MS)]
 
 
@@ -119,17 +119,17 @@ def test_required_commands_suffice_to_form_and_repair(version: str) -> None:
         fleet.start()
         acl_rules = [f"+{command}" for command in required_commands(version)]
         for member in spec.members:
-            fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
+            fleet.execute(member, "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
         cluster_helpers.run(fleet)
-        other = str(fleet.ask(Member(1, 0), "CLUSTER", "MYID"))
-        fleet.ask(Member(0, 0), "CLUSTER", "SETSLOT", 7, "MIGRATING", other)
-        fleet.ask(Member(0, 0), "CLUSTER", "DELSLOTS", 9)
-        fleet.ask(Member(2, 1), "CLUSTER", "REPLICATE", other)
+        other = str(fleet.execute(Member(1, 0), "CLUSTER", "MYID"))
+        fleet.execute(Member(0, 0), "CLUSTER", "SETSLOT", 7, "MIGRATING", other)
+        fleet.execute(Member(0, 0), "CLUSTER", "DELSLOTS", 9)
+        fleet.execute(Member(2, 1), "CLUSTER", "REPLICATE", other)
         fleet.replace(Member(1, 1))
-        fleet.ask(Member(1, 1), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
+        fleet.execute(Member(1, 1), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
-        assert [fleet.ask(member, "ACL", "LOG") for member in spec.members] == [[]] * 6
+        assert [fleet.execute(member, "ACL", "LOG") for member in spec.members] == [[]] * 6
 
 
 def test_acl_denial_names_the_command(version: str) -> None:
@@ -137,7 +137,7 @@ def test_acl_denial_names_the_command(version: str) -> None:
     with Fleet(spec, version) as fleet:
         fleet.start()
         acl_rules = [f"+{command}" for command in required_commands(version) if command != "cluster|addslotsrange"]
-        fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "-@all", *acl_rules)
+        fleet.execute(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
         error = cluster_helpers.expect_blocked(fleet)
         assert "s0-0: assign slots 0-16383 (CLUSTER ADDSLOTSRANGE) failed 5 times" in str(error)

@@ -74,8 +74,8 @@ def test_partially_joined_halves_are_merged(version: str) -> None:
         for half in (one, other):
             for member in half[1:]:
                 fleet.meet(half[0], member)
-        fleet.ask(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 0, 5460)
-        fleet.ask(Member(2, 1), "CLUSTER", "ADDSLOTSRANGE", 10922, 16383)
+        fleet.execute(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 0, 5460)
+        fleet.execute(Member(2, 1), "CLUSTER", "ADDSLOTSRANGE", 10922, 16383)
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)
         assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
@@ -85,7 +85,7 @@ def test_partially_joined_halves_are_merged(version: str) -> None:
 def test_remaining_slots_of_shard_are_assigned(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         fleet.start()
-        fleet.ask(Member(1, 0), "CLUSTER", "ADDSLOTSRANGE", 5461, 6000, 7000, 7000)
+        fleet.execute(Member(1, 0), "CLUSTER", "ADDSLOTSRANGE", 5461, 6000, 7000, 7000)
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)
         assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
@@ -94,7 +94,7 @@ def test_remaining_slots_of_shard_are_assigned(version: str) -> None:
 def test_slot_owner_stays_primary_regardless_of_ordinal(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         fleet.start()
-        fleet.ask(Member(1, 1), "CLUSTER", "ADDSLOTSRANGE", 5461, 10921)
+        fleet.execute(Member(1, 1), "CLUSTER", "ADDSLOTSRANGE", 5461, 10921)
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)
         assert cluster_helpers.primaries(view)[1] == Member(1, 1)

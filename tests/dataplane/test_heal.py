@@ -60,7 +60,7 @@ def test_replica_of_wrong_shard_is_reattached(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         before, keys = formed(fleet)
         wrong = before.nodes[Member(2, 0)].node_id
-        fleet.ask(Member(0, 1), "CLUSTER", "REPLICATE", wrong)
+        fleet.execute(Member(0, 1), "CLUSTER", "REPLICATE", wrong)
         reports = cluster_helpers.ProgressLog()
         view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_ready(fleet, view)
@@ -72,7 +72,7 @@ def test_replica_of_wrong_shard_is_reattached(version: str) -> None:
 def test_replica_is_reattached_after_cluster_reset(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         _, keys = formed(fleet)
-        fleet.ask(Member(0, 1), "CLUSTER", "RESET", "SOFT")
+        fleet.execute(Member(0, 1), "CLUSTER", "RESET", "SOFT")
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)
         assert cluster_helpers.primaries(view)[0] == Member(0, 0)
@@ -82,7 +82,7 @@ def test_replica_is_reattached_after_cluster_reset(version: str) -> None:
 def test_replica_is_reattached_after_replicate_no_one() -> None:
     with Fleet(SPEC, "9.1") as fleet:
         _, keys = formed(fleet)
-        fleet.ask(Member(0, 1), "CLUSTER", "REPLICATE", "NO", "ONE")
+        fleet.execute(Member(0, 1), "CLUSTER", "REPLICATE", "NO", "ONE")
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)
         assert cluster_helpers.primaries(view)[0] == Member(0, 0)
@@ -96,7 +96,7 @@ def test_slots_are_reassigned_after_delslotsrange(version: str, slots: tuple[int
         _, keys = formed(fleet)
         for member in SPEC.members:
             if member.ordinal == 0:
-                fleet.ask(member, "CLUSTER", "DELSLOTSRANGE", *slots)
+                fleet.execute(member, "CLUSTER", "DELSLOTSRANGE", *slots)
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)
         assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
@@ -110,10 +110,10 @@ def test_repair_resumes_after_any_step(version: str) -> None:
         before, keys = formed(fleet)
         wrong = before.nodes[Member(1, 0)].node_id
         for count in itertools.count(1):
-            fleet.ask(Member(0, 1), "CLUSTER", "RESET", "SOFT")
-            fleet.ask(Member(2, 1), "CLUSTER", "REPLICATE", wrong)
+            fleet.execute(Member(0, 1), "CLUSTER", "RESET", "SOFT")
+            fleet.execute(Member(2, 1), "CLUSTER", "REPLICATE", wrong)
             for shard in range(3):
-                fleet.ask(Member(shard, 0), "CLUSTER", "DELSLOTSRANGE", 5461, 6000)
+                fleet.execute(Member(shard, 0), "CLUSTER", "DELSLOTSRANGE", 5461, 6000)
             taken = cluster_helpers.take_steps(fleet, count)
             view = cluster_helpers.run(fleet)
             cluster_helpers.assert_ready(fleet, view)
@@ -146,9 +146,9 @@ def test_shard_that_replicates_another_shard_regains_its_slots(version: str) -> 
         before = cluster_helpers.run_fresh(fleet)
         keys = cluster_helpers.write(fleet, Member(0, 0), SPEC.layout[0])
         upstream = before.nodes[Member(0, 0)].node_id
-        fleet.ask(Member(2, 0), "CLUSTER", "DELSLOTSRANGE", *SPEC.layout[2].ranges[0])
+        fleet.execute(Member(2, 0), "CLUSTER", "DELSLOTSRANGE", *SPEC.layout[2].ranges[0])
         for member in (Member(2, 0), Member(2, 1)):
-            fleet.ask(member, "CLUSTER", "REPLICATE", upstream)
+            fleet.execute(member, "CLUSTER", "REPLICATE", upstream)
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)
         assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
@@ -165,7 +165,7 @@ def test_stale_node_is_forgotten_by_all_members(version: str) -> None:
         cluster_helpers.assert_ready(fleet, view)
         time.sleep(2.0)  # long enough for gossip to reintroduce it
         for member in SPEC.members:
-            assert gone not in str(fleet.ask(member, "CLUSTER", "NODES"))
+            assert gone not in str(fleet.execute(member, "CLUSTER", "NODES"))
 
 
 @core_on("9.1")
@@ -198,8 +198,8 @@ def test_address_reused_by_other_instance_is_not_joined(version: str) -> None:
         cluster_helpers.assert_ready(fleet, view)
         cluster_helpers.assert_ready(other, other_view)
         ours, theirs = set(fleet.ids().values()), set(other.ids().values())
-        assert not any(node in str(fleet.ask(m, "CLUSTER", "NODES")) for node in theirs for m in fleet.directory())
-        assert not any(node in str(other.ask(m, "CLUSTER", "NODES")) for node in ours for m in other.directory())
+        assert not any(node in str(fleet.execute(m, "CLUSTER", "NODES")) for node in theirs for m in fleet.directory())
+        assert not any(node in str(other.execute(m, "CLUSTER", "NODES")) for node in ours for m in other.directory())
 
 
 @core_on("9.1")
@@ -215,7 +215,7 @@ def test_reassigning_lost_slots_requires_allow_data_loss(version: str) -> None:
         assert "allowDataLoss" in error.remedy
         assert error.view is not None
         assert report(spec, error.view).phase is Phase.FAILED
-        assert fleet.ask(Member(1, 0), "DBSIZE") == 0
+        assert fleet.execute(Member(1, 0), "DBSIZE") == 0
         consenting = cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS, formed=True, accept_data_loss=True)
         view = cluster_helpers.run(fleet, consenting)
         cluster_helpers.assert_ready(fleet, view, consenting)
@@ -256,8 +256,8 @@ def test_permanent_loss_of_majority_is_reported(version: str) -> None:
         fleet.start(Member(0, 0), Member(1, 0))
         error = cluster_helpers.expect_blocked(fleet)
         assert "2 of 3 primaries are permanently gone" in str(error)
-        assert fleet.ask(Member(0, 1), "DBSIZE") == len(keys) // 3, "the replicas keep their data"
-        assert fleet.ask(Member(1, 1), "DBSIZE") == len(keys) // 3
+        assert fleet.execute(Member(0, 1), "DBSIZE") == len(keys) // 3, "the replicas keep their data"
+        assert fleet.execute(Member(1, 1), "DBSIZE") == len(keys) // 3
 
 
 def test_blocked_shard_does_not_prevent_repair_of_others(version: str) -> None:
@@ -267,7 +267,7 @@ def test_blocked_shard_does_not_prevent_repair_of_others(version: str) -> None:
         before, _ = formed(fleet)
         fleet.stop(Member(0, 0), Member(0, 1))
         fleet.start(Member(0, 0), Member(0, 1))
-        fleet.ask(Member(2, 1), "CLUSTER", "REPLICATE", before.nodes[Member(1, 0)].node_id)
+        fleet.execute(Member(2, 1), "CLUSTER", "REPLICATE", before.nodes[Member(1, 0)].node_id)
         with pytest.raises(errors.BlockedError, match="shard 0") as caught:
             cluster_helpers.run(fleet)
         view = caught.value.view
@@ -283,8 +283,8 @@ def test_open_slot_without_migrated_keys_is_closed(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         before, keys = formed(fleet)
         source_id, other = before.nodes[Member(0, 0)].node_id, before.nodes[Member(1, 0)].node_id
-        fleet.ask(Member(0, 0), "CLUSTER", "SETSLOT", 77, "MIGRATING", other)
-        fleet.ask(Member(1, 0), "CLUSTER", "SETSLOT", 77, "IMPORTING", source_id)
+        fleet.execute(Member(0, 0), "CLUSTER", "SETSLOT", 77, "MIGRATING", other)
+        fleet.execute(Member(1, 0), "CLUSTER", "SETSLOT", 77, "IMPORTING", source_id)
         for member in SPEC.members[:4]:
             await_open(fleet, member)  # replicas open the slot too
         view = cluster_helpers.run(fleet)
@@ -297,11 +297,11 @@ def test_slot_open_only_on_replica_is_closed(version: str) -> None:
     with Fleet(SPEC, version, {"repl-backlog-size": "16384"}) as fleet:
         before, keys = formed(fleet)
         primary, replica = Member(0, 0), Member(0, 1)
-        fleet.ask(primary, "CLUSTER", "SETSLOT", 77, "MIGRATING", before.nodes[Member(1, 0)].node_id)
+        fleet.execute(primary, "CLUSTER", "SETSLOT", 77, "MIGRATING", before.nodes[Member(1, 0)].node_id)
         await_open(fleet, replica)
         fleet.servers[replica].freeze()
-        fleet.ask(primary, "CLIENT", "KILL", "TYPE", "replica")
-        fleet.ask(primary, "CLUSTER", "SETSLOT", 77, "STABLE")
+        fleet.execute(primary, "CLIENT", "KILL", "TYPE", "replica")
+        fleet.execute(primary, "CLUSTER", "SETSLOT", 77, "STABLE")
         with fleet.client(primary) as client:
             for number in range(200):
                 client.set(cluster_helpers.key_in(SPEC.layout[0], number % 20), "x" * 1000)
@@ -328,12 +328,12 @@ def test_half_migrated_slot_returns_to_desired_shard(version: str) -> None:
         source_id, other = before.nodes[Member(0, 0)].node_id, before.nodes[Member(1, 0)].node_id
         slot = 77
         key = cluster_helpers.key_in(SPEC.layout[0] & cluster_helpers.SlotSet.span(slot, slot), 0)
-        fleet.ask(Member(0, 0), "SET", key, "stays")
-        fleet.ask(Member(0, 0), "CLUSTER", "SETSLOT", slot, "MIGRATING", other)
-        fleet.ask(Member(1, 0), "CLUSTER", "SETSLOT", slot, "IMPORTING", source_id)
+        fleet.execute(Member(0, 0), "SET", key, "stays")
+        fleet.execute(Member(0, 0), "CLUSTER", "SETSLOT", slot, "MIGRATING", other)
+        fleet.execute(Member(1, 0), "CLUSTER", "SETSLOT", slot, "IMPORTING", source_id)
         target = fleet.servers[Member(1, 0)]
-        fleet.ask(Member(0, 0), "MIGRATE", target.address, 7379, key, 0, 5000)
+        fleet.execute(Member(0, 0), "MIGRATE", target.address, 7379, key, 0, 5000)
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)
         assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
-        assert fleet.ask(Member(0, 0), "GET", key) == "stays"
+        assert fleet.execute(Member(0, 0), "GET", key) == "stays"

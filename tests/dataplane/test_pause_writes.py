@@ -97,7 +97,7 @@ def role_on_disk(fleet: Fleet, member: Member) -> Role:
 
 
 def keys(fleet: Fleet) -> Mapping[Member, int]:
-    return {member: int(str(fleet.ask(member, "DBSIZE"))) for member in fleet.spec.members}
+    return {member: int(str(fleet.execute(member, "DBSIZE"))) for member in fleet.spec.members}
 
 
 @core_on("9.1")
@@ -138,7 +138,7 @@ def test_replica_disk_alone_has_all_writes_after_pause(version: str) -> None:
         acknowledged = writer.end()
         # The primary's disk is lost during the pause.
         fleet.resume(replica)
-        assert fleet.ask(replica, "DBSIZE") == acknowledged
+        assert fleet.execute(replica, "DBSIZE") == acknowledged
 
 
 def test_writes_resume_after_unpause_or_timeout(version: str) -> None:
@@ -148,7 +148,7 @@ def test_writes_resume_after_unpause_or_timeout(version: str) -> None:
         member = Member(0, 0)
         pause_writes(fleet.dialer, fleet.directory(), for_s=60)
         writer = PrimaryWriter(fleet, member, "a")
-        assert "paused_actions:write" in str(fleet.ask(member, "INFO", "clients"))
+        assert "paused_actions:write" in str(fleet.execute(member, "INFO", "clients"))
         assert writer.acknowledged == 0
         assert unpause_writes(fleet.dialer, fleet.directory()) == {}
         writer.await_count(1)
@@ -176,13 +176,13 @@ def test_pause_commands_suffice_as_acl_rules(version: str) -> None:
     with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
         fleet.start()
         acl_rules = [f"+{command}" for command in PAUSE_COMMANDS]
-        fleet.ask(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
+        fleet.execute(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
         assert set_config(fleet.dialer, fleet.directory(), SHUTDOWN_DIRECTIVES) == {}
         assert pause_writes(fleet.dialer, fleet.directory(), for_s=1) == {}
         assert disk_problems(fleet.dialer, fleet.directory()) == {}
         assert unpause_writes(fleet.dialer, fleet.directory()) == {}
-        assert fleet.ask(Member(0, 0), "ACL", "LOG") == []
+        assert fleet.execute(Member(0, 0), "ACL", "LOG") == []
 
 
 def test_rejected_directive_is_named_in_error(version: str) -> None:

@@ -25,7 +25,7 @@ def formed(fleet: Fleet) -> tuple[list[Member], list[Member], Mapping[str, str]]
 
 def failover(fleet: Fleet, mode: str, *members: Member) -> None:
     for member in members:
-        fleet.ask(member, "CLUSTER", "FAILOVER", mode)
+        fleet.execute(member, "CLUSTER", "FAILOVER", mode)
 
 
 def await_known(fleet: Fleet, replica: Member, voters: Sequence[Member]) -> None:

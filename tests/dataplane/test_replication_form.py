@@ -83,12 +83,12 @@ def test_required_commands_suffice_to_form_and_switch_over(version: str) -> None
     with ReplicationGroup(spec_of(1), version, login=login) as group:
         group.start()
         for member in group.spec.members:
-            group.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
+            group.execute(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
         replication_group.run(group)
         group.spec = spec_of(1, primary=1, formed=True)
         assert replication_group.primary_of(group, replication_group.run(group)) == SECOND
-        assert [group.ask(member, "ACL", "LOG") for member in group.spec.members] == [[], []]
-        group.ask(FIRST, "ACL", "SETUSER", "operator", "-info")
+        assert [group.execute(member, "ACL", "LOG") for member in group.spec.members] == [[], []]
+        group.execute(FIRST, "ACL", "SETUSER", "operator", "-info")
         outcome = replication_group.observe_once(group).outcomes[FIRST]
         assert isinstance(outcome, Unreachable)
         assert outcome.reason is UnreachableReason.NO_PERMISSION
@@ -136,7 +136,7 @@ def test_each_required_command_is_used(missing: str) -> None:
             Promote(SECOND),
         )
         for member in group.spec.members:
-            group.ask(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
+            group.execute(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
         replication_group.observe_once(group)
         for step in steps:
             with suppress(errors.NoPermissionError):

@@ -82,9 +82,9 @@ def test_full_restart_keeps_all_data_of_primary(version: str, options: dict[str,
         keys = group.write(FIRST, "a")
         if options is RDB:
             for member in (SECOND, THIRD):
-                group.ask(member, "SAVE")
+                group.execute(member, "SAVE")
             keys |= group.write(FIRST, "b")
-            group.ask(FIRST, "SAVE")
+            group.execute(FIRST, "SAVE")
         for member in group.spec.members:
             # As in the configuration that the agent renders, each server starts as a replica of the last primary.
             group.servers[member].options = {
@@ -131,8 +131,8 @@ def test_manually_promoted_replica_is_demoted_with_data_loss_warning(version: st
     with ReplicationGroup(spec_of(2), version) as group:
         replication_group.run_fresh(group)
         keys = group.write(FIRST, "a")
-        group.ask(SECOND, "REPLICAOF", "NO", "ONE")
-        group.ask(SECOND, "SET", "stray", "1")
+        group.execute(SECOND, "REPLICAOF", "NO", "ONE")
+        group.execute(SECOND, "SET", "stray", "1")
         keys |= group.write(FIRST, "b")
         next_plan = replication_group.current_plan(group)
         assert isinstance(next_plan, Steps)
@@ -144,7 +144,7 @@ def test_manually_promoted_replica_is_demoted_with_data_loss_warning(version: st
         waiting = [line for progress in reports.lines for line in progress.waiting]
         assert any(line.startswith("about to: s0-1: demote extra primary") for line in waiting)
         assert group.holds(SECOND, keys)
-        assert group.ask(SECOND, "EXISTS", "stray") == 0
+        assert group.execute(SECOND, "EXISTS", "stray") == 0
 
 
 def test_diverged_primaries_block_unless_last_primary_is_known() -> None:
@@ -152,7 +152,7 @@ def test_diverged_primaries_block_unless_last_primary_is_known() -> None:
     with ReplicationGroup(spec_of(1), NEWEST) as group:
         replication_group.run_fresh(group)
         group.write(FIRST, "a")
-        group.ask(SECOND, "REPLICAOF", "NO", "ONE")
+        group.execute(SECOND, "REPLICAOF", "NO", "ONE")
         newer = group.write(SECOND, "b")
         group.write(FIRST, "c")
         error = replication_group.expect_blocked(group)
@@ -187,7 +187,7 @@ def test_misattached_replicas_are_pointed_at_primary(version: str) -> None:
         reports = ProgressLog()
         assert replication_group.primary_of(group, replication_group.run(group, progress=reports)) == FIRST
         assert reports.done == ("s0-2: replicate s0-0",)
-        group.ask(SECOND, "REPLICAOF", "127.0.0.1", 1)
+        group.execute(SECOND, "REPLICAOF", "127.0.0.1", 1)
         assert replication_group.primary_of(group, replication_group.run(group)) == FIRST
 
 
@@ -236,9 +236,9 @@ def test_replica_with_old_rdb_is_not_promoted_while_primary_is_absent() -> None:
     with ReplicationGroup(spec_of(1), NEWEST, RDB) as group:
         replication_group.run_fresh(group)
         old = group.write(FIRST, "old")
-        group.ask(SECOND, "SAVE")
+        group.execute(SECOND, "SAVE")
         keys = {**old, **group.write(FIRST, "new")}
-        group.ask(FIRST, "SAVE")
+        group.execute(FIRST, "SAVE")
         group.kill(FIRST, SECOND)
         group.resume(SECOND)
         no_wait = spec_of(1, formed=True, persistent=True, member_timeout_s=0.0)

@@ -62,7 +62,7 @@ def test_switchover_step_is_idempotent(version: str) -> None:
 def test_no_switchover_to_replica_out_of_sync(version: str) -> None:
     with ReplicationGroup(spec_of(1), version) as group:
         replication_group.run_fresh(group)
-        group.ask(SECOND, "REPLICAOF", "127.0.0.1", 1)
+        group.execute(SECOND, "REPLICAOF", "127.0.0.1", 1)
         next_plan = replication_group.current_plan(group, spec_of(1, formed=True, primary=1))
         assert isinstance(next_plan, Steps)
         assert not any(isinstance(step, Switchover) for step in next_plan.actions)
@@ -75,10 +75,10 @@ def test_stuck_switchover_is_aborted(version: str, aborted_by: str) -> None:
         replication_group.run_fresh(group)
         keys = group.write(FIRST, "a")
         group.servers[SECOND].freeze()
-        group.ask(FIRST, "SET", "not sent", "1")
+        group.execute(FIRST, "SET", "not sent", "1")
         # The timeout must outlast an observation, which tries the unresponsive member twice.
         timeout = ["TIMEOUT", 5000] if aborted_by == "server" else []
-        group.ask(FIRST, "FAILOVER", "TO", group.servers[SECOND].host, PORT, *timeout)
+        group.execute(FIRST, "FAILOVER", "TO", group.servers[SECOND].host, PORT, *timeout)
         view = replication_group.observe_once(group)
         assert view.nodes[FIRST].switchover is SwitchoverState.WAITING
         next_plan = plan(group.spec, view)
@@ -86,7 +86,7 @@ def test_stuck_switchover_is_aborted(version: str, aborted_by: str) -> None:
         assert next_plan.actions == (AbortSwitchover(FIRST),)
         if aborted_by == "reconciler":
             apply(next_plan.actions[0], group.directory(), group.dialer)
-        assert group.ask(FIRST, "SET", "b", "1")
+        assert group.execute(FIRST, "SET", "b", "1")
         group.servers[SECOND].thaw()
         assert replication_group.primary_of(group, replication_group.run(group)) == FIRST
         apply(AbortSwitchover(FIRST), group.directory(), group.dialer)

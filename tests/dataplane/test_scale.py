@@ -52,7 +52,7 @@ def start_new_members(fleet: Fleet, spec: Spec) -> Spec:
 
 def remove_leaving(fleet: Fleet, spec: Spec) -> None:
     """Assert that the leaving members are empty and remove them, as Pulumi does by deleting their StatefulSets."""
-    assert all(fleet.ask(member, "DBSIZE") == 0 for member in spec.leaving)
+    assert all(fleet.execute(member, "DBSIZE") == 0 for member in spec.leaving)
     if spec.leaving:
         fleet.stop(*spec.leaving)
     for member in spec.leaving:
@@ -261,12 +261,12 @@ def test_key_on_source_and_target_keeps_source_value() -> None:
         slot = min(spec.layout[3] & first.layout[0])
         key = cluster_helpers.key_in(first.layout[0] & spec.layout[3], 0)
         ids = fleet.ids()
-        fleet.ask(source, "SET", key, "old")
-        fleet.ask(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
-        fleet.ask(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", ids[target])
+        fleet.execute(source, "SET", key, "old")
+        fleet.execute(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
+        fleet.execute(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", ids[target])
         host = fleet.servers[target].address
-        fleet.ask(source, "MIGRATE", host, PORT, key, 0, 5000, "COPY")
-        fleet.ask(source, "SET", key, "new")
+        fleet.execute(source, "MIGRATE", host, PORT, key, 0, 5000, "COPY")
+        fleet.execute(source, "SET", key, "new")
         view = cluster_helpers.run(fleet, spec)
         cluster_helpers.assert_ready(fleet, view, spec)
         assert cluster_helpers.read(fleet, [key]) == {key: "new"}
@@ -284,11 +284,11 @@ def test_keys_in_unowned_slot_block_reconcile() -> None:
         # Leave a stray key: the target receives it while importing, and the import is then canceled.
         meet_all(fleet, spec)
         ids = fleet.ids()
-        fleet.ask(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
+        fleet.execute(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
         with fleet.client(target) as client:
             client.execute_command("ASKING")
             client.set(cluster_helpers.key_in(first.layout[0] & spec.layout[3], 0), "stray")
-        fleet.ask(target, "CLUSTER", "SETSLOT", slot, "STABLE")
+        fleet.execute(target, "CLUSTER", "SETSLOT", slot, "STABLE")
         error = cluster_helpers.expect_blocked(fleet, spec)
         assert f"holds keys of 1 slots that it does not own, starting at {slot}" in str(error)
 
@@ -299,7 +299,7 @@ def test_large_keys_ttls_and_functions_are_migrated(version: str, method: str) -
     first = replace(formed_spec(3), node_timeout_ms=5000)
     with Fleet(first, version, {"cluster-node-timeout": "5000"}, password="p w") as fleet:  # noqa: S106
         cluster_helpers.run_fresh(fleet)
-        fleet.ask(Member(0, 0), "FUNCTION", "LOAD", LIBRARY)
+        fleet.execute(Member(0, 0), "FUNCTION", "LOAD", LIBRARY)
         four = replace(formed_spec(4, 0, planned_layout(4, first.layout), method), node_timeout_ms=5000)
         moving_slots = four.layout[3] & first.layout[0]
         large, expiring, many = (cluster_helpers.key_in(moving_slots, number) for number in (0, 1, 2))
@@ -333,13 +333,13 @@ def test_oversized_key_blocks_migration_of_its_slot(name: str, short: int, enoug
         with fleet.client(source) as client:
             client.set(large, b"x" * (32 << 20))
         for member in four.members:
-            fleet.ask(member, "CONFIG", "SET", name, short)
+            fleet.execute(member, "CONFIG", "SET", name, short)
         error = str(cluster_helpers.expect_blocked(fleet, four))
         assert f"slot {slot} has a key of about 33 MB" in error
         assert f"or set `{name}: " in error
-        assert f"[{slot}->-" not in str(fleet.ask(source, "CLUSTER", "NODES"))
+        assert f"[{slot}->-" not in str(fleet.execute(source, "CLUSTER", "NODES"))
         for member in four.members:
-            fleet.ask(member, "CONFIG", "SET", name, enough)
+            fleet.execute(member, "CONFIG", "SET", name, enough)
         scale(fleet, four)
         with fleet.client(Member(3, 0)) as client:
             assert client.strlen(large) == 32 << 20
@@ -370,15 +370,15 @@ def test_stale_functions_of_returning_shard_are_discarded(version: str, method: 
         cluster_helpers.run_fresh(fleet)
         spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout), method))
         # Simulate a library loaded from its retained volume.
-        fleet.ask(Member(3, 0), "FUNCTION", "LOAD", OLD_LIBRARY)
+        fleet.execute(Member(3, 0), "FUNCTION", "LOAD", OLD_LIBRARY)
         for member in first.members if loaded else ():
-            fleet.ask(member, "FUNCTION", "LOAD", loaded)
+            fleet.execute(member, "FUNCTION", "LOAD", loaded)
         scale(fleet, spec)
         if loaded:
             with fleet.client(Member(3, 0)) as client:
                 assert client.fcall("answer", 1, cluster_helpers.key_in(spec.layout[3], 0)) == 42
         else:
-            assert fleet.ask(Member(3, 0), "FUNCTION", "LIST") == []
+            assert fleet.execute(Member(3, 0), "FUNCTION", "LIST") == []
 
 
 def test_failed_migration_reports_server_error_and_is_retried() -> None:
@@ -388,7 +388,7 @@ def test_failed_migration_reports_server_error_and_is_retried() -> None:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
         spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
-        fleet.ask(Member(0, 0), "CONFIG", "SET", "primaryauth", "wrong")
+        fleet.execute(Member(0, 0), "CONFIG", "SET", "primaryauth", "wrong")
         reports = cluster_helpers.ProgressLog()
         with pytest.raises(errors.BlockedError) as caught:
             cluster_helpers.run(fleet, spec, progress=reports)
@@ -398,7 +398,7 @@ def test_failed_migration_reports_server_error_and_is_retried() -> None:
         moved = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet, spec))
         assert moved[1] == spec.layout[1], "the other shards must have migrated their slots"
         assert cluster_helpers.read(fleet, list(keys)) == keys
-        fleet.ask(Member(0, 0), "CONFIG", "SET", "primaryauth", "right")
+        fleet.execute(Member(0, 0), "CONFIG", "SET", "primaryauth", "right")
         scale(fleet, spec)
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
@@ -413,12 +413,14 @@ def test_required_commands_suffice_to_scale(version: str, method: str) -> None:
         spec = start_new_members(fleet, four)
         names = [*REQUIRED_COMMANDS, *(REQUIRED_COMMANDS_SINCE_9 if version == "9.1" else ())]
         for member in spec.members:
-            fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names))
+            fleet.execute(
+                member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names)
+            )
         fleet.login = Credentials("op", "secret")
         reports = cluster_helpers.ProgressLog()
         scale(fleet, four, reports)
         scale(fleet, first, reports)
-        assert [fleet.ask(member, "ACL", "LOG") for member in fleet.spec.members] == [[]] * 3
+        assert [fleet.execute(member, "ACL", "LOG") for member in fleet.spec.members] == [[]] * 3
         assert "secret" not in repr(reports.lines)
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
@@ -429,18 +431,18 @@ def test_no_slots_migrate_if_function_restore_fails(version: str, method: str) -
     first = formed_spec(3)
     with Fleet(first, version) as fleet:
         cluster_helpers.run_fresh(fleet)
-        fleet.ask(Member(0, 0), "FUNCTION", "LOAD", LIBRARY)
+        fleet.execute(Member(0, 0), "FUNCTION", "LOAD", LIBRARY)
         spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout), method))
         for member in spec.members:
             acl_rules = ["-function|restore"] if member == Member(3, 0) else []
-            fleet.ask(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "+@all", *acl_rules)
+            fleet.execute(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "+@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
         error = cluster_helpers.expect_blocked(fleet, spec)
         assert "function|restore" in str(error)
         assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet, spec)) == dict(enumerate(first.layout))
-        fleet.ask(Member(3, 0), "ACL", "SETUSER", "op", "+@all")
+        fleet.execute(Member(3, 0), "ACL", "SETUSER", "op", "+@all")
         scale(fleet, spec)
-        assert fleet.ask(Member(3, 0), "FUNCTION", "LIST") != []
+        assert fleet.execute(Member(3, 0), "FUNCTION", "LIST") != []
 
 
 @core_on("9.1")

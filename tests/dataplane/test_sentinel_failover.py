@@ -129,7 +129,7 @@ def test_switchover_loses_no_acknowledged_write(group: ReplicationGroup) -> None
             assert writer.lost(wanted) == []
             # The temporary priorities are restored.
             for member in spec.servers:
-                assert group.ask(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
+                assert group.execute(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
         rerun_reports = ProgressLog()
         group.run(replace(spec, requested_primary=FIRST), progress=rerun_reports)
         assert rerun_reports.done == ()
@@ -170,7 +170,7 @@ def test_sentinels_are_updated_after_direct_failover_to(group: ReplicationGroup,
         group.run(spec)
         if prepared:
             for member in (FIRST, SECOND):
-                group.ask(member, "CONFIG", "SET", "replica-priority", 101)
+                group.execute(member, "CONFIG", "SET", "replica-priority", 101)
             group.await_(lambda: sorted(e["slave-priority"] for e in group.entries(0, "REPLICAS")) == ["100", "101"])
         with StickyWriter(group) as writer:
             endpoint = group.server_directory()[FIRST]
@@ -183,7 +183,7 @@ def test_sentinels_are_updated_after_direct_failover_to(group: ReplicationGroup,
         group.assert_matches_spec(spec, THIRD)
         assert writer.lost(THIRD) == []
         for member in spec.servers:
-            assert group.ask(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
+            assert group.execute(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
 
 
 def test_switchover_to_frozen_replica_aborts_and_writes_resume(group: ReplicationGroup) -> None:

@@ -113,10 +113,10 @@ def test_sentinel_reauthenticates_after_replica_rejected_auth(group: Replication
         spec = replace(group.spec, parameters=replace(PARAMETERS, down_after_ms=5000))
         group.run(spec)
 
-        group.ask(SECOND, "ACL", "SETUSER", str(WATCHER.user), "resetpass")
-        group.ask(SECOND, "CLIENT", "KILL", "USER", str(WATCHER.user))
+        group.execute(SECOND, "ACL", "SETUSER", str(WATCHER.user), "resetpass")
+        group.execute(SECOND, "CLIENT", "KILL", "USER", str(WATCHER.user))
         group.await_(lambda: all("s_down" in _replica(group, o)["flags"] for o in range(3)))
-        group.ask(SECOND, "ACL", "SETUSER", str(WATCHER.user), f">{WATCHER.password}")
+        group.execute(SECOND, "ACL", "SETUSER", str(WATCHER.user), f">{WATCHER.password}")
         reports = ProgressLog()
         group.run(spec, progress=reports)
         assert all(_replica(group, ordinal)["flags"] == "slave" for ordinal in range(3))

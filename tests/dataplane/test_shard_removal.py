@@ -44,7 +44,7 @@ def test_unreachable_member_of_removed_shard_is_forgotten(version: str, unreacha
         view = cluster_helpers.run(fleet, spec, deadline_s=LONG_TIMEOUT_S)
         cluster_helpers.assert_ready(fleet, view, spec)
         for member in spec.members:
-            assert unreachable_id not in str(fleet.ask(member, "CLUSTER", "NODES"))
+            assert unreachable_id not in str(fleet.execute(member, "CLUSTER", "NODES"))
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
@@ -60,11 +60,11 @@ def test_disks_of_removed_members_are_empty(version: str, options: dict[str, str
         keys = cluster_helpers.write(fleet, Member(2, 0), THREE.layout[2])
         if "save" in options:
             for member in THREE.shard_members(2):
-                fleet.ask(member, "SAVE")
+                fleet.execute(member, "SAVE")
         spec = replace(TWO, leaving=THREE.shard_members(2))
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, spec, deadline_s=LONG_TIMEOUT_S), spec)
         fleet.restart(*spec.leaving)
-        assert [fleet.ask(member, "DBSIZE") for member in spec.leaving] == [0, 0]
+        assert [fleet.execute(member, "DBSIZE") for member in spec.leaving] == [0, 0]
         view = cluster_helpers.run(fleet, deadline_s=LONG_TIMEOUT_S)
         cluster_helpers.assert_ready(fleet, view)
         assert cluster_helpers.read(fleet, list(keys)) == keys

@@ -124,8 +124,8 @@ def test_timed_out_switchover_is_reported_and_retried(version: str) -> None:
     wanted, primary, replica = replace(spec, primaries={1: 1}), Member(1, 0), Member(1, 1)
     with Fleet(spec, version, {"cluster-node-timeout": "5000"}) as fleet:
         cluster_helpers.run_fresh(fleet)
-        fleet.ask(replica, "CONFIG", "SET", "cluster-manual-failover-timeout", 100)
-        busy = threading.Thread(target=fleet.ask, args=(primary, "DEBUG", "SLEEP", "2.5"))
+        fleet.execute(replica, "CONFIG", "SET", "cluster-manual-failover-timeout", 100)
+        busy = threading.Thread(target=fleet.execute, args=(primary, "DEBUG", "SLEEP", "2.5"))
         messages: list[str] = []
         plans: list[ClusterPlan] = []
 
@@ -142,7 +142,7 @@ def test_timed_out_switchover_is_reported_and_retried(version: str) -> None:
         def on_progress(progress: Progress) -> None:
             messages.extend(step.message for step in progress.new if step.step_type is ClusterSwitchover)
             if busy.ident and not busy.is_alive():
-                fleet.ask(replica, "CONFIG", "SET", "cluster-manual-failover-timeout", 5000)
+                fleet.execute(replica, "CONFIG", "SET", "cluster-manual-failover-timeout", 5000)
 
         with Writer(fleet) as writer:
             view = reconcile_cluster(

@@ -20,14 +20,14 @@ def test_switchover_is_retried_promptly_if_vote_request_is_lost(version: str) ->
         cluster_helpers.run_fresh(fleet)
         for shard in range(3):
             replica, primary = Member(shard, 1), Member(shard, 0)
-            voters = [str(fleet.ask(Member(other, 0), "CLUSTER", "MYID")) for other in range(3) if other != shard]
+            voters = [str(fleet.execute(Member(other, 0), "CLUSTER", "MYID")) for other in range(3) if other != shard]
             with writing(fleet) as written:
                 for voter in voters:
-                    fleet.ask(replica, "DEBUG", "CLUSTERLINK", "KILL", "to", voter)
+                    fleet.execute(replica, "DEBUG", "CLUSTERLINK", "KILL", "to", voter)
                 began = time.monotonic()
                 apply(ClusterSwitchover(replica, primary), fleet.directory(), fleet.dialer)
                 took_s = time.monotonic() - began
-                assert fleet.ask(replica, "ROLE")[0] == "master"
+                assert fleet.execute(replica, "ROLE")[0] == "master"
             assert written.errors == []
             # Without a retry, the server would time out after 5 s and pause writes for that long.
             assert took_s < 2

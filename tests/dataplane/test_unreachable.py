@@ -256,8 +256,8 @@ def test_loading_member_reports_node_id_and_is_awaited(version: str) -> None:
         fleet.start()
         cluster_helpers.run(fleet)
         member = Member(0, 0)
-        fleet.ask(member, "DEBUG", "POPULATE", 800)
-        fleet.ask(member, "SAVE")
+        fleet.execute(member, "DEBUG", "POPULATE", 800)
+        fleet.execute(member, "SAVE")
         node_id = fleet.ids()[member]
         fleet.servers[member].kill()
         fleet.servers[member].start()

@@ -63,7 +63,7 @@ def test_prestop_skips_switchover_during_client_pause(version: str) -> None:
         pods.up()
         eventually(lambda: pods.settled(FIRST), pods, 90)
         for member in ALL:
-            pods.ask(member, "CLIENT", "PAUSE", 60_000, "WRITE")
+            pods.execute(member, "CLIENT", "PAUSE", 60_000, "WRITE")
         assert "switchover skipped: CLIENT PAUSE" in run_prestop(pods, FIRST)
         assert pods.primaries() == [FIRST]
 
@@ -121,7 +121,7 @@ def test_manual_promotion_is_kept_when_lost_primary_returns() -> None:
         eventually(lambda: pods.settled(FIRST), pods, 90)
         pods.pods[FIRST].freeze_server()
         eventually(lambda: "reconciling: " in pods.logs(), pods, 90)
-        pods.ask(SECOND, "REPLICAOF", "NO", "ONE")
+        pods.execute(SECOND, "REPLICAOF", "NO", "ONE")
         eventually(lambda: pods.rw() == (pods.pods[SECOND].name,), pods, 90)
         with pods.client(SECOND) as client:
             client.set("since", "then")
@@ -135,7 +135,7 @@ def test_manually_promoted_replica_is_demoted(version: str) -> None:
         pods.start()
         pods.up()
         keys = pods.fill()
-        pods.ask(SECOND, "REPLICAOF", "NO", "ONE")
+        pods.execute(SECOND, "REPLICAOF", "NO", "ONE")
         eventually(lambda: pods.settled(FIRST), pods, 90)
         assert all(pods.has_keys(member, keys) for member in ALL)
 

@@ -108,7 +108,7 @@ def test_single_member_recovers_after_kill(downtime_s: float) -> None:
 def test_manually_promoted_replica_is_demoted(version: str) -> None:
     with sentinel_group(version) as (pods, sentinels):
         keys = pods.fill()
-        pods.ask(SECOND, "REPLICAOF", "NO", "ONE")
+        pods.execute(SECOND, "REPLICAOF", "NO", "ONE")
         eventually(lambda: len(pods.primaries()) == 1 and pods.settled(sentinels.agreed_primary()), pods, 90)
         assert pods.settled(FIRST)
         assert all(pods.has_keys(member, keys) for member in ALL)
@@ -124,7 +124,7 @@ def test_monitoring_is_restored_after_sentinel_remove(version: str) -> None:
 def test_leftover_replica_priority_is_reset() -> None:
     """A killed switchover can leave `replica-priority` raised, so Sentinels would prefer a replica with less data."""
     with sentinel_group("9.1") as (pods, _):
-        pods.ask(THIRD, "CONFIG", "SET", "replica-priority", 101)
+        pods.execute(THIRD, "CONFIG", "SET", "replica-priority", 101)
         eventually(lambda: pods.info(THIRD)["slave_priority"] == "100", pods, 90)
 
 
@@ -185,7 +185,7 @@ def test_sentinels_connected_to_wrong_server_are_reconnected() -> None:
 
         assert sentinels_connected_to(SECOND) == 3
         hosts.write_text(original.replace(f"{pods.pods[SECOND].address} ", f"{pods.pods[THIRD].address} "))
-        pods.ask(SECOND, "CLIENT", "KILL", "USER", SENTINEL)
+        pods.execute(SECOND, "CLIENT", "KILL", "USER", SENTINEL)
         eventually(lambda: sentinels_connected_to(THIRD) == 3, pods)
         hosts.write_text(original)
         eventually(lambda: sentinels_connected_to(SECOND) == 3, pods, 90)
@@ -198,8 +198,8 @@ def test_sentinels_reconnect_after_failed_auth_to_replica() -> None:
         def rejected_count() -> int:
             return sum(report.rejected for report in sentinels.query().replies)
 
-        pods.ask(SECOND, "ACL", "SETUSER", SENTINEL, "resetpass")
-        pods.ask(SECOND, "CLIENT", "KILL", "USER", SENTINEL)
+        pods.execute(SECOND, "ACL", "SETUSER", SENTINEL, "resetpass")
+        pods.execute(SECOND, "CLIENT", "KILL", "USER", SENTINEL)
         eventually(lambda: rejected_count() == 3, pods)
-        pods.ask(SECOND, "ACL", "SETUSER", SENTINEL, f">{KEY}")
+        pods.execute(SECOND, "ACL", "SETUSER", SENTINEL, f">{KEY}")
         eventually(lambda: rejected_count() == 0, pods, 90)

@@ -146,7 +146,7 @@ def test_status_keeps_slots_of_shard_after_interrupted_scale_in(
 def test_reset_node_is_healed_and_reported(formed: LeaderEnv) -> None:
     agents = [formed.agent(member) for member in (LOCAL, REPLICA)]
     reconcile_once(formed, agents[0])
-    formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "HARD")
+    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "HARD")
     for agent in agents:
         agent.start()
     eventually(lambda: ready(formed))
@@ -160,8 +160,8 @@ def test_reset_node_is_healed_and_reported(formed: LeaderEnv) -> None:
 
 def test_detached_replica_and_deleted_slots_are_restored(formed: LeaderEnv) -> None:
     for member in formed.fleet.servers:
-        formed.fleet.ask(member, "CLUSTER", "DELSLOTSRANGE", "100", "200")
-    formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
+        formed.fleet.execute(member, "CLUSTER", "DELSLOTSRANGE", "100", "200")
+    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     formed.agent().start()
     eventually(lambda: ready(formed))
     assert_converges(formed)
@@ -191,7 +191,7 @@ def test_loss_of_all_volumes_is_reported_and_not_healed(formed: LeaderEnv) -> No
     conditions = {c["type"]: c for c in json.loads(formed.status["conditions"])}
     assert conditions["Ready"]["status"] == "False"
     assert any(kind == "Warning" and "all its volumes are empty" in text for kind, _, text in formed.events())
-    assert all("cluster_slots_assigned:0" in str(formed.fleet.ask(m, "CLUSTER", "INFO")) for m in SPEC.members)
+    assert all("cluster_slots_assigned:0" in str(formed.fleet.execute(m, "CLUSTER", "INFO")) for m in SPEC.members)
 
 
 def test_nodes_keep_ids_when_all_addresses_change(formed: LeaderEnv) -> None:
@@ -258,12 +258,12 @@ def test_nothing_is_changed_without_desired_state(env: LeaderEnv) -> None:
     agent = env.agent()
     assert reconcile_once(env, agent).outcome is Outcome.NO_DESIRED_STATE
     assert [(m, p) for m, p in writes(env) if "leases" in p and m == "PUT"] == []
-    assert "cluster_known_nodes:1" in str(env.fleet.ask(LOCAL, "CLUSTER", "INFO"))
+    assert "cluster_known_nodes:1" in str(env.fleet.execute(LOCAL, "CLUSTER", "INFO"))
 
 
 def test_instance_being_destroyed_is_not_healed(formed: LeaderEnv) -> None:
     mark_destroying(formed.api, "valkey", "sessions", OWNER)
-    formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
+    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     assert reconcile_once(formed, formed.agent()).outcome is Outcome.NO_DESIRED_STATE
     formed.publish_state(FORMED)
     result = reconcile_once(formed, formed.agent())
@@ -282,7 +282,7 @@ def test_paused_instance_is_not_healed(formed: LeaderEnv) -> None:
 
 def test_agent_does_not_heal_when_self_healing_is_disabled(formed: LeaderEnv) -> None:
     formed.publish_state(FORMED, self_heal=False)
-    formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
+    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     assert reconcile_once(formed, formed.agent()).outcome is Outcome.DISABLED
     assert [(m, p) for m, p in writes(formed) if "leases" in p and m == "PUT"] == []
     assert not ready(formed)
@@ -359,11 +359,11 @@ def _during_reconcile(env: LeaderEnv, action: object) -> ReconcileResult:
 @pytest.mark.parametrize("fault", [500, 503, 429, 403])
 def test_api_errors_only_delay_healing(formed: LeaderEnv, fault: int) -> None:
     formed.fake.fault = lambda _method, _path: fault
-    formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
+    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     agent = formed.agent()
     agent.start()
     eventually(lambda: "cannot reconcile" in agent.log)
-    assert formed.fleet.ask(LOCAL, "PING")
+    assert formed.fleet.execute(LOCAL, "PING")
     formed.fake.fault = lambda _method, _path: None
     eventually(lambda: ready(formed), 30)
 
@@ -383,7 +383,7 @@ def test_api_outage_interrupts_running_reconcile(formed: LeaderEnv) -> None:
 def test_failed_status_write_does_not_block_healing(formed: LeaderEnv) -> None:
     del formed.fake.objects[STATUS]
     formed.fake.fault = lambda method, path: 403 if "events" in path or method == "POST" else None
-    formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
+    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     agent = formed.agent()
     assert reconcile_once(formed, agent).outcome is Outcome.HEALED
     assert STATUS not in formed.fake.objects
@@ -392,14 +392,14 @@ def test_failed_status_write_does_not_block_healing(formed: LeaderEnv) -> None:
 
 def test_deleted_lease_is_recreated(formed: LeaderEnv) -> None:
     del formed.fake.objects[LEASE]
-    formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
+    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     assert reconcile_once(formed, formed.agent()).outcome is Outcome.HEALED
     assert formed.fake.objects[LEASE]["metadata"]["annotations"]["valkeyctl/owner"] == OWNER
 
 
 def test_invalid_desired_state_is_not_applied(formed: LeaderEnv) -> None:
     formed.fake.put(DESIRED_STATE, {"data": {"declared.json": "{}"}})
-    formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
+    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     agent = formed.agent()
     agent.start()
     eventually(lambda: "sessions-declared is invalid" in agent.log)
@@ -434,7 +434,7 @@ def test_remaining_shards_are_healed_after_interrupted_scale_in(
     monkeypatch.setattr(heal, "CLUSTER_TIMEOUT_S", 8.0)
     before = observe_once(formed.fleet)
     _, formed.fake.fault = rbac_enforcer(shards=2)
-    formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
+    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     result = reconcile_once(formed, formed.agent())
     assert result.outcome is Outcome.FAILED
     assert "s2-0, s2-1 may be healthy" in formed.status["failure"]
@@ -452,7 +452,7 @@ def test_agent_requests_stay_within_its_rbac_role(formed: LeaderEnv, monkeypatch
     agent = formed.agent()
     agent.peers.unresponsive = frozenset({Member(2, 1)})
     formed.fake.fault = fault
-    formed.fleet.ask(REPLICA, "CLUSTER", "RESET", "SOFT")
+    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     agent.start()
     eventually(lambda: "s1-1: replicate" in agent.log)
     formed.fake.fault = lambda _method, _path: None

@@ -64,7 +64,7 @@ def test_status_shows_healthy_replication_group(stage: GroupEnv, tmp_path: Path)
 
 def test_status_shows_problems_and_planned_steps(stage: GroupEnv) -> None:
     stage.create()
-    stage.group.ask(THIRD, "REPLICAOF", "NO", "ONE")
+    stage.group.execute(THIRD, "REPLICAOF", "NO", "ONE")
     stage.group.kill(SECOND)
     stage.fake.objects[f"{SLICES}/sessions-rw"]["endpoints"] = []
     result = collect_overview(stage)

@@ -213,10 +213,10 @@ def test_sentinels_fail_over_during_dns_outage(tmp_path: Path, version: str) -> 
             sidecars.append(_start_sidecar(pod, resolv_conf))
             pod.command_prefix = ("unshare", "--mount", "sh", "-c", _MOUNTS, str(resolv_conf), str(hosts_dir / "hosts"))
             pod.start()
-            pod.ask("SENTINEL", "MONITOR", NAME, FIRST, PORT, 2)
+            pod.execute("SENTINEL", "MONITOR", NAME, FIRST, PORT, 2)
             for setting in ("down-after-milliseconds", "failover-timeout"):
-                pod.ask("SENTINEL", "SET", NAME, setting, 1500)
-            pod.ask("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", OPERATOR_PASSWORD)
+                pod.execute("SENTINEL", "SET", NAME, setting, 1500)
+            pod.execute("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", OPERATOR_PASSWORD)
         wait_until(lambda: all(has_quorum(pod) for pod in pods), logs)
         wait_until(lambda: all(_has_all(pod, [FIRST, SECOND, *(peer.host for peer in pods)]) for pod in pods), logs)
         dns.silent = True

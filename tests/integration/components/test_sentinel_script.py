@@ -101,14 +101,14 @@ class SentinelPod:
             lib_version=None,
         )
 
-    def ask(self, *command: str | int, user: str | None = OPERATOR, password: str = OPERATOR_PASSWORD) -> object:
+    def execute(self, *command: str | int, user: str | None = OPERATOR, password: str = OPERATOR_PASSWORD) -> object:
         with self.client(user, password) as client:
             client.response_callbacks.clear()
             return client.execute_command(*command)
 
     def responds(self) -> bool:
         try:
-            return self.ask("PING", user=None, password=CLIENT_PASSWORD) == "PONG"
+            return self.execute("PING", user=None, password=CLIENT_PASSWORD) == "PONG"
         except valkey.ValkeyError:
             return False
 
@@ -230,8 +230,8 @@ def test_sentinel_keeps_id_and_epochs_across_restarts(tmp_path: Path, version: s
         # None of those names resolves here, as when all Pods start at once.
         for _ in range(2):
             pod.start()
-            assert pod.ask("SENTINEL", "MYID") == sentinel_id(pod.pod, "data")
-            reply = pod.ask("SENTINEL", "MASTER", NAME)
+            assert pod.execute("SENTINEL", "MYID") == sentinel_id(pod.pod, "data")
+            reply = pod.execute("SENTINEL", "MASTER", NAME)
             assert isinstance(reply, list)
             monitored = dict(zip(reply[::2], reply[1::2], strict=True))
             assert (monitored["config-epoch"], monitored["quorum"]) == ("7", "2")
@@ -252,12 +252,12 @@ def test_client_user_has_read_only_access(tmp_path: Path, version: str) -> None:
         pod.start()
         assert pod.probe() == 0
         # Monitor by IP address, because Pod hostnames do not resolve here.
-        assert pod.ask("SENTINEL", "MONITOR", "other", "127.0.0.1", 1, 1) == "OK"
+        assert pod.execute("SENTINEL", "MONITOR", "other", "127.0.0.1", 1, 1) == "OK"
         as_client = {"user": None, "password": CLIENT_PASSWORD}
-        assert pod.ask("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "other", **as_client) == ["127.0.0.1", "1"]  # type: ignore[arg-type]
-        assert pod.ask("SENTINEL", "REPLICAS", "other", **as_client) == []  # type: ignore[arg-type]
+        assert pod.execute("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "other", **as_client) == ["127.0.0.1", "1"]  # type: ignore[arg-type]
+        assert pod.execute("SENTINEL", "REPLICAS", "other", **as_client) == []  # type: ignore[arg-type]
         # Some client libraries send this on every new connection.
-        assert pod.ask("CLIENT", "TRACKING", "ON", "OPTIN", **as_client) == "OK"  # type: ignore[arg-type]
+        assert pod.execute("CLIENT", "TRACKING", "ON", "OPTIN", **as_client) == "OK"  # type: ignore[arg-type]
         with pod.client(None, CLIENT_PASSWORD) as client, client.pubsub() as subscription:
             subscription.subscribe("+switch-master")
             assert subscription.get_message(timeout=5)
@@ -269,7 +269,7 @@ def test_client_user_has_read_only_access(tmp_path: Path, version: str) -> None:
             ("SHUTDOWN",),
         ):
             with pytest.raises(valkey.exceptions.NoPermissionError):
-                pod.ask(*forbidden, **as_client)  # type: ignore[arg-type]
+                pod.execute(*forbidden, **as_client)  # type: ignore[arg-type]
         for user, password in (
             (None, OPERATOR_PASSWORD),
             (OPERATOR, CLIENT_PASSWORD),
@@ -277,7 +277,7 @@ def test_client_user_has_read_only_access(tmp_path: Path, version: str) -> None:
             (OPERATOR, ""),
         ):
             with pytest.raises((valkey.exceptions.AuthenticationError, valkey.exceptions.ResponseError)):
-                pod.ask("PING", user=user, password=password)
+                pod.execute("PING", user=user, password=password)
     finally:
         pod.stop()
 
@@ -296,10 +296,10 @@ def test_acl_rules_suffice_for_failover(tmp_path: Path, version: str) -> None:
             users = pod.folder / "config" / "sentinel-users.conf"
             users.write_text(f"{users.read_text()}user reader on nopass +acl|log\n")
             pod.start()
-            pod.ask("SENTINEL", "MONITOR", NAME, addresses[0], PORT, 2)
+            pod.execute("SENTINEL", "MONITOR", NAME, addresses[0], PORT, 2)
             for setting in ("down-after-milliseconds", "failover-timeout"):
-                pod.ask("SENTINEL", "SET", NAME, setting, 1500)
-            pod.ask("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", OPERATOR_PASSWORD)
+                pod.execute("SENTINEL", "SET", NAME, setting, 1500)
+            pod.execute("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", OPERATOR_PASSWORD)
         wait_until(
             lambda: all(has_quorum(pod) for pod in pods), lambda: [(pod.folder / "log").read_text() for pod in pods]
         )
@@ -308,10 +308,10 @@ def test_acl_rules_suffice_for_failover(tmp_path: Path, version: str) -> None:
         expected_address = [addresses[1], str(PORT)]
         command = ("SENTINEL", "GET-PRIMARY-ADDR-BY-NAME", NAME)
         wait_until(
-            lambda: all(pod.ask(*command, user=None, password=CLIENT_PASSWORD) == expected_address for pod in pods)
+            lambda: all(pod.execute(*command, user=None, password=CLIENT_PASSWORD) == expected_address for pod in pods)
         )
         # Any denied command would appear in the ACL LOG.
-        assert [pod.ask("ACL", "LOG", user="reader", password=DEFAULT_PASSWORD) for pod in pods] == [[], [], []]
+        assert [pod.execute("ACL", "LOG", user="reader", password=DEFAULT_PASSWORD) for pod in pods] == [[], [], []]
         with _as_default(addresses[1]) as client:
             assert client.execute_command("ACL", "LOG") == []
     finally:
@@ -372,7 +372,7 @@ def role(address: str) -> str:
 
 def has_quorum(pod: SentinelPod) -> bool:
     try:
-        return str(pod.ask("SENTINEL", "CKQUORUM", NAME)).startswith("OK 3")
+        return str(pod.execute("SENTINEL", "CKQUORUM", NAME)).startswith("OK 3")
     except valkey.ValkeyError:
         return False
 

@@ -35,7 +35,7 @@ def env(fake: FakeApi) -> Iterator[RolloutEnv]:
         for shard, slots in enumerate(one.fleet.spec.layout):
             fill(one.fleet, shard, slots, 500)
         for member in one.fleet.spec.members:
-            one.fleet.ask(member, "CONFIG", "SET", "maxmemory", LOW_MAXMEMORY)
+            one.fleet.execute(member, "CONFIG", "SET", "maxmemory", LOW_MAXMEMORY)
         one.update(settings={"live": {"maxmemory": LOW_MAXMEMORY}})
         yield one
 
@@ -105,7 +105,7 @@ def test_pods_are_replaced_first_only_if_migration_needs_their_memory(
     assert len(replaced) == 6
     assert moved
     assert max(replaced) < min(moved) if pods_first else max(moved) < min(replaced)
-    assert sum(int(str(env.fleet.ask(Member(shard, 1), "DBSIZE"))) for shard in range(3)) == 1500
+    assert sum(int(str(env.fleet.execute(Member(shard, 1), "DBSIZE"))) for shard in range(3)) == 1500
 
 
 @pytest.mark.core

@@ -56,7 +56,7 @@ class UpdateEnv:
 
     def config_set(self, member: Member, **settings: str) -> None:
         for name, value in settings.items():
-            self.fleet.ask(member, "CONFIG", "SET", name, value)
+            self.fleet.execute(member, "CONFIG", "SET", name, value)
 
     def check(self) -> list[str]:
         self.lines: list[str] = []

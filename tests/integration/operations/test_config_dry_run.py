@@ -64,7 +64,7 @@ def update_settings(fake: FakeApi, minor: str, settings: dict[str, str]) -> None
 
 def config_set_calls(fleet: Fleet) -> int:
     """Return the total number of `CONFIG SET` calls on all servers."""
-    stats = [str(fleet.ask(member, "INFO", "commandstats")) for member in SPEC.members]
+    stats = [str(fleet.execute(member, "INFO", "commandstats")) for member in SPEC.members]
     lines = [line for text in stats for line in text.splitlines() if line.startswith("cmdstat_config|set:")]
     return sum(int(line.split("calls=")[1].split(",")[0]) for line in lines)
 
@@ -74,8 +74,8 @@ def test_accepted_directive_is_reverted_after_dry_run(fake: FakeApi, servers: Fl
     update_settings(fake, servers.version, {"hz": "50", "locale-collate": "C"})
     assert config_set_calls(servers) == before + 2, "one server should apply and revert the change"
     for member in SPEC.members:
-        assert servers.ask(member, "CONFIG", "GET", "hz") == ["hz", "10"]
-        assert servers.ask(member, "CONFIG", "GET", "locale-collate") == ["locale-collate", ""]
+        assert servers.execute(member, "CONFIG", "GET", "hz") == ["hz", "10"]
+        assert servers.execute(member, "CONFIG", "GET", "locale-collate") == ["locale-collate", ""]
 
 
 def test_rejected_directive_fails_update_before_any_write(fake: FakeApi, servers: Fleet) -> None:
@@ -86,7 +86,7 @@ def test_rejected_directive_fails_update_before_any_write(fake: FakeApi, servers
     assert PASSWORD not in str(raised.value)
     assert set(fake.objects) == objects
     for member in SPEC.members:
-        assert servers.ask(member, "CONFIG", "GET", "hz") == ["hz", "10"]
+        assert servers.execute(member, "CONFIG", "GET", "hz") == ["hz", "10"]
 
 
 def test_unchanged_directives_skip_dry_run(fake: FakeApi, servers: Fleet) -> None:
@@ -100,7 +100,7 @@ def test_directives_with_side_effects_skip_live_dry_run(fake: FakeApi, servers: 
     update_settings(fake, servers.version, {**BEFORE, "maxmemory": "1000", "save": "1 1", "appendonly": "yes"})
     update_settings(fake, servers.version, {**BEFORE, "min-replicas-to-write": "1"})
     assert config_set_calls(servers) == before
-    assert servers.ask(Member(0, 0), "CONFIG", "GET", "maxmemory") == ["maxmemory", "0"]
+    assert servers.execute(Member(0, 0), "CONFIG", "GET", "maxmemory") == ["maxmemory", "0"]
 
 
 def test_server_of_another_minor_version_is_not_used(fake: FakeApi, servers: Fleet) -> None:

@@ -325,7 +325,7 @@ def test_pause_without_aof_enables_save_on_shutdown(env: GroupEnv) -> None:
     env.create(persistent=True)
     assert run_preflight(env, paused=True, settings={"appendonly": "no", "shutdown-on-sigterm": "save"})
     for member in (FIRST, SECOND, THIRD):
-        assert env.group.ask(member, "CONFIG", "GET", "shutdown-on-sigterm") == ["shutdown-on-sigterm", "save"]
+        assert env.group.execute(member, "CONFIG", "GET", "shutdown-on-sigterm") == ["shutdown-on-sigterm", "save"]
 
 
 def test_pause_is_blocked_until_aof_is_enabled(env: GroupEnv) -> None:

@@ -76,7 +76,7 @@ def stored_desired_state(env: ClusterEnv) -> DesiredState:
 
 
 def setting(env: ClusterEnv, member: Member, name: str) -> str:
-    return str(env.fleet.ask(member, "CONFIG", "GET", name)[1])  # type: ignore[index]
+    return str(env.fleet.execute(member, "CONFIG", "GET", name)[1])  # type: ignore[index]
 
 
 def takes_writes(env: ClusterEnv, member: Member) -> bool:
@@ -237,7 +237,7 @@ def test_interrupted_pause_stops_remaining_shards(formed: tuple[ClusterEnv, dict
     # The write pause has expired on the remaining shards.
     primaries = [Member(shard, int(outs["primaries"][f"s{shard}"][-1])) for shard in (1, 2)]
     for member in primaries:
-        env.fleet.ask(member, "CLIENT", "UNPAUSE")
+        env.fleet.execute(member, "CLIENT", "UNPAUSE")
     assert run_preflight(env, paused=True)
     assert not any(takes_writes(env, member) for member in primaries)
     scale(env, 0, 1, 2)
@@ -324,7 +324,7 @@ def test_pause_is_blocked_until_aof_is_enabled(formed: tuple[ClusterEnv, dict[st
     assert takes_writes(env, primary)
     for member in MEMBERS:
         assert setting(env, member, "shutdown-on-sigterm") == "default"
-        env.fleet.ask(member, "CONFIG", "SET", "appendonly", "yes")
+        env.fleet.execute(member, "CONFIG", "SET", "appendonly", "yes")
     while aof_problems(env.fleet.dialer, env.fleet.directory()):
         time.sleep(0.1)
     assert run_preflight(env, paused=True, settings=settings)

@@ -509,7 +509,7 @@ def test_scale_in_switches_over_from_departing_primary(
     assert "to do: switch over from s1-2 to a replica" in capsys.readouterr().err
     with Writer(two_replicas.fleet) as writer:
         PreflightProvider().update("id", olds, news)
-    role = str(two_replicas.fleet.ask(Member(1, 2), "INFO", "replication"))
+    role = str(two_replicas.fleet.execute(Member(1, 2), "INFO", "replication"))
     assert "role:slave" in role
     assert writer.lost() == []
     # The diff persists until all StatefulSets are scaled down, because an update may be interrupted between two.
@@ -523,7 +523,7 @@ def test_scale_in_switches_over_despite_missing_objects(two_replicas: RolloutEnv
     PreflightProvider().update(
         "id", preflight_inputs(two_replicas, replicas=2.0), preflight_inputs(two_replicas, replicas=1.0)
     )
-    assert "role:slave" in str(two_replicas.fleet.ask(Member(1, 2), "INFO", "replication"))
+    assert "role:slave" in str(two_replicas.fleet.execute(Member(1, 2), "INFO", "replication"))
 
 
 def test_scale_in_fails_if_statefulsets_cannot_be_read(

@@ -66,7 +66,7 @@ def test_empty_replica_is_rejoined_during_pdb_wait(env: RolloutEnv, monkeypatch:
         if not lost:
             lost.append(path)
             env.fake.remove(f"{PODS}/sessions-{empty}")
-        elif healed or (empty in env.sets.made and "known_nodes:6" in str(env.fleet.ask(empty, "CLUSTER", "INFO"))):
+        elif healed or (empty in env.sets.made and "known_nodes:6" in str(env.fleet.execute(empty, "CLUSTER", "INFO"))):
             healed.append(path)
             return ""
         return REFUSAL
@@ -102,5 +102,5 @@ def test_empty_remaining_members_are_resynced_before_scale_in(
     PreflightProvider().update(
         "id", preflight_inputs(two_replicas, replicas=2.0), preflight_inputs(two_replicas, replicas=1.0)
     )
-    assert "role:slave" in str(two_replicas.fleet.ask(Member(1, 2), "INFO", "replication"))
+    assert "role:slave" in str(two_replicas.fleet.execute(Member(1, 2), "INFO", "replication"))
     assert cluster_helpers.read(two_replicas.fleet, list(written)) == written

@@ -37,7 +37,7 @@ def test_dialer_uses_old_or_new_password_per_server(fake: FakeApi) -> None:
                 return bool(client.execute_command("PING"))
 
         assert authenticates(FIRST)
-        group.ask(SECOND, "CONFIG", "SET", "requirepass", "changed")
+        group.execute(SECOND, "CONFIG", "SET", "requirepass", "changed")
         with pytest.raises(AuthFailedError):
             authenticates(SECOND)
         put_password(fake, "changed")

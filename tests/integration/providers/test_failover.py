@@ -127,7 +127,7 @@ def test_rollout_replans_if_replica_is_lost_during_pdb_wait(env: GroupEnv) -> No
         if refused:
             return ""
         refused.append(path)
-        env.group.ask(SECOND, "REPLICAOF", UNUSED_ADDRESS, 1)
+        env.group.execute(SECOND, "REPLICAOF", UNUSED_ADDRESS, 1)
         return "The disruption budget sessions needs 2 healthy pods and has 2 currently"
 
     env.fake.budget = budget
@@ -206,7 +206,7 @@ def test_replica_with_data_is_promoted_if_primary_restarts_empty(env: GroupEnv) 
     assert outs["phase"] == "Ready"
     assert outs["primary"] in ("sessions-s0-1", "sessions-s0-2")
     new_primary = Member(0, int(outs["primary"][-1]))
-    assert env.group.ask(new_primary, "DBSIZE") == 20
+    assert env.group.execute(new_primary, "DBSIZE") == 20
 
 
 def remove_label(env: GroupEnv, member: Member) -> None:

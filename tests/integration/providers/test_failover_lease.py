@@ -63,7 +63,7 @@ class Agents(Background):
         if lease.data_loss_accepted_for == holder:
             taken = with_holder(lease, HolderIdentity(SECOND, "token"), candidates=group.spec.members)
             self._api.replace(primary_lease_path("valkey", "sessions"), taken)
-            group.ask(SECOND, "REPLICAOF", "NO", "ONE")
+            group.execute(SECOND, "REPLICAOF", "NO", "ONE")
             self.promoted.append(SECOND)
             return
         if holder not in group.directory():
@@ -72,7 +72,7 @@ class Agents(Background):
             group.replication_info(holder)["role"] == "slave"
             and group.replication_info(holder)["master_host"] == UNUSED_ADDRESS
         ):
-            group.ask(holder, "REPLICAOF", "NO", "ONE")
+            group.execute(holder, "REPLICAOF", "NO", "ONE")
             self.promoted.append(holder)
         if lease.switchover_target is not None and lease.switchover_target != holder:
             if self.target_unready:
@@ -82,10 +82,10 @@ class Agents(Background):
                 return
             target, self.usurper = self.usurper or lease.switchover_target, None
             group.await_listing(holder, target)
-            group.ask(holder, "FAILOVER", "TO", group.servers[target].host, PORT)
+            group.execute(holder, "FAILOVER", "TO", group.servers[target].host, PORT)
             group.await_link(holder, to=target)
             for other in {FIRST, SECOND, THIRD} - {holder, target}:
-                group.ask(other, "REPLICAOF", group.servers[target].host, PORT)
+                group.execute(other, "REPLICAOF", group.servers[target].host, PORT)
             self._set_holder(HolderIdentity(target, "token"))
 
     def _set_holder(self, identity: HolderIdentity, *, previous: HolderIdentity | None = None) -> None:
@@ -296,7 +296,7 @@ def test_stale_lease_does_not_block_switchover(env: GroupEnv) -> None:
     with Agents(env):
         env.create()
     env.group.await_listing(FIRST, SECOND)
-    env.group.ask(FIRST, "FAILOVER", "TO", env.group.servers[SECOND].host, PORT)
+    env.group.execute(FIRST, "FAILOVER", "TO", env.group.servers[SECOND].host, PORT)
     env.group.await_link(FIRST, to=SECOND)
     assert env.update(primary_ordinal=0.0, timeout_s=30.0)["primary"] == "sessions-s0-0"
     assert env.group.replication_info(FIRST)["role"] == "master"

@@ -223,7 +223,7 @@ def test_update_follows_sentinel_failover(env: GroupEnv, sentinels: Sentinels) -
     assert outs["primary"] in ("sessions-s0-1", "sessions-s0-2")
     new_primary = Member(0, int(outs["primary"][-1]))
     assert env.endpoint_pods("rw") == (outs["primary"],)
-    assert env.group.ask(new_primary, "DBSIZE") == 20
+    assert env.group.execute(new_primary, "DBSIZE") == 20
 
 
 def test_update_promotes_primary_if_sentinels_cannot(env: GroupEnv, sentinels: Sentinels) -> None:
@@ -231,16 +231,16 @@ def test_update_promotes_primary_if_sentinels_cannot(env: GroupEnv, sentinels: S
     env.create()
     env.group.write(FIRST, "kept")
     for member in (SECOND, THIRD):
-        env.group.ask(member, "CONFIG", "SET", "replica-priority", 0)
+        env.group.execute(member, "CONFIG", "SET", "replica-priority", 0)
     for ordinal in (0, 1):
         sentinels.execute(ordinal, "SENTINEL", "REMOVE", NAME)
     sentinels.execute(2, "SENTINEL", "SET", NAME, "quorum", 1, "down-after-milliseconds", 600_000)
-    env.group.ask(FIRST, "REPLICAOF", "127.0.0.9", 7)
+    env.group.execute(FIRST, "REPLICAOF", "127.0.0.9", 7)
     outs = env.update()
     assert outs["phase"] == "Ready"
     new_primary = Member(0, int(outs["primary"][-1]))
     assert sentinels.reported_primaries() == {host(env, new_primary)}
-    assert env.group.ask(new_primary, "DBSIZE") == 20
+    assert env.group.execute(new_primary, "DBSIZE") == 20
     assert env.changes() is False
 
 
@@ -269,7 +269,7 @@ def test_architecture_changes_to_replica_and_back_in_place(env: GroupEnv, sentin
     outs = env.update()
     assert outs["phase"] == "Ready"
     assert sentinels.reported_primaries() == {host(env, FIRST)}
-    assert env.group.ask(FIRST, "DBSIZE") == 20
+    assert env.group.execute(FIRST, "DBSIZE") == 20
 
 
 def test_update_fails_if_shared_sentinel_cannot_remove_monitor(env: GroupEnv, sentinels: Sentinels) -> None:
@@ -415,7 +415,7 @@ def test_sentinel_set_diff_reports_template_label_and_password_changes(
     ports = {"containers": [{"name": "server", "ports": [{"name": "valkey", "containerPort": PORT}]}]}
     for member in (FIRST, SECOND, THIRD):
         env.fake.objects[f"{PODS}/sessions-{member}"]["spec"] |= {**monitored_servers, **ports}
-    env.group.ask(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
+    env.group.execute(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
     with sentinel_set_of(current).connect() as connections:
         assert connections.servers_rejecting_password() == ["sessions-s0-1", "sessions-s0-2"]
 

@@ -196,7 +196,7 @@ def test_reset_node_is_detected_and_repaired(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create()
     replica = Member(1, 1) if outs["primaries"]["s1"] == "sessions-s1-0" else Member(1, 0)
-    env.fleet.ask(replica, "CLUSTER", "RESET", "SOFT")
+    env.fleet.execute(replica, "CLUSTER", "RESET", "SOFT")
     observed = SlotAssignmentProvider().read("valkey/sessions", outs).outs
     assert observed is not None
     assert observed["phase"] == "Degraded"
@@ -268,9 +268,9 @@ def test_preview_reports_slots_moved_by_interrupted_update(env: ClusterEnv, caps
     outs = env.create()
     source, target = env.primary(outs, 0), env.primary(outs, 1)
     write(env.fleet, source, SlotSet.span(0, 9), 7)
-    env.fleet.ask(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 9, "NODE", env.fleet.ids()[target])
+    env.fleet.execute(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 9, "NODE", env.fleet.ids()[target])
     until = time.monotonic() + 20
-    while "0-9" not in str(env.fleet.ask(target, "CLUSTER", "NODES")).split("myself")[1].split("\n")[0]:
+    while "0-9" not in str(env.fleet.execute(target, "CLUSTER", "NODES")).split("myself")[1].split("\n")[0]:
         assert time.monotonic() < until
         time.sleep(0.05)
     reported = env.preview(capsys, outs)
@@ -280,11 +280,11 @@ def test_preview_reports_slots_moved_by_interrupted_update(env: ClusterEnv, caps
 def test_node_timeout_drift_is_detected_and_reverted(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create()
-    env.fleet.ask(Member(1, 1), "CONFIG", "SET", "cluster-node-timeout", "9000")
+    env.fleet.execute(Member(1, 1), "CONFIG", "SET", "cluster-node-timeout", "9000")
     inputs = env.props()
     assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is True
     SlotAssignmentProvider().update("valkey/sessions", outs, inputs)
-    reported = env.fleet.ask(Member(1, 1), "CONFIG", "GET", "cluster-node-timeout")
+    reported = env.fleet.execute(Member(1, 1), "CONFIG", "GET", "cluster-node-timeout")
     assert reported == ["cluster-node-timeout", str(NODE_TIMEOUT_MS)]
 
 
@@ -292,7 +292,7 @@ def test_unassigned_slots_are_reported_until_repaired(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create()
     for member in env.fleet.servers:
-        env.fleet.ask(member, "CLUSTER", "DELSLOTSRANGE", "100", "200", "6000", "6000")
+        env.fleet.execute(member, "CLUSTER", "DELSLOTSRANGE", "100", "200", "6000", "6000")
     observed = outs
     for _ in range(2):  # A second refresh finds what the first one wrote.
         observed = SlotAssignmentProvider().read("valkey/sessions", observed).outs or {}
@@ -355,7 +355,7 @@ def test_shard_that_never_started_can_be_removed(env: ClusterEnv, monkeypatch: p
     stuck = pod(3, 0, podIP=None, containerStatuses=waiting("ImagePullBackOff", "no such image"))
     env.fake.put(f"{PODS}/sessions-s3-0", stuck)
     # Cause drift, so that the update needs more than one reconcile pass.
-    env.fleet.ask(Member(0, 0), "CONFIG", "SET", "cluster-node-timeout", 9999)
+    env.fleet.execute(Member(0, 0), "CONFIG", "SET", "cluster-node-timeout", 9999)
     again = SlotAssignmentProvider().update("valkey/sessions", outs, env.props()).outs
     assert again is not None
     assert [
@@ -393,7 +393,7 @@ def test_held_lease_fails_with_holder_and_changes_nothing(env: ClusterEnv) -> No
         stop.set()
         thread.join()
     assert STATUS not in env.fake.objects
-    assert "cluster_known_nodes:1" in str(env.fleet.ask(Member(0, 0), "CLUSTER", "INFO"))
+    assert "cluster_known_nodes:1" in str(env.fleet.execute(Member(0, 0), "CLUSTER", "INFO"))
 
 
 def test_lost_lease_interrupts_update_and_next_run_finishes(env: ClusterEnv) -> None:
