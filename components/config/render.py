@@ -25,7 +25,7 @@ from .versions import (
     start_only_of,
 )
 
-SCRIPTS = ("start.sh", "probe.sh", "cli.sh", "handover.sh")
+SCRIPTS = ("start.sh", "probe.sh", "cli.sh", "prestop.sh")
 #: Entry point of the `replica` topology. It runs the server, and stops a primary that may no longer accept writes.
 WATCHDOG = "watchdog.sh"
 DATA_DIR = "/data"
@@ -161,17 +161,17 @@ def _unsupported_by_older_versions(args: Settings) -> dict[str, str]:
     During an upgrade, the agents of Pods that are not yet replaced skip these settings and apply the rest. The result
     is empty if the image tag has no version.
     """
-    declared = sorted(settings_input(args)["live"].items())
+    desired = sorted(settings_input(args)["live"].items())
 
     def unsupported(older: str) -> Iterator[str]:
         kinds, start_only = settings_of(older), start_only_of(older)
-        for name, value in declared:
+        for name, value in desired:
             if name not in kinds or name in start_only or value_problem(name, kinds[name], value):
                 yield name
 
     by_version = {minor: " ".join(unsupported(image_of(minor))) for minor in older_minor_versions(args.server_image)}
     # The catalog does not cover 9.0, so only the directive that the component itself adds is listed for it.
-    return {**by_version, "9.0": SAVE_BEHAVIOR} if SAVE_BEHAVIOR in dict(declared) else by_version
+    return {**by_version, "9.0": SAVE_BEHAVIOR} if SAVE_BEHAVIOR in dict(desired) else by_version
 
 
 def node_timeout_ms(args: ClusterSettings) -> int:

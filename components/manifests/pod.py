@@ -399,7 +399,7 @@ def _lifecycle(pod: ServerPod) -> LifecycleArgsDict:
     """
     if pod.cluster and is_9_or_newer(pod.image):
         return {"pre_stop": {"http_get": agent_http_get("/may-end")}}
-    return {"pre_stop": {"exec_": {"command": ["sh", f"{CONFIG_DIR}/handover.sh"]}}}
+    return {"pre_stop": {"exec_": {"command": ["sh", f"{CONFIG_DIR}/prestop.sh"]}}}
 
 
 def _agent_probe(path: str, *, period_s: int, failures: int) -> ProbeArgsDict:

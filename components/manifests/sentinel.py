@@ -15,7 +15,7 @@ from valkeyctl.dataplane.sentinel.model import (
     CLIENTS_KEY,
     OPERATOR,
     OPERATOR_KEY,
-    SENTINEL_COMMANDS_NEEDED,
+    REQUIRED_SENTINEL_COMMANDS,
     SENTINEL_PORT,
     SENTINEL_RULES_ON_SENTINELS,
 )
@@ -121,7 +121,7 @@ def config_file(*, tls: bool = False) -> str:
 
 def users_file() -> str:
     """Render the Sentinel's ACL users. The start script replaces the placeholders with password hashes."""
-    operator_rules = tuple(f"+{command}" for command in SENTINEL_COMMANDS_NEEDED)
+    operator_rules = tuple(f"+{command}" for command in REQUIRED_SENTINEL_COMMANDS)
     users = (
         ("default", "#CLIENTS", CLIENT_RULES_ON_SENTINELS),
         (OPERATOR, "#OPERATOR", operator_rules),

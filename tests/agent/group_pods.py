@@ -356,7 +356,7 @@ def _is_granted(request: tuple[str, str], granted: Sequence[Rule]) -> bool:
 def run_prestop(pods: GroupPods, member: Member) -> str:
     """Run the preStop hook of a member's server container, and return its output."""
     result = subprocess.run(
-        ["sh", str(CHECKOUT / "components" / "scripts" / "handover.sh")],
+        ["sh", str(CHECKOUT / "components" / "scripts" / "prestop.sh")],
         env=pods.pods[member].environment,
         capture_output=True,
         text=True,

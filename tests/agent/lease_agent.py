@@ -35,7 +35,7 @@ class Gate:
     def __init__(self, environment: Environment, monitor: ServerPoller) -> None:
         self.environment, self.monitor = environment, monitor
         self.start_ipc = IpcChannel(environment.run / "start")
-        self.prestop_ipc = IpcChannel(environment.run / "handover")
+        self.prestop_ipc = IpcChannel(environment.run / "prestop")
         self.permitted, self.server_seen = bool(self.start_ipc.answered_token()), False
 
     def on_poll(self, state: ServerState) -> None:

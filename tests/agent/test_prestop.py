@@ -21,8 +21,8 @@ PRIMARY, REPLICA = Member(0, 0), Member(0, 1)
 def run_prestop_hook(pod: Pod, timeout_s: int = 2) -> str:
     """Run the preStop hook as the kubelet does, and return its output."""
     result = subprocess.run(
-        ["sh", str(CHECKOUT / "components" / "scripts" / "handover.sh")],
-        env={**pod.environment, "VALKEY_HANDOVER_S": str(timeout_s)},
+        ["sh", str(CHECKOUT / "components" / "scripts" / "prestop.sh")],
+        env={**pod.environment, "VALKEY_PRESTOP_S": str(timeout_s)},
         capture_output=True,
         text=True,
         timeout=timeout_s + TIMEOUT_S,
@@ -50,7 +50,7 @@ def test_prestop_switchover_loses_no_writes() -> None:
             pod.kill_server()
             time.sleep(1.0)
         print(f"switchover took {took_s * 1000:.0f} ms, gap {writer.gap_s * 1000:.0f} ms")  # noqa: T201
-        assert output == "handover.sh: switchover complete: the server is a replica now"
+        assert output == "prestop.sh: switchover complete: the server is a replica now"
         assert cluster.is_primary(pods, REPLICA)
         assert writer.lost(REPLICA) == []
         assert writer.gap_s < TIMEOUT_S, pods.logs()
@@ -74,7 +74,7 @@ def test_switchover_is_retried_promptly_when_vote_request_is_lost() -> None:
             cutting.start()
             output = run_prestop_hook(pods.pods[PRIMARY])
             cutting.join()
-        assert output == "handover.sh: switchover complete: the server is a replica now"
+        assert output == "prestop.sh: switchover complete: the server is a replica now"
         assert writer.lost(REPLICA) == []
         assert writer.gap_s < 3, pods.logs()
 
@@ -82,7 +82,7 @@ def test_switchover_is_retried_promptly_when_vote_request_is_lost() -> None:
 def test_prestop_on_replica_does_nothing() -> None:
     with Pods(SPEC, "8.1") as pods:
         cluster.form(pods)
-        assert run_prestop_hook(pods.pods[REPLICA]) == "handover.sh: no switchover needed: the server is a replica"
+        assert run_prestop_hook(pods.pods[REPLICA]) == "prestop.sh: no switchover needed: the server is a replica"
         assert cluster.is_primary(pods, PRIMARY)
 
 
@@ -91,7 +91,7 @@ def test_switchover_is_skipped_without_in_sync_replica() -> None:
         cluster.form(pods)
         pods.pods[REPLICA].stop()
         eventually(lambda: "connected_slaves:0" in str(pods.execute(PRIMARY, "INFO", "replication")), pods)
-        assert run_prestop_hook(pods.pods[PRIMARY]) == "handover.sh: switchover skipped: no replica is in sync"
+        assert run_prestop_hook(pods.pods[PRIMARY]) == "prestop.sh: switchover skipped: no replica is in sync"
 
 
 def test_prestop_times_out_when_agent_is_dead() -> None:
@@ -99,7 +99,7 @@ def test_prestop_times_out_when_agent_is_dead() -> None:
         cluster.form(pods)
         pods.pods[PRIMARY].kill_agent()
         started = time.monotonic()
-        assert run_prestop_hook(pods.pods[PRIMARY]) == "handover.sh: the agent did not respond in time"
+        assert run_prestop_hook(pods.pods[PRIMARY]) == "prestop.sh: the agent did not respond in time"
         assert time.monotonic() - started < 6
 
 
@@ -110,7 +110,7 @@ def test_no_replica_is_promoted_when_failover_is_disabled() -> None:
         for member in SPEC.members:
             pods.execute(member, "CONFIG", "SET", "cluster-replica-no-failover", "yes")
         pod = pods.pods[PRIMARY]
-        assert run_prestop_hook(pod) == "handover.sh: switchover failed: no replica was promoted"
+        assert run_prestop_hook(pod) == "prestop.sh: switchover failed: no replica was promoted"
         pod.stopped = True
         pod.kill_server()
         eventually(lambda: "not failing over: cluster-replica-no-failover" in pods.logs(), pods)

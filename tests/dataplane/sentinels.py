@@ -20,9 +20,9 @@ from tests.dataplane.servers import PORT, READY_S, VERSIONS, Server, binary, new
 from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.plan import Steps
-from valkeyctl.dataplane.sentinel.apply import SERVER_COMMANDS_NEEDED, open_reconciler, reconcile_sentinels
+from valkeyctl.dataplane.sentinel.apply import REQUIRED_SERVER_COMMANDS, open_reconciler, reconcile_sentinels
 from valkeyctl.dataplane.sentinel.model import (
-    SENTINEL_COMMANDS_NEEDED,
+    REQUIRED_SENTINEL_COMMANDS,
     SENTINEL_RULES_ON_SERVERS,
     Parameters,
     Sentinel,
@@ -80,7 +80,7 @@ class SentinelServer(Server):
         return _client(self.address, SENTINEL_PORT)
 
     def _config_lines(self) -> list[str]:
-        acl_rules = " ".join(f"+{command}" for command in SENTINEL_COMMANDS_NEEDED)
+        acl_rules = " ".join(f"+{command}" for command in REQUIRED_SENTINEL_COMMANDS)
         return [
             f"port {SENTINEL_PORT}",
             f"bind {self.address}",
@@ -142,7 +142,7 @@ class ReplicationGroup:
         host, address, port = "", new_address(), PORT
         if self.names:
             host, address, port = "localhost", "127.0.0.1", _free_port()
-        acl_rules = " ".join(f"+{command}" for command in SERVER_COMMANDS_NEEDED)
+        acl_rules = " ".join(f"+{command}" for command in REQUIRED_SERVER_COMMANDS)
         (directory / "users").write_text(
             f"user default on >{APPLICATION.password} ~* &* +@all\n"
             f"user {OPERATOR.user} on >{OPERATOR.password} {acl_rules}\n"

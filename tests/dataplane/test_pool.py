@@ -6,7 +6,7 @@ import threading
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane.client import Reply, Session
+from valkeyctl.dataplane.client import Client, Reply
 from valkeyctl.dataplane.errors import ReplyTimeoutError, UnreachableError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.pool import ConnectionPool
@@ -21,12 +21,12 @@ def test_timed_out_call_does_not_disturb_next_call(version: str) -> None:
         fleet.start()
         may_end, threads = threading.Event(), list[threading.Thread]()
 
-        def timed_out_call(_: Session) -> list[Reply]:
+        def timed_out_call(_: Client) -> list[Reply]:
             threads.append(threading.current_thread())
             may_end.wait(10)
             raise UnreachableError("its connection was closed")
 
-        def next_call(session: Session) -> list[Reply]:
+        def next_call(session: Client) -> list[Reply]:
             may_end.set()
             threads[0].join(10)
             return session.execute([("PING",)])

@@ -16,7 +16,7 @@ from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.sentinels import APPLICATION, ReplicationGroup
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import DirectDialer, Session
+from valkeyctl.dataplane.client import Client, DirectDialer
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.apply import run_switchover
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, primary_reported_by
@@ -174,7 +174,7 @@ def test_sentinels_are_updated_after_direct_failover_to(group: ReplicationGroup,
             group.await_(lambda: sorted(e["slave-priority"] for e in group.entries(0, "REPLICAS")) == ["100", "101"])
         with StickyWriter(group) as writer:
             endpoint = group.server_directory()[FIRST]
-            session = Session(endpoint, DirectDialer(APPLICATION), 5.0)
+            session = Client(endpoint, DirectDialer(APPLICATION), 5.0)
             address = group.address(THIRD)
             run_switchover(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 2000))
             session.close()
@@ -194,7 +194,7 @@ def test_switchover_to_frozen_replica_aborts_and_writes_resume(group: Replicatio
         frozen = group.servers[SECOND]
         frozen.freeze()
         try:
-            session = Session(group.server_directory()[FIRST], DirectDialer(APPLICATION), 5.0)
+            session = Client(group.server_directory()[FIRST], DirectDialer(APPLICATION), 5.0)
             with StickyWriter(group) as writer:
                 address = group.address(SECOND)
                 with pytest.raises(errors.ReplyError, match="remains the primary"):

@@ -1,7 +1,8 @@
 """The agent's connections to Valkey servers and Sentinels, on valkey-py.
 
-`Link` is for what `dataplane.client.Session` cannot do. It reaches the local server over its Unix socket, exposes the
-file descriptor for `select`, returns error replies verbatim, and stays open while the server replies LOADING.
+`ServerConnection` is for what `dataplane.client.Client` cannot do. It reaches the local server over its Unix socket,
+exposes the file descriptor for `select`, returns error replies verbatim, and stays open while the server replies
+LOADING.
 
 A connection never retries a command and never reconnects. Fencing depends on that (ADR 0015): a command such as
 `REPLICAOF NO ONE` may reach only the server process that was checked over the same connection.
@@ -29,7 +30,7 @@ TlsHandshake = Callable[[socket.socket], socket.socket]
 
 
 @dataclass(frozen=True)
-class ReplyError:
+class RawErrorReply:
     """An error reply to one command, verbatim: "LOADING Valkey is loading the dataset in memory"."""
 
     text: str
@@ -40,7 +41,7 @@ class ReplyError:
         return self.text.partition(" ")[0]
 
 
-Reply = bytes | int | None | ReplyError | list["Reply"]
+Reply = bytes | int | None | RawErrorReply | list["Reply"]
 
 
 class MalformedReplyError(Exception):
@@ -55,7 +56,7 @@ class _Parser(_RESP2Parser):
 
     @classmethod
     def parse_error(cls, response: str) -> Any:
-        return ReplyError(response)
+        return RawErrorReply(response)
 
 
 class ServerConnection:
@@ -87,10 +88,10 @@ class ServerConnection:
         )
         self._connection.connect()
 
-    def authenticate(self, password: bytes, user: str = "") -> ReplyError | None:
-        """Send AUTH, by default for the `default` user, and return the error reply if any. Raises as `ask`."""
+    def authenticate(self, password: bytes, user: str = "") -> RawErrorReply | None:
+        """Send AUTH, by default for the `default` user, and return the error reply if any. Raises as `execute`."""
         reply = self.execute(("AUTH", user, password) if user else ("AUTH", password))[0]
-        return reply if isinstance(reply, ReplyError) else None
+        return reply if isinstance(reply, RawErrorReply) else None
 
     def execute(self, *commands: Command) -> list[Reply]:
         """Send the commands as one pipeline and return their replies in order, error replies included.
@@ -136,7 +137,8 @@ def connect_authenticated(
 ) -> ServerConnection:
     """Return a connection that is authenticated with the first password that the server accepts.
 
-    Raises PermissionError if the server accepts none, and otherwise as `Link` and `Link.ask`.
+    Raises PermissionError if the server accepts none, and otherwise as `ServerConnection` and
+    `ServerConnection.execute`.
     """
     candidates = tuple(passwords)
     if not candidates:

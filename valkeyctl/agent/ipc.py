@@ -23,7 +23,7 @@ _REVOKED = "-"
 
 
 class IpcChannel:
-    """The agent's end of one IPC directory. `start.sh` or `handover.sh` is at the other end."""
+    """The agent's end of one IPC directory. `start.sh` or `prestop.sh` is at the other end."""
 
     def __init__(self, folder: Path) -> None:
         """Create the directory and the pipes. Existing pipes are kept, since a script may have them open."""

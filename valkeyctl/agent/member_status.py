@@ -130,11 +130,11 @@ class LeaseSection:
     @property
     def is_disconnected(self) -> bool:
         """Return whether the server is a replica whose link is down or idle beyond `PING_S`, outside a full sync."""
-        facts = self.fields
+        fields = self.fields
         receiving = (
-            facts.get("master_link_status") == "up" and int(facts.get("master_last_io_seconds_ago", "0")) <= PING_S
+            fields.get("master_link_status") == "up" and int(fields.get("master_last_io_seconds_ago", "0")) <= PING_S
         )
-        return self.is_settled_replica and not receiving and facts.get("master_sync_in_progress") == "0"
+        return self.is_settled_replica and not receiving and fields.get("master_sync_in_progress") == "0"
 
 
 # ----------------------------------------------------------------------------------------------------------------------

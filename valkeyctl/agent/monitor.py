@@ -17,8 +17,8 @@ from functools import cached_property
 from valkeyctl.agent.client import (
     Command,
     MalformedReplyError,
+    RawErrorReply,
     Reply,
-    ReplyError,
     ServerConnection,
     connect_authenticated,
     string_reply,
@@ -347,7 +347,7 @@ class ServerPoller:
             return self._state
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Poll until `stopping` is set. Call `poke` after setting it to stop without delay."""
+        """Poll until `stopping` is set. Call `request_poll` after setting it to stop without delay."""
         try:
             self._run(stopping, beat)
         finally:
@@ -393,7 +393,7 @@ class ServerPoller:
     def _poll(self, link: ServerConnection) -> None:
         began_at = time.monotonic()
         replies = link.execute(*self._query.commands)
-        errors = [reply for reply in replies if isinstance(reply, ReplyError)]
+        errors = [reply for reply in replies if isinstance(reply, RawErrorReply)]
         if errors:
             code = errors[0].code
             phase = (

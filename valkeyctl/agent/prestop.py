@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent import http
-from valkeyctl.agent.client import MalformedReplyError, ReplyError, ServerConnection, info_fields
+from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
@@ -84,17 +84,17 @@ class PreStop:
             self._channel.wait(1.0)
 
 
-def writes_paused(own_server: Callable[[], ServerConnection]) -> bool:
+def writes_paused(connect_local: Callable[[], ServerConnection]) -> bool:
     """Return whether `CLIENT PAUSE` is in effect, as before an instance is paused. False on a connection error."""
     try:
-        with own_server() as link:
+        with connect_local() as link:
             return info_fields(link.execute(("INFO", "clients"))[0]).get("paused_reason") == "client_pause"
     except (OSError, MalformedReplyError):
         return False
 
 
 def failover_disabled(link: ServerConnection) -> bool:
-    """Return whether `cluster-replica-no-failover` is set, as while an instance is being paused. Raises as `Link.ask`.
+    """Return whether `cluster-replica-no-failover` is set, as while an instance is being paused.
 
     The setting only prevents automatic elections. The server still obeys `CLUSTER FAILOVER`, so callers must check it
     before they send that command.
@@ -162,7 +162,7 @@ class ShutdownSwitchover(ABC):
         """Start a switchover to one replica, and wait until it ends or `deadline` passes. Errors are logged."""
 
 
-class ClusterSwitchover(ShutdownSwitchover):
+class ClusterShutdown(ShutdownSwitchover):
     """A switchover by `CLUSTER FAILOVER`. Only servers before 9.0 need it; later ones switch over on SIGTERM."""
 
     _MEMBERS_ONLY = False  # A foreign replica rejects `CLUSTER FAILOVER`.
@@ -186,7 +186,7 @@ class ClusterSwitchover(ShutdownSwitchover):
                     )
                     return
                 reply = link.execute(command)[0]
-                if isinstance(reply, ReplyError):
+                if isinstance(reply, RawErrorReply):
                     self._log.warning(SOURCE, f"replica {host} rejected CLUSTER FAILOVER: {reply.text}")
                     return
                 retry_election(self._is_over, lambda: link.execute(command))
@@ -201,7 +201,7 @@ class ClusterSwitchover(ShutdownSwitchover):
         return state.is_replica or not state.serving
 
 
-class ReplicationSwitchover(ShutdownSwitchover):
+class ReplicationShutdown(ShutdownSwitchover):
     """A switchover by `FAILOVER TO`, in a replication group without Sentinels."""
 
     _CATCH_UP_MS = 4000
@@ -212,14 +212,14 @@ class ReplicationSwitchover(ShutdownSwitchover):
     def __init__(
         self,
         watch: ServerPoller,
-        own_server: Callable[[], ServerConnection],
+        connect_local: Callable[[], ServerConnection],
         server_of: Callable[[Member], ServerConnection],
         member_at: Callable[[str], Member | None],
         log: Log,
     ) -> None:
-        """Create the switchover. `own_server` and `server_of` return authenticated connections, or raise OSError."""
+        """Create the switchover. `connect_local` and `server_of` return authenticated connections, or raise OSError."""
         super().__init__(watch, log, member_at)
-        self._own_server = own_server
+        self._connect_local = connect_local
         self._server_of = server_of
 
     def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
@@ -227,12 +227,12 @@ class ReplicationSwitchover(ShutdownSwitchover):
         if member is None:
             return
         try:
-            with self._own_server() as link:
+            with self._connect_local() as link:
                 reply = link.execute(failover_to(replica.at, self._CATCH_UP_MS))[0]
         except (OSError, MalformedReplyError) as error:
             self._log.warning(SOURCE, f"cannot send FAILOVER TO {member} to the local server: {error}")
             return
-        if isinstance(reply, ReplyError):
+        if isinstance(reply, RawErrorReply):
             self._log.warning(SOURCE, f"the local server rejected FAILOVER TO {member}: {reply.text}")
             return
         threading.Thread(target=self._request_acks, args=(member,), name="request-acks", daemon=True).start()
@@ -258,7 +258,7 @@ class ReplicationSwitchover(ShutdownSwitchover):
             pass
 
 
-class SentinelSwitchover(ShutdownSwitchover):
+class SentinelShutdown(ShutdownSwitchover):
     """A switchover through the Sentinels, with the same planner that `pulumi up` uses."""
 
     _MIN_ATTEMPT_S = 1.0
@@ -353,7 +353,7 @@ class LastCopyGuard:
     def __init__(
         self, environment: Environment, poll: Callable[[float], ServerState], api: Callable[[], Api], log: Log
     ) -> None:
-        """Create the guard. `poll` is `Watch.look_again`; `api` returns the API client or raises KubeError."""
+        """Create the guard. `poll` is `ServerPoller.refresh`; `api` returns the API client or raises KubeError."""
         self._environment = environment
         self._poll = poll
         self._api = api

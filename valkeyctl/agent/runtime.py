@@ -119,7 +119,7 @@ def _raise_location(error: BaseException) -> str:
 
 
 class ServerMonitor(Protocol):
-    """The monitor of the local server, implemented by `monitor.Watch`."""
+    """The monitor of the local server, implemented by `monitor.ServerPoller`."""
 
     @property
     def state(self) -> ServerState:
@@ -219,8 +219,8 @@ class DesiredStateCache:
     @property
     def members(self) -> tuple[Member, ...]:
         """Return the members in the spec, or none if the spec is unknown."""
-        declared = self.current
-        return declared.members if declared is not None else ()
+        desired = self.current
+        return desired.members if desired is not None else ()
 
     @property
     def others(self) -> tuple[Member, ...]:

@@ -21,7 +21,7 @@ from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.datadir import NODE_TABLE, NodeTableError, node_table_as_replica, read_text
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.failover.base import FailoverMode, StartAs, Wait
+from valkeyctl.agent.failover.base import DelayStart, FailoverMode, StartAs
 from valkeyctl.agent.failover.cluster_startup import Hold, Start, Timeouts, decide, is_replica_of
 from valkeyctl.agent.failover.cluster_takeover import UpstreamVerifier
 from valkeyctl.agent.ipc import IpcChannel
@@ -61,7 +61,7 @@ class Failsafe:
         self._file, self._now = file, now
         self._lock = threading.Lock()
         self._permitted, self._starting = permitted, False
-        self._given_at = self._read_given_at()
+        self._granted_at = self._read_granted_at()
 
     @property
     def held(self) -> bool:
@@ -78,7 +78,7 @@ class Failsafe:
                 return False
             now = self._now()
             replace_file(self._file, f"{now!r}\n".encode())
-            self._given_at = now
+            self._granted_at = now
             return True
 
     def intend(self, *, start: bool) -> bool:
@@ -88,7 +88,7 @@ class Failsafe:
         """
         with self._lock:
             self._starting = start
-            return start and self._now() - self._given_at > GUARANTEE_S
+            return start and self._now() - self._granted_at > GUARANTEE_S
 
     def permit(self) -> None:
         """Record that a start is permitted. Call it only after `intend` returned True."""
@@ -100,16 +100,16 @@ class Failsafe:
         with self._lock:
             self._permitted = False
 
-    def _read_given_at(self) -> float:
+    def _read_granted_at(self) -> float:
         now = self._now()
         try:
-            given_at = float(self._file.read_text())
+            granted_at = float(self._file.read_text())
         except FileNotFoundError:
             return float("-inf")
         except (OSError, ValueError):
             return now
         # A future time was written before a reboot. Its age is unknown, so treat it as new.
-        return given_at if given_at <= now else now
+        return granted_at if granted_at <= now else now
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -302,7 +302,7 @@ class ReplicationStartPolicy(StartPolicy):
             return StartDecision(str(verdict), partial(self._prepare, verdict), verdict.warning)
         return StartDecision(str(verdict))
 
-    def _evaluate(self, statuses: Mapping[Member, MemberStatus], waited_s: float) -> StartAs | Wait:
+    def _evaluate(self, statuses: Mapping[Member, MemberStatus], waited_s: float) -> StartAs | DelayStart:
         try:
             me = self._status.current()
         except (OSError, NodeTableError) as error:

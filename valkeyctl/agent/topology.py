@@ -31,11 +31,11 @@ from valkeyctl.agent.monitor import (
 )
 from valkeyctl.agent.peers import InvalidMessageError, PeerApi, Peers, tls_handshake
 from valkeyctl.agent.prestop import (
-    ClusterSwitchover,
+    ClusterShutdown,
     LastCopyGuard,
     PreStop,
-    ReplicationSwitchover,
-    SentinelSwitchover,
+    ReplicationShutdown,
+    SentinelShutdown,
     writes_paused,
 )
 from valkeyctl.agent.runtime import DesiredStateCache, Loop, Part, PeerAddressBook, Runtime, Threads
@@ -106,7 +106,7 @@ class LocalMember:
         return connect(None, None)
 
 
-class Topology(Protocol):
+class AgentTopology(Protocol):
     """The topology-specific parts of an agent."""
 
     local: LocalMember
@@ -130,9 +130,9 @@ class Topology(Protocol):
         ...
 
 
-def create_topology(environment: Environment, log: Log) -> Topology:
+def create_topology(environment: Environment, log: Log) -> AgentTopology:
     """Create the parts for the instance's topology. Raises OSError if the shared volume cannot be used."""
-    return (ClusterTopology if environment.architecture == CLUSTER else ReplicationTopology)(environment, log)
+    return (ClusterAgentTopology if environment.architecture == CLUSTER else ReplicationAgentTopology)(environment, log)
 
 
 def _peer_route(peer_api: PeerApi, status_for: Callable[[MemberStatus], MemberStatus]) -> http.Route:
@@ -158,7 +158,7 @@ def _peer_route(peer_api: PeerApi, status_for: Callable[[MemberStatus], MemberSt
 # The `cluster` topology.
 
 
-class ClusterTopology:
+class ClusterAgentTopology:
     """The `Topology` of a cluster member. The cluster bus handles failover, assisted by `TakeoverLoop`."""
 
     def __init__(self, environment: Environment, log: Log) -> None:
@@ -177,8 +177,8 @@ class ClusterTopology:
         )
         self._last_copy = LastCopyGuard(environment, monitor.refresh, local.api, log)
         self._pre_stop = PreStop(
-            IpcChannel(environment.run / "handover"),
-            ClusterSwitchover(monitor, local.connect_to, log).to_best_replica,
+            IpcChannel(environment.run / "prestop"),
+            ClusterShutdown(monitor, local.connect_to, log).to_best_replica,
             log,
             wait=self._last_copy.wait,
         )
@@ -222,9 +222,9 @@ def cluster_hooks(environment: Environment) -> ReconcileHooks:
     from valkeyctl.agent.reconcile.leader import ReconcileHooks
 
     def heal_cluster(context: ReconcileContext) -> ReconcileResult:
-        from valkeyctl.agent.reconcile.heal import ClusterReconciler, heal
+        from valkeyctl.agent.reconcile.heal import ClusterHealer, heal
 
-        return heal(context, ClusterReconciler)
+        return heal(context, ClusterHealer)
 
     return ReconcileHooks(partial(check_cluster, environment), heal_cluster, labels_own_pod=True)
 
@@ -233,7 +233,7 @@ def cluster_hooks(environment: Environment) -> ReconcileHooks:
 # The `replica` and `failover` topologies.
 
 
-class ReplicationTopology:
+class ReplicationAgentTopology:
     """The `Topology` of a replication group's member, with manual, Lease or Sentinel failover."""
 
     def __init__(self, environment: Environment, log: Log) -> None:
@@ -253,7 +253,7 @@ class ReplicationTopology:
             primary=lambda: self._mode.primary,
             member_at=self._desired.member_at,
         )
-        self._switchover = ReplicationSwitchover(
+        self._switchover = ReplicationShutdown(
             monitor, local.connect, self._connect_to_member, self._desired.member_at, log
         )
         self._sentinel_mode = self._create_sentinel_mode() if environment.architecture == FAILOVER else None
@@ -267,7 +267,7 @@ class ReplicationTopology:
         policy = ReplicationStartPolicy(environment, self._mode, self._status, self.peers, lambda: self._desired.others)
         self.gate: StartupGate = StartupGate(environment, monitor, policy, log)
         self._pre_stop = PreStop(
-            IpcChannel(environment.run / "handover"),
+            IpcChannel(environment.run / "prestop"),
             self._switch_over,
             log,
             wait=LastCopyGuard(environment, monitor.refresh, local.api, log).wait,
@@ -318,7 +318,7 @@ class ReplicationTopology:
         from valkeyctl.agent.failover.sentinel import SentinelMode, SentinelModeDeps
 
         env, monitor = self._environment, self.local.monitor
-        through_sentinels = SentinelSwitchover(
+        through_sentinels = SentinelShutdown(
             monitor,
             self._desired.member_at,
             self._log,

@@ -167,7 +167,7 @@ class Overview:
         advice: Suggested fixes for Pod problems.
         todo: The first steps that `pulumi up` would take, or why it would be blocked.
         failure: The error of the last reconcile, if it is still relevant.
-        failure_of: The process whose reconcile failed.
+        failed_process: The process whose reconcile failed.
         busy: The current holder of the reconcile Lease, or "".
         problem: Why the instance could not be observed, or "".
         architecture: `cluster`, `failover` or `replica`.
@@ -184,7 +184,7 @@ class Overview:
     advice: Sequence[str] = ()
     todo: Sequence[PlanLine] = ()
     failure: str = ""
-    failure_of: str = ""
+    failed_process: str = ""
     busy: str = ""
     problem: str = ""
     server_version: str = ""
@@ -240,7 +240,7 @@ def _recorded(api: Api, found: FoundInstance) -> Overview:
         status.phase or "Unknown",
         status.conditions,
         failure=status.failure,
-        failure_of=status.failed_process,
+        failed_process=status.failed_process,
         busy=_lease_holder(api, found),
         server_version=status.server_version,
         architecture=found.architecture,
@@ -268,7 +268,7 @@ def _current(recorded: Overview, status: InstanceStatus | None, observation: _Ob
         advice=(*hints, *log_hints(pods, observation.outcomes)),
         todo=(*steps, *map(PlanLine, rollout)),
         failure=failure,
-        failure_of=recorded.failure_of if failure else "",
+        failed_process=recorded.failed_process if failure else "",
         server_version=observation.report.server_version,
         observed_at="",
     )
@@ -296,7 +296,7 @@ def _paused(recorded: Overview, directory: MemberDiscovery) -> Overview:
         return replace(recorded, phase=str(Phase.UNREACHABLE), problem=str(error))
     current = replace(recorded, conditions=(paused_condition(running),), observed_at="")
     if not running:
-        return replace(current, phase=str(Phase.PAUSED), failure="", failure_of="")
+        return replace(current, phase=str(Phase.PAUSED), failure="", failed_process="")
     stop = PlanLine(f"stop {pluralize(len(running), 'Pod')}, because `paused` is set")
     return replace(current, phase=str(Phase.DEGRADED), todo=(stop,))
 

@@ -233,7 +233,7 @@ def _detail_lines(overview: Overview) -> list[tuple[str, str]]:
     lines += [(f"{prefix}{line}", "yellow") for line in _condition_lines(overview)]
     if overview.failure:
         heading = (
-            f"{overview.failure_of} could not repair the instance"
+            f"{overview.failed_process} could not repair the instance"
             if overview.failure_by_agent
             else "the last `pulumi up` failed"
         )

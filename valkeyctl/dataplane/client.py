@@ -147,7 +147,7 @@ class Dialer(Protocol):
         """Return a connected client with one dedicated connection. The caller must close it.
 
         `timeout_s` applies to connecting and to each reply. Must be thread-safe. Raises valkey-py errors, OSError,
-        `errors.Unreachable` or `errors.Refused`.
+        `errors.UnreachableError` or `errors.AccessDeniedError`.
         """
         ...
 
@@ -177,7 +177,7 @@ def client_over(
 
     The client has one connection and returns raw replies as bytes. With `tls`, the server's certificate is verified
     against `endpoint.host`, however the stream is routed. That requires an OS socket; any other stream must implement
-    TLS itself and pass None. Raises `errors.Unreachable` or `errors.Refused`.
+    TLS itself and pass None. Raises `errors.UnreachableError` or `errors.AccessDeniedError`.
     """
 
     def opened() -> socket.socket:
@@ -240,11 +240,11 @@ Command = tuple[str | int | bytes, ...]
 Reply = bytes | int | list[object] | ValkeyctlError | None
 
 
-class Session:
+class Client:
     """One open connection to a server. Not thread-safe, and unusable after any error other than an error reply."""
 
     def __init__(self, endpoint: Endpoint, dialer: Dialer, timeout_s: float) -> None:
-        """Connect and authenticate. Raises `errors.Unreachable` or `errors.Refused`."""
+        """Connect and authenticate. Raises `errors.UnreachableError` or `errors.AccessDeniedError`."""
         self.endpoint = endpoint
         #: Whether the server is known to support `CLUSTER MIGRATESLOTS`. The caller sets it after reading the version.
         self.supports_atomic_migration = False
@@ -278,7 +278,7 @@ class Session:
         return replies
 
     def send(self, command: Command) -> None:
-        """Send a command that has no reply. Raises `errors.Unreachable`."""
+        """Send a command that has no reply. Raises `errors.UnreachableError`."""
         if self._closed:
             raise ConnectFailedError("the connection was closed", where=describe_endpoint(self.endpoint))
         with translating_errors(self.endpoint):

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Generic, Protocol, Self, TypeVar
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Credentials, Dialer, Session
+from valkeyctl.dataplane.client import Client, Credentials, Dialer
 from valkeyctl.dataplane.info import DiskProblem, parse_config_get
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
 from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
@@ -85,8 +85,8 @@ class ConnectionPool:
         self._dialer = dialer
         self._timeout_s = timeout_s
         self._max_parallel = max_parallel
-        self._idle: dict[Member, Session] = {}
-        self._busy: dict[Member, Session] = {}
+        self._idle: dict[Member, Client] = {}
+        self._busy: dict[Member, Client] = {}
         self._lock = threading.Lock()
         self._slow_pools: dict[int, ConnectionPool] = {}
 
@@ -111,7 +111,7 @@ class ConnectionPool:
     def each(
         self,
         endpoints: Mapping[Member, Endpoint],
-        query: Callable[[Session], Result],
+        query: Callable[[Client], Result],
     ) -> Mapping[Member, Result | errors.ValkeyctlError]:
         """Call `query` for all members in parallel and return each member's result or the error that it raised.
 
@@ -157,19 +157,19 @@ class ConnectionPool:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _acquire(self, endpoint: Endpoint) -> Session:
+    def _acquire(self, endpoint: Endpoint) -> Client:
         with self._lock:
             session = self._idle.pop(endpoint.member, None)
         if session is not None and session.endpoint != endpoint:
             session.close()
             session = None
         if session is None:
-            session = Session(endpoint, self._dialer, self._timeout_s)
+            session = Client(endpoint, self._dialer, self._timeout_s)
         with self._lock:
             self._busy[endpoint.member] = session
         return session
 
-    def _release(self, session: Session) -> None:
+    def _release(self, session: Client) -> None:
         """Keep a session for reuse, or close it if it timed out: a newer session may have replaced it."""
         with self._lock:
             is_current = self._is_current(session)
@@ -178,14 +178,14 @@ class ConnectionPool:
         if not is_current:
             session.close()
 
-    def _discard(self, session: Session) -> None:
+    def _discard(self, session: Client) -> None:
         """Close a failed session without removing a newer session that replaced it after a timeout."""
         with self._lock:
             if self._is_current(session):
                 del self._busy[session.endpoint.member]
         session.close()
 
-    def _is_current(self, session: Session) -> bool:
+    def _is_current(self, session: Client) -> bool:
         return self._busy.get(session.endpoint.member) is session
 
     def _abort(self, member: Member) -> None:
@@ -242,7 +242,7 @@ def observe_with_retry(once: Callable[[], ViewT]) -> ViewT:
     return once() if any(transient) else view
 
 
-def confirm_disk_problem(session: Session, problem: str) -> str:
+def confirm_disk_problem(session: Client, problem: str) -> str:
     """Return the disk `problem` from INFO, or "" if it is a failed RDB save that does not block writes.
 
     INFO does not include `save` or `stop-writes-on-bgsave-error`, so they are queried after a failed RDB save.

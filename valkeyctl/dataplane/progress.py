@@ -79,7 +79,7 @@ class MigrationProgress:
     _left: SlotSet = EMPTY
     _began: float | None = None
     _line: str = ""
-    _told_at: float = float("-inf")
+    _reported_at: float = float("-inf")
 
     def update(self, left: SlotSet, *, moving: bool) -> None:
         """Record the slots that are `left` to migrate. `moving` is true if a migration is running."""
@@ -87,7 +87,7 @@ class MigrationProgress:
             self.all, self.sizes, self._began = EMPTY, None, None
         self.all |= left
         if not left or not self._left:
-            self._told_at = float("-inf")
+            self._reported_at = float("-inf")
         self._left = left
         if moving:
             self.begin()
@@ -108,8 +108,8 @@ class MigrationProgress:
         if not self._left or self._began is None:
             return ""
         now = time.monotonic()
-        if now - self._told_at >= REPORT_INTERVAL_S:
-            self._line, self._told_at = format_migration(self.all, self._left, self.sizes, now - self._began), now
+        if now - self._reported_at >= REPORT_INTERVAL_S:
+            self._line, self._reported_at = format_migration(self.all, self._left, self.sizes, now - self._began), now
         return self._line
 
 

@@ -96,7 +96,7 @@ class Reconciler(Protocol[ViewT, StepT]):
     def apply(self, steps: Sequence[StepT], /) -> Mapping[StepT, errors.ValkeyctlError]:
         """Apply the steps and return the failed ones with their errors. Repeating an applied step is not an error.
 
-        A step that failed with `errors.Unreachable` may still have taken effect; the next observation shows that.
+        A step that failed with `errors.UnreachableError` may still have taken effect; the next observation shows that.
         """
         ...
 
@@ -256,7 +256,7 @@ class _Loop(Generic[ViewT, StepT]):
             self._attempts.record_failure(step, error)
 
     def _check_retries_exhausted(self, plan: Steps[StepT], view: ViewT) -> None:
-        """Raise `errors.Blocked` if nothing is left but steps that have exhausted their retries."""
+        """Raise `errors.BlockedError` if nothing is left but steps that have exhausted their retries."""
         exhausted = self._attempts.exhausted
         if plan.waits or not plan.actions or any(step not in exhausted for step in plan.actions):
             return

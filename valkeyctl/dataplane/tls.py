@@ -138,9 +138,9 @@ def verify_certificates(certificates: Certificates, names: Iterable[str] = ()) -
 
 def _handshake(certificates: Certificates, flags: ssl.VerifyFlags) -> dict[str, Any]:
     """Run a mutual TLS handshake and return the server's certificate. Raises ssl.SSLError if either side fails."""
-    client, server = (context_of(certificates, side) for side in (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
-    for side in (client, server):
-        load_pair(side, certificates.certificate, certificates.key)
+    client, server = (context_of(certificates, access) for access in (ssl.PROTOCOL_TLS_CLIENT, ssl.PROTOCOL_TLS_SERVER))
+    for access in (client, server):
+        load_pair(access, certificates.certificate, certificates.key)
     client.check_hostname, server.verify_mode = False, ssl.CERT_REQUIRED
     client.verify_flags |= flags
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()

@@ -501,8 +501,8 @@ class ObjectWatch:
 
     The callbacks run in that thread:
 
-    - `seen` receives the object initially and after every change, and None after a deletion. It may receive the same
-      state twice.
+    - `on_change` receives the object initially and after every change, and None after a deletion. It may receive the
+      same state twice.
     - `failed` receives each error that ends a request early.
     - `on_recovery` is called when a request is accepted after a failure.
     """

@@ -29,7 +29,7 @@ M = TypeVar("M", bound=Member)
 
 
 class PodDiscovery(ABC, Generic[M]):
-    """Discovery of the Pods of some StatefulSets. Implements the data plane's `Directory`.
+    """Discovery of the Pods of some StatefulSets. Implements the data plane's `EndpointSource`.
 
     A subclass determines how the objects are read and how the Pods are named. The methods raise KubeError if a request
     fails. An unreachable API server never yields an empty result.
@@ -215,7 +215,7 @@ _MAX_PARALLEL = 8
 
 
 class NamedMemberDiscovery(MemberDiscovery):
-    """A `Directory` that gets the desired members' objects by name instead of listing them, and caches the Pods.
+    """A `MemberDiscovery` that gets the desired members' objects by name instead of listing them, and caches the Pods.
 
     A Pod has an endpoint as soon as it has an address, even if Kubernetes does not yet report its server as running.
     Connecting to the server settles that.

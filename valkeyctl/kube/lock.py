@@ -313,7 +313,7 @@ def hold(
     """Hold and renew the instance's Lease for the duration of the block, then release it.
 
     The Lease is acquired immediately if it is absent or released, or if its holder died on this machine. An agent that
-    holds it is asked to release it. Any other live holder is awaited for `timing.patience_s`, and a holder that has
+    holds it is asked to release it. Any other live holder is awaited for `timing.wait_s`, and a holder that has
     stopped renewing until the Lease expires. `check_interrupted` is called before each attempt and may raise to cancel.
 
     Raises:
@@ -492,8 +492,8 @@ class _LeaseObserver:
         spec: dict[str, Any] = lease.get("spec") or {}
         holder, since = spec.get("holderIdentity"), spec.get("acquireTime")
         now = time.monotonic()
-        patience_s = self._timing.agent_wait_s if is_held_by_agent(lease) else self._timing.wait_s
-        if self._renewals > 0 and now - self._started_at >= patience_s:
+        timeout_s = self._timing.agent_wait_s if is_held_by_agent(lease) else self._timing.wait_s
+        if self._renewals > 0 and now - self._started_at >= timeout_s:
             duration_s = spec.get("leaseDurationSeconds")
             raise LeaseHeldError(
                 f"instance {instance} is locked by {holder}",

@@ -192,8 +192,8 @@ def prune_stale_managed_fields(api: Api, namespace: str, workloads: Iterable[Obj
         name = str(workload["metadata"]["name"])
         managers: list[Object] = workload["metadata"].get("managedFields") or []
         full_managers = [entry for entry in managers if _is_pulumi_manager(entry) and _owns(entry, _SELECTOR)]
-        former = [str(entry["manager"]) for entry in full_managers if not _owns(entry, _REVISION)]
-        if len(former) == len(full_managers):
+        previous = [str(entry["manager"]) for entry in full_managers if not _owns(entry, _REVISION)]
+        if len(previous) == len(full_managers):
             continue
         minimal: Object = {
             "apiVersion": "apps/v1",
@@ -203,7 +203,7 @@ def prune_stale_managed_fields(api: Api, namespace: str, workloads: Iterable[Obj
         # `volumeClaimTemplates` is immutable, and the current manager may not own it: Pulumi omits ignored fields.
         if claims := workload["spec"].get("volumeClaimTemplates"):
             minimal["spec"] = {"volumeClaimTemplates": claims}
-        for manager in former:
+        for manager in previous:
             api.apply(path_of("apps/v1", "statefulsets", namespace, name), minimal, manager=manager)
 
 

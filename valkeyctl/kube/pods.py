@@ -195,8 +195,8 @@ def read_failover_modes(directory: MemberDiscovery) -> Mapping[Member, PodFailov
         if member is not None:
             containers = (pod.get("spec") or {}).get("containers") or []
             env = {variable.get("name"): variable.get("value") for c in containers for variable in c.get("env") or []}
-            by_lease = bool(env.get("VALKEY_AUTOMATIC_FAILOVER"))
-            modes[member] = PodFailoverMode(str(env.get("VALKEY_ARCHITECTURE") or ""), by_lease)
+            uses_lease = bool(env.get("VALKEY_AUTOMATIC_FAILOVER"))
+            modes[member] = PodFailoverMode(str(env.get("VALKEY_ARCHITECTURE") or ""), uses_lease)
     return modes
 
 

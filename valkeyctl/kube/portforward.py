@@ -147,7 +147,7 @@ class Tunnel:
 
 
 class TlsStream:
-    """TLS over any `Stream`, because `ssl` can wrap only operating system sockets. Not thread-safe."""
+    """TLS over any `SocketLike`, because `ssl` can wrap only operating system sockets. Not thread-safe."""
 
     def __init__(self, stream: SocketLike, context: ssl.SSLContext, server_hostname: str) -> None:
         """Perform the TLS handshake. Raises ssl.SSLError, or the errors of the underlying stream."""
@@ -304,7 +304,7 @@ class PortForwardDialer:
             tls = self.credentials.tls
             return stream if tls is None else TlsStream(stream, tls, endpoint.host)
 
-        # valkey-py is typed for a real socket, but uses only the methods of `Stream`.
+        # valkey-py is typed for a real socket, but uses only the methods of `SocketLike`.
         return client_over(
             cast("Callable[[], socket.socket]", open_stream),
             endpoint=endpoint,

@@ -107,8 +107,8 @@ def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | Non
     status = None if config_map is None else parse_status(config_map)
     if status is not None and (status.formed or status.destroying):
         return status
-    declared = api.find(path_of("v1", "configmaps", namespace, desired_state_name(instance)))
-    return replace(status or InstanceStatus(phase=""), formed=True) if published_formed(declared) else status
+    desired = api.find(path_of("v1", "configmaps", namespace, desired_state_name(instance)))
+    return replace(status or InstanceStatus(phase=""), formed=True) if published_formed(desired) else status
 
 
 def write_status(api: Api, namespace: str, instance: str, owner: str, status: InstanceStatus) -> None:
@@ -194,7 +194,7 @@ def delete_runtime_objects(api: Api, namespace: str, instance: str, owners: Coll
 
 def render_status(status: InstanceStatus) -> dict[str, str | None]:
     """Serialize the status as ConfigMap data for a merge patch, in which None removes a key."""
-    declared = status.desired
+    desired = status.desired
     return {
         "phase": status.phase,
         "conditions": _json(status.conditions),
@@ -211,7 +211,7 @@ def render_status(status: InstanceStatus) -> dict[str, str | None]:
         "handedOver": status.switchover_id or None,
         "empty": "true" if status.empty else None,
         "shards": str(status.shards) if status.shards else None,
-        "declared": None if declared is None else _json(declared.published(formed=False)),
+        "declared": None if desired is None else _json(desired.published(formed=False)),
         "observedAt": status.observed_at or _now(),
         "observer": status.observer or None,
     }

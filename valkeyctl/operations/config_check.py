@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from valkeyctl.dataplane.client import Dialer, Session
+from valkeyctl.dataplane.client import Client, Dialer
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.info import changed_settings, directive, parse_config_get
 from valkeyctl.dataplane.model import Endpoint, Member, one_line
@@ -68,7 +68,7 @@ class DryRun:
 
 
 @dataclass(frozen=True)
-class Outcome:
+class DryRunResult:
     """The result of a dry run. Both fields are "" if the server started.
 
     `refusal` is the server's error message. `skip_reason` is the reason why the dry run could not be performed.
@@ -78,7 +78,7 @@ class Outcome:
     skip_reason: str = ""
 
 
-def run_dry_run_job(api: Api, job: DryRun, progress: Callable[[str], None]) -> Outcome:
+def run_dry_run_job(api: Api, job: DryRun, progress: Callable[[str], None]) -> DryRunResult:
     """Start an empty, isolated server in a Job, return the outcome, and delete the Job.
 
     A Kubernetes error is returned in `Outcome.skip_reason` instead of raised. `progress` is called on every poll, and
@@ -89,17 +89,17 @@ def run_dry_run_job(api: Api, job: DryRun, progress: Callable[[str], None]) -> O
     try:
         api.create(jobs, _job(name, job))
     except KubeError as error:
-        return Outcome(skip_reason=error.problem)
+        return DryRunResult(skip_reason=error.problem)
     try:
         return _wait(api, job, name, progress)
     except KubeError as error:
-        return Outcome(skip_reason=error.problem)
+        return DryRunResult(skip_reason=error.problem)
     finally:
         with suppress(KubeError):  # The Job's TTL removes it otherwise.
             api.delete(f"{jobs}/{name}")
 
 
-def _wait(api: Api, job: DryRun, name: str, progress: Callable[[str], None]) -> Outcome:
+def _wait(api: Api, job: DryRun, name: str, progress: Callable[[str], None]) -> DryRunResult:
     pods, query = path_of("v1", "pods", job.namespace), {"labelSelector": f"batch.kubernetes.io/job-name={name}"}
     deadline, reason = time.monotonic() + DRY_RUN_TIMEOUT_S, "the dry-run Job created no Pod"
     while time.monotonic() < deadline:
@@ -110,21 +110,23 @@ def _wait(api: Api, job: DryRun, name: str, progress: Callable[[str], None]) -> 
                 return outcome
             reason = "the dry-run Pod did not start"
         time.sleep(_POLL_S)
-    return Outcome(skip_reason=f"{reason} within {DRY_RUN_TIMEOUT_S:.0f} s")
+    return DryRunResult(skip_reason=f"{reason} within {DRY_RUN_TIMEOUT_S:.0f} s")
 
 
-def outcome_of(pod: Object) -> Outcome | None:
+def outcome_of(pod: Object) -> DryRunResult | None:
     """Return the outcome of a dry-run Pod, or None if it may still produce one. Pure."""
     for container in (pod.get("status") or {}).get("containerStatuses") or []:
         terminated = (container.get("state") or {}).get("terminated")
         if container.get("name") == "trial" and terminated:
             code, output = int(terminated.get("exitCode") or 0), exit_message_of(str(terminated.get("message") or ""))
             if 0 < code < _FIRST_RUNTIME_EXIT_CODE:
-                return Outcome(refusal=output or f"the server exited with code {code}")
-            return Outcome(skip_reason=f"the server did not run: {output or terminated.get('reason')}" if code else "")
-    facts = pod_state_of(Member(0, 0), pod, None)
-    if facts.stuck or facts.reason in NO_CAPACITY_REASONS:
-        return Outcome(skip_reason=one_line(f"{facts.reason}: {facts.message}"))
+                return DryRunResult(refusal=output or f"the server exited with code {code}")
+            return DryRunResult(
+                skip_reason=f"the server did not run: {output or terminated.get('reason')}" if code else ""
+            )
+    states = pod_state_of(Member(0, 0), pod, None)
+    if states.stuck or states.reason in NO_CAPACITY_REASONS:
+        return DryRunResult(skip_reason=one_line(f"{states.reason}: {states.message}"))
     return None
 
 
@@ -230,7 +232,7 @@ class ConfigUnderTest:
     placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
 
 
-def dry_run(place: InstanceRef, desired: ConfigUnderTest, *, live: bool, at_start: bool, engine: Engine) -> None:
+def dry_run(ref: InstanceRef, desired: ConfigUnderTest, *, live: bool, at_start: bool, engine: Engine) -> None:
     """Test the desired directives, and raise SettingRefused with the server's message if it rejects one.
 
     If the dry-run Job cannot run, that is logged and the update continues.
@@ -239,23 +241,23 @@ def dry_run(place: InstanceRef, desired: ConfigUnderTest, *, live: bool, at_star
         live: Whether the live directives have changed.
         at_start: Whether the restart-only directives or the image have changed.
     """
-    checked = live and _test_on_running_server(place, desired)
+    checked = live and _test_on_running_server(ref, desired)
     if desired.image and (at_start or (live and not checked)):
-        _test_in_job(place, desired, engine)
+        _test_in_job(ref, desired, engine)
 
 
-def _test_on_running_server(place: InstanceRef, desired: ConfigUnderTest) -> bool:
+def _test_on_running_server(ref: InstanceRef, desired: ConfigUnderTest) -> bool:
     """Test the live directives on a running server, and return whether a suitable server was found.
 
     The test reverts its changes immediately. If that fails, the server's agent reverts them within seconds.
     """
-    api = kube_client(place)
+    api = kube_client(ref)
     test_server: Endpoint | None = None
     refusal: ReplyError | None = None
     with suppress(ValkeyctlError):  # Later steps report unreachable servers.
-        credentials = read_credentials(api, place.namespace, desired.credentials, instance=place.instance)
-        endpoints = MemberDiscovery(api, place.namespace, place.instance, desired.port)()
-        dialer = dialer_for(place.transport, api, place.namespace, credentials)
+        credentials = read_credentials(api, ref.namespace, desired.credentials, instance=ref.instance)
+        endpoints = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)()
+        dialer = dialer_for(ref.transport, api, ref.namespace, credentials)
         test_server = _pick_test_server(dialer, list(endpoints.values()), desired.version)
         if test_server is not None:
             refusal = _try_on(test_server, dialer, desired.live)
@@ -264,12 +266,12 @@ def _test_on_running_server(place: InstanceRef, desired: ConfigUnderTest) -> boo
     return test_server is not None
 
 
-def _test_in_job(place: InstanceRef, desired: ConfigUnderTest, engine: Engine) -> None:
+def _test_in_job(ref: InstanceRef, desired: ConfigUnderTest, engine: Engine) -> None:
     directives = {"cluster-enabled": "yes" if desired.cluster else "no", **desired.at_start, **desired.live}
     text = "".join(f"{directive(name, value)}\n" for name, value in directives.items())
 
-    job = DryRun(place.namespace, place.instance, place.owner, desired.image, text, desired.placement)
-    outcome = run_dry_run_job(kube_client(place), job, engine.waiting)
+    job = DryRun(ref.namespace, ref.instance, ref.owner, desired.image, text, desired.placement)
+    outcome = run_dry_run_job(kube_client(ref), job, engine.waiting)
     if outcome.refusal:
         raise _refused(f"a temporary server with image {desired.image}", outcome.refusal)
     if outcome.skip_reason:
@@ -290,7 +292,7 @@ def _try_on(endpoint: Endpoint, dialer: Dialer, settings: Mapping[str, str]) -> 
 
     Raises ValkeyctlError if the connection fails.
     """
-    session = Session(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)
+    session = Client(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)
     try:
         current = _config_get(session, settings)
         # A directive that this server lacks belongs to another version. Unknown names are reported elsewhere.
@@ -314,7 +316,7 @@ def _pick_test_server(dialer: Dialer, endpoints: list[Endpoint], version: str) -
         :MAX_TEST_CANDIDATES
     ]:
         try:
-            session = Session(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)
+            session = Client(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)
             try:
                 reply = session.execute([("INFO", "server", "replication")])[0]
             finally:
@@ -334,7 +336,7 @@ def _same_minor_version(info: str, version: str) -> bool:
     return bool(minor_version) and f"valkey_version:{minor_version}." in info
 
 
-def _config_get(session: Session, settings: Mapping[str, str]) -> dict[str, str]:
+def _config_get(session: Client, settings: Mapping[str, str]) -> dict[str, str]:
     reply = session.execute([("CONFIG", "GET", *settings)])[0]
     return parse_config_get(reply) if isinstance(reply, list) else {}
 
@@ -380,7 +382,7 @@ class VerifySession(Protocol):
         ...
 
     @property
-    def place(self) -> InstanceRef:
+    def ref(self) -> InstanceRef:
         """Return the instance's location."""
         ...
 
@@ -444,7 +446,7 @@ def differences(session: VerifySession, pool: ConnectionPool, desired: Mapping[s
     endpoints = session.directory()
     wanted = {member: endpoints[member] for member in session.members if member in endpoints}
 
-    def config_get(connection: Session) -> Mapping[str, str]:
+    def config_get(connection: Client) -> Mapping[str, str]:
         reply = connection.execute([("CONFIG", "GET", *desired)])[0]
         if isinstance(reply, ValkeyctlError):
             raise reply
@@ -463,19 +465,19 @@ def differences(session: VerifySession, pool: ConnectionPool, desired: Mapping[s
 
 
 def _report_mismatches(session: VerifySession, found: list[Difference]) -> list[str]:
-    facts = {fact.member: fact for fact in read_pod_states(session.directory, session.members)}
-    deferred = [diff for diff in found if diff.member in facts and facts[diff.member].outdated]
+    states = {pod_state.member: pod_state for pod_state in read_pod_states(session.directory, session.members)}
+    deferred = [diff for diff in found if diff.member in states and states[diff.member].outdated]
     wrong = [diff for diff in found if diff not in deferred]
     if not wrong:
         return [f"{diff}; the Pod is outdated, and gets the setting when it is replaced" for diff in deferred]
     shown = "; ".join(str(diff) for diff in wrong[:_MAX_LISTED])
     more = f"; and {len(wrong) - _MAX_LISTED} more" if len(wrong) > _MAX_LISTED else ""
-    pods = {facts[diff.member].pod for diff in wrong if diff.member in facts}
-    refusals = _refusals(session.api, session.place.namespace, pods)
+    pods = {states[diff.member].pod for diff in wrong if diff.member in states}
+    refusals = _refusals(session.api, session.ref.namespace, pods)
     raise ConfigMismatchError(
         f"the config was not applied within {VERIFY_TIMEOUT_S:.0f} s: {shown}{more}",
         cause="; ".join(refusals),
-        where=session.place.instance,
+        where=session.ref.instance,
         remedy=_FIX_SETTING_REMEDY if refusals else _AGENT_LOGS_REMEDY,
     )
 

@@ -33,7 +33,7 @@ from valkeyctl.kube.status import InstanceStatus, read_status, recorded_primary
 from valkeyctl.operations.props import InstanceRef, endpoint_outputs
 from valkeyctl.operations.rollout_plan import VersionedServer
 from valkeyctl.operations.session import kube_client
-from valkeyctl.operations.switchover import FailoverMode, open_failover_mode
+from valkeyctl.operations.switchover import SwitchoverStrategy, open_failover_mode
 from valkeyctl.operations.teardown import recorded_sentinels
 from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S, DriftQuery, Observation, Topology, health_outputs
 
@@ -72,14 +72,14 @@ def read_drift_briefly(topology: Topology, query: DriftQuery) -> Observation:
 
 
 def _compare(topology: Topology, query: DriftQuery) -> Observation:
-    place = topology.desired.ref
+    ref = topology.desired.ref
     try:
-        api = kube_client(place)
-        status = read_status(api, place.namespace, place.instance)
+        api = kube_client(ref)
+        status = read_status(api, ref.namespace, ref.instance)
         query = replace(query, formed=query.formed or bool(status and status.formed))
         published = False
         with suppress(DesiredStateError):
-            current = read_desired_state(api, place.namespace, place.instance)
+            current = read_desired_state(api, ref.namespace, ref.instance)
             published = current == topology.desired.published(formed=query.formed)
         observation = _compare_paused(topology, api) if topology.desired.paused else topology.compare(status, query)
     except ValkeyctlError as error:
@@ -91,8 +91,8 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
 
 def _compare_paused(topology: Topology, api: Api) -> Observation:
     """Observe a paused instance without connecting to any server. A running Pod counts as drift."""
-    place = topology.desired.ref
-    running = running_pods(MemberDiscovery(api, place.namespace, place.instance, topology.desired.port))
+    ref = topology.desired.ref
+    running = running_pods(MemberDiscovery(api, ref.namespace, ref.instance, topology.desired.port))
     health = health_outputs(Phase.DEGRADED if running else Phase.PAUSED, [paused_condition(running)])
     # There is no step to list: the Kubernetes provider scales the StatefulSet to zero, and `Preflight` previews that.
     return Observation(up_to_date=not running, outputs={**health, **endpoint_outputs(topology.desired)})
@@ -131,27 +131,27 @@ class LiveCluster:
 
 
 def find_cluster(
-    place: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0
+    ref: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0
 ) -> LiveCluster | None:
     """Return the existing instance, or None if it has no StatefulSet.
 
     Raises SecretMissingError or another KubeError.
     """
-    api = kube_client(place, retry_s=retry_s)
-    directory = MemberDiscovery(api, place.namespace, place.instance, port)
-    sizes = statefulset_sizes(place, directory)
+    api = kube_client(ref, retry_s=retry_s)
+    directory = MemberDiscovery(api, ref.namespace, ref.instance, port)
+    sizes = statefulset_sizes(ref, directory)
     if not sizes:
         return None
-    resolved = read_credentials(api, place.namespace, credentials, instance=place.instance)
-    dialer = dialer_for(place.transport, api, place.namespace, resolved)
+    resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
+    dialer = dialer_for(ref.transport, api, ref.namespace, resolved)
     shards = len(sizes)
     # A StatefulSet may have been scaled by hand beyond the supported number of replicas.
     replicas = min(MAX_REPLICAS, max(0, max(sizes) - 1))
-    spec = Spec(place.instance, shards, replicas, planned_layout(shards), formed=True)
+    spec = Spec(ref.instance, shards, replicas, planned_layout(shards), formed=True)
     return LiveCluster(api, directory, dialer, spec)
 
 
-def statefulset_sizes(place: InstanceRef, directory: MemberDiscovery, shards: int | None = None) -> Sequence[int]:
+def statefulset_sizes(ref: InstanceRef, directory: MemberDiscovery, shards: int | None = None) -> Sequence[int]:
     """Return `spec.replicas` of each shard's StatefulSet, indexed by shard, with 0 for a missing StatefulSet.
 
     `shards` limits the result to the first shards, which excludes those that only await deletion.
@@ -159,7 +159,7 @@ def statefulset_sizes(place: InstanceRef, directory: MemberDiscovery, shards: in
     replicas = {
         shard: int((workload.get("spec") or {}).get("replicas") or 0)
         for workload in directory.workloads()
-        if (shard := shard_of(str(workload["metadata"]["name"]), place.instance)) is not None
+        if (shard := shard_of(str(workload["metadata"]["name"]), ref.instance)) is not None
     }
     return [replicas.get(shard, 0) for shard in range(1 + max(replicas, default=-1))][:shards]
 
@@ -169,7 +169,7 @@ class LiveGroup:
     """An existing replication group, with the clients that reach it. `spec` has the StatefulSet's current size."""
 
     api: Api
-    place: InstanceRef
+    ref: InstanceRef
     status: InstanceStatus | None
     credentials: Credentials
     directory: MemberDiscovery
@@ -200,52 +200,48 @@ class LiveGroup:
             recorded=self.last_primary,
         )
 
-    def failover_mode(self, stack: ExitStack) -> FailoverMode:
+    def failover_mode(self, stack: ExitStack) -> SwitchoverStrategy:
         """Return the group's current failover mode. Its connections close with `stack`."""
         return open_failover_mode(
             self.directory,
-            self.place,
+            self.ref,
             self.dialer,
             self.spec.members,
             stack,
-            side=self.sentinels,
-            by_lease=self.uses_lease,
+            access=self.sentinels,
+            uses_lease=self.uses_lease,
             recorded=self.last_primary,
         )
 
 
-def find_group(
-    place: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0
-) -> LiveGroup | None:
+def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0) -> LiveGroup | None:
     """Return the existing replication group, or None if its StatefulSet is missing or scaled to zero.
 
     Raises SecretMissingError, UntrustedStatusError or another KubeError.
     """
-    api = kube_client(place, retry_s=retry_s)
-    directory = MemberDiscovery(api, place.namespace, place.instance, port)
+    api = kube_client(ref, retry_s=retry_s)
+    directory = MemberDiscovery(api, ref.namespace, ref.instance, port)
     # The StatefulSet may have been scaled by hand beyond the supported number of replicas.
-    size = min(1 + MAX_REPLICAS, next(iter(statefulset_sizes(place, directory)), 0))
+    size = min(1 + MAX_REPLICAS, next(iter(statefulset_sizes(ref, directory)), 0))
     if size == 0:
         return None
-    resolved = read_credentials(api, place.namespace, credentials, instance=place.instance)
-    status = read_status(api, place.namespace, place.instance)
+    resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
+    status = read_status(api, ref.namespace, ref.instance)
     recorded_spec = status.desired if status else None
-    members = GroupMembers(place.namespace, place.instance, size - 1, port)
+    members = GroupMembers(ref.namespace, ref.instance, size - 1, port)
     return LiveGroup(
         api=api,
-        place=place,
+        ref=ref,
         status=status,
         credentials=resolved,
         directory=directory,
-        dialer=dialer_for(place.transport, api, place.namespace, resolved),
+        dialer=dialer_for(ref.transport, api, ref.namespace, resolved),
         spec=ReplicationSpec(
-            place.instance,
+            ref.instance,
             size - 1,
             formed=bool(status and status.formed),
             empty=bool(status and status.empty),
         ),
-        sentinels=previous_sentinel_access_of(
-            recorded_sentinels(status, place), members, api, place.transport, resolved
-        ),
+        sentinels=previous_sentinel_access_of(recorded_sentinels(status, ref), members, api, ref.transport, resolved),
         uses_lease=bool(recorded_spec and recorded_spec.automatic_failover_s),
     )

@@ -64,12 +64,12 @@ def ensure_namespace(
     owner: str,
     progress: Callable[[str], None],
     *,
-    former: Iterable[str] = (),
+    previous: Iterable[str] = (),
     wait_s: float = TERMINATING_WAIT_S,
 ) -> bool:
     """Create the namespace if it is absent, and return whether this stack owns it. Idempotent.
 
-    An owned namespace gets the labels of the `restricted` Pod Security Standard. A namespace of a `former` owner is
+    An owned namespace gets the labels of the `restricted` Pod Security Standard. A namespace of a `previous` owner is
     adopted. A terminating namespace is awaited and recreated; raises ApiError if it still exists after `wait_s`
     seconds.
     """
@@ -102,7 +102,7 @@ def ensure_namespace(
     if is_ours(existing, owner):
         api.merge(path, {"metadata": {"labels": body["metadata"]["labels"]}})
         return True
-    if any(is_ours(existing, former_owner) for former_owner in former):
+    if any(is_ours(existing, previous_owner) for previous_owner in previous):
         metadata = {key: body["metadata"][key] for key in ("labels", "annotations")}
         api.merge(path, {"metadata": metadata})
         return True

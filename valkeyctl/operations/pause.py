@@ -48,37 +48,37 @@ from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout_plan import serving_primary
 from valkeyctl.operations.session import hold_update_lease, kube_client
-from valkeyctl.operations.switchover import FailoverMode, spec_with_fresh_primary
+from valkeyctl.operations.switchover import SwitchoverStrategy, spec_with_fresh_primary
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The pause flag in the desired state that is published to the agents, for all topologies.
 
 
-def read_published_state(api: Api, place: InstanceRef) -> DesiredState | None:
+def read_published_state(api: Api, ref: InstanceRef) -> DesiredState | None:
     """Return the desired state published to the agents. Raises KubeError.
 
     Returns None if it is missing or unreadable, in which case the update rewrites it.
     """
     try:
-        return read_desired_state(api, place.namespace, place.instance)
+        return read_desired_state(api, ref.namespace, ref.instance)
     except DesiredStateError:
         return None
 
 
-def _publish_paused(api: Api, place: InstanceRef, *, paused: bool) -> None:
+def _publish_paused(api: Api, ref: InstanceRef, *, paused: bool) -> None:
     """Set the pause flag in the agents' desired state and in the status, in each case only if it exists."""
-    published = read_published_state(api, place)
+    published = read_published_state(api, ref)
     if published is not None and published.paused is not paused:
-        write_desired_state(api, place.namespace, replace(published, owner=place.owner, paused=paused))
-    status = read_status(api, place.namespace, place.instance)
+        write_desired_state(api, ref.namespace, replace(published, owner=ref.owner, paused=paused))
+    status = read_status(api, ref.namespace, ref.instance)
     if status is not None and status.desired is not None and status.desired.paused is not paused:
-        declared = replace(status.desired, paused=paused)
-        write_status(api, place.namespace, place.instance, place.owner, replace(status, desired=declared))
+        desired = replace(status.desired, paused=paused)
+        write_status(api, ref.namespace, ref.instance, ref.owner, replace(status, desired=desired))
 
 
-def holds_data(api: Api, place: InstanceRef) -> bool:
+def holds_data(api: Api, ref: InstanceRef) -> bool:
     """Return whether the instance has been Ready, per its status or published state, and is not being destroyed."""
-    status, published = read_status(api, place.namespace, place.instance), read_published_state(api, place)
+    status, published = read_status(api, ref.namespace, ref.instance), read_published_state(api, ref)
     formed = bool(status and status.formed) or bool(published and published.formed)
     return formed and not (status and status.destroying)
 
@@ -122,24 +122,24 @@ class PauseSpec:
     is_cluster: bool = True
 
 
-def describe_pause(place: InstanceRef, *, paused: bool, shards: int | None = None, pods_suffix: str = "") -> str:
+def describe_pause(ref: InstanceRef, *, paused: bool, shards: int | None = None, pods_suffix: str = "") -> str:
     """Return a preview line for a pause or resume, or "" if there is nothing to do or the API server is unreachable.
 
     `shards` is as for `PauseSpec`. `pods_suffix` is text to insert after the Pod count, naming what else stops or
     starts.
     """
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        api = kube_client(place)
-        directory = MemberDiscovery(api, place.namespace, place.instance)
+        api = kube_client(ref)
+        directory = MemberDiscovery(api, ref.namespace, ref.instance)
         if paused:
-            pods = sum(statefulset_sizes(place, directory, shards))
+            pods = sum(statefulset_sizes(ref, directory, shards))
             return (
                 f"stop {_describe_pods(pods)}{pods_suffix}; the data stays on {_describe_volumes(pods)}" if pods else ""
             )
-        published = read_published_state(api, place)
+        published = read_published_state(api, ref)
         if published is not None and published.paused:
             pods = len(published.members)
-            if sum(statefulset_sizes(place, directory, shards)) == pods:
+            if sum(statefulset_sizes(ref, directory, shards)) == pods:
                 return "cancel an unfinished pause: no Pod was stopped, and blocked writes resume"
             return f"start {_describe_pods(pods)}{pods_suffix} with the data on {_describe_volumes(pods)}"
     return ""
@@ -153,7 +153,7 @@ def _describe_volumes(count: int) -> str:
     return "its volume" if count == 1 else f"their {count} volumes"
 
 
-def pause(place: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: Callable[[str], None]) -> None:
+def pause(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: Callable[[str], None]) -> None:
     """Prepare all running members to stop in any order without losing a write. Idempotent.
 
     On return, writes are paused for at most `WRITE_PAUSE_S` seconds. Does nothing if the instance has never been Ready.
@@ -165,21 +165,21 @@ def pause(place: InstanceRef, desired: PauseSpec, engine: Engine, show_progress:
             show_progress(f"preparing to pause: {report.text}")
 
     with ExitStack() as stack:
-        instance = _connect(place, desired, progress, stack)
-        if instance is None or not instance.members or not holds_data(instance.live.api, place):
+        instance = _connect(ref, desired, progress, stack)
+        if instance is None or not instance.members or not holds_data(instance.live.api, ref):
             return
         live = instance.live
         # A Pod that its StatefulSet does not select would keep running and accepting writes.
         for step in restore_selector_labels(live.api, read_pod_states(live.directory, sorted(instance.members))):
             engine.info(step.message)
         in_sync = _await_in_sync(instance, engine)
-        lease = stack.enter_context(hold_update_lease(live.api, place, engine, show_progress))
+        lease = stack.enter_context(hold_update_lease(live.api, ref, engine, show_progress))
 
         def check_interrupted() -> None:
             engine.require()
             lease.check()
 
-        _publish_paused(live.api, place, paused=True)
+        _publish_paused(live.api, ref, paused=True)
         try:
             _quiesce(instance, in_sync, desired.settings, check_interrupted)
         except ValkeyctlError as error:
@@ -189,24 +189,24 @@ def pause(place: InstanceRef, desired: PauseSpec, engine: Engine, show_progress:
                 if not isinstance(
                     error, ReconcileInterruptedError
                 ):  # After an interruption, the Lease may have a new holder.
-                    _publish_paused(live.api, place, paused=False)
+                    _publish_paused(live.api, ref, paused=False)
             raise
     engine.info(f"paused writes; in-sync replicas have caught up: {_describe_pods(len(instance.members))} can stop")
 
 
-def resume(place: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: Callable[[str], None]) -> None:
+def resume(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: Callable[[str], None]) -> None:
     """Clear the pause flag before the Pods start, so that their agents may reconcile again. Idempotent.
 
     Servers that are still running after an interrupted pause resume accepting writes. Raises LeaseHeldError,
     Interrupted or KubeError.
     """
-    published = read_published_state(kube_client(place), place)
+    published = read_published_state(kube_client(ref), ref)
     if published is None or not published.paused:
         return
-    api = kube_client(place, retry_s=_API_RETRY_S)
-    live = find_cluster(place, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
-    with hold_update_lease(api, place, engine, show_progress):
-        _publish_paused(api, place, paused=False)
+    api = kube_client(ref, retry_s=_API_RETRY_S)
+    live = find_cluster(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    with hold_update_lease(api, ref, engine, show_progress):
+        _publish_paused(api, ref, paused=False)
         if live is not None:
             unpause_writes(live.dialer, live.directory())
 
@@ -372,17 +372,17 @@ class _PauseTopology(Protocol[ViewT]):
 
 
 def _connect(
-    place: InstanceRef, desired: PauseSpec, progress: Callable[[Progress], None], stack: ExitStack
+    ref: InstanceRef, desired: PauseSpec, progress: Callable[[Progress], None], stack: ExitStack
 ) -> _PauseTopology[Any] | None:
     """Return the existing instance, or None if it has no StatefulSet. Its connections close with `stack`."""
     if not desired.is_cluster:
-        group = find_group(place, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+        group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
         return group and _GroupPause(group, frozenset(group.spec.members), progress, group.failover_mode(stack))
-    cluster = find_cluster(place, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    cluster = find_cluster(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
     if cluster is None:
         return None
     # A shard that is already scaled to zero has no members to stop.
-    sizes = statefulset_sizes(place, cluster.directory, desired.shards)
+    sizes = statefulset_sizes(ref, cluster.directory, desired.shards)
     members = frozenset(Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(size))
     return _ClusterPause(cluster, members, progress)
 
@@ -430,7 +430,7 @@ class _GroupPause:
     live: LiveGroup
     members: frozenset[Member]
     progress: Callable[[Progress], None]
-    mode: FailoverMode
+    mode: SwitchoverStrategy
 
     def observe(self) -> ReplicationView:
         return self.live.observe().view

@@ -235,13 +235,13 @@ def with_placed_primaries(
     one Kubernetes node. If spreading is enabled and RBAC forbids reading Nodes, `show_progress` receives a notice.
     Raises KubeError.
     """
-    declaration = session.desired
-    if not declaration.spread_primaries and not is_new:
+    desired = session.desired
+    if not desired.spread_primaries and not is_new:
         return session.spec
     placement = placement_of(session.api, pods)
-    if not placement.can_read_nodes and declaration.spread_primaries:
+    if not placement.can_read_nodes and desired.spread_primaries:
         show_progress(_NO_ZONES)
-    return with_spread_primaries(session.spec, view, placement, prefer_zero=declaration.prefer_ordinal_zero)
+    return with_spread_primaries(session.spec, view, placement, prefer_zero=desired.prefer_ordinal_zero)
 
 
 def with_spread_primaries(spec: Spec, view: View, placement: Placement, *, prefer_zero: bool) -> Spec:

@@ -99,7 +99,7 @@ _PHASE_OF_STEP: Mapping[type[BaseStep] | None, UpdatePhase | None] = {
     cluster.CloseSlot: None,
     cluster.ResetNode: None,
     replication.Replicate: UpdatePhase.ATTACH_REPLICAS,
-    replication.Announce: None,
+    replication.SetAnnounceIp: None,
     sentinel.Monitor: UpdatePhase.CONFIGURE_SENTINELS,
     sentinel.SetParameters: UpdatePhase.CONFIGURE_SENTINELS,
     sentinel.SetQuorum: UpdatePhase.CONFIGURE_SENTINELS,
@@ -275,7 +275,7 @@ class ProgressReporter:
     """The reporter of one update, which writes to the Pulumi log, to Events and to the status ConfigMap."""
 
     api: Api
-    place: InstanceRef
+    ref: InstanceRef
     engine: Engine
     recorder: EventRecorder
     deadline: Deadline
@@ -286,7 +286,7 @@ class ProgressReporter:
     @property
     def observer(self) -> str:
         """Return the name under which this update writes the status."""
-        return f"up of {self.place.owner}"
+        return f"up of {self.ref.owner}"
 
     def begin(self, previous: InstanceStatus | None, spec: DesiredState, *, formed: bool, finished: bool) -> None:
         """Write the initial status of this update. Values from `previous` are kept until they are observed again."""
@@ -401,8 +401,8 @@ class ProgressReporter:
         if isinstance(error, LeaseHeldError | ReconcileInterruptedError):
             return error
         return UpdateFailedError(
-            f"{self.place.instance} is {final_phase}: {error.what}",
-            where="" if error.where == self.place.instance else error.where,
+            f"{self.ref.instance} is {final_phase}: {error.what}",
+            where="" if error.where == self.ref.instance else error.where,
             cause=failure.cause,
             remedy=error.remedy or self._default_remedy(error, pods),
         )
@@ -421,7 +421,7 @@ class ProgressReporter:
         """Replace the status and write its ConfigMap. A failure is only reported: it must not stop the update."""
         self.status = status
         try:
-            write_status(self.api, self.place.namespace, self.place.instance, self.place.owner, status)
+            write_status(self.api, self.ref.namespace, self.ref.instance, self.ref.owner, status)
         except KubeError as error:
             self.engine.progress(f"cannot write the status ConfigMap: {error}")
 

@@ -228,27 +228,27 @@ def settings_of(settings: Mapping[str, Mapping[str, str]] | None) -> dict[str, s
 # Outputs.
 
 
-def endpoint_outputs(declaration: AssignmentInputs) -> dict[str, Any]:
+def endpoint_outputs(desired: AssignmentInputs) -> dict[str, Any]:
     """Return the outputs that do not depend on running Pods: the endpoints and the Secret name.
 
     A replication group also has `primary`, the URI for writes, and `replicas`, the one for reads. `sentinels` and
     `primaryName` are for Sentinel-aware clients.
     """
-    instance, port, credentials = declaration.instance, declaration.port, declaration.credentials or {}
+    instance, port, credentials = desired.instance, desired.port, desired.credentials or {}
 
     def host(service: str) -> str:
-        return f"{service}.{declaration.namespace}.svc"
+        return f"{service}.{desired.namespace}.svc"
 
     def uri(service: str) -> str:
         return f"{'valkeys' if credentials.get('tls') else 'valkey'}://{host(service)}:{port}"
 
-    service = instance if declaration.replication is None else primary_service_name(instance)
+    service = instance if desired.replication is None else primary_service_name(instance)
     endpoints: dict[str, Any] = {"host": host(service), "port": port, "uri": uri(service)}
-    if declaration.replication is not None:
+    if desired.replication is not None:
         endpoints |= {"primary": uri(service), "replicas": uri(replicas_service_name(instance))}
-    if declaration.sentinel_config is not None:
+    if desired.sentinel_config is not None:
         endpoints |= {
-            "sentinels": list(declaration.sentinel_config.hosts),
-            "primaryName": declaration.sentinel_config.name,
+            "sentinels": list(desired.sentinel_config.hosts),
+            "primaryName": desired.sentinel_config.name,
         }
     return {"endpoints": endpoints, "secret_name": str(credentials.get("secretName") or "")}

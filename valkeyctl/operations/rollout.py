@@ -46,7 +46,7 @@ from valkeyctl.operations.rollout_plan import (
     serving_primary,
 )
 from valkeyctl.operations.session import ClusterSession
-from valkeyctl.operations.switchover import FailoverMode, SwitchoverContext
+from valkeyctl.operations.switchover import SwitchoverContext, SwitchoverStrategy
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Eviction of server and Sentinel Pods. Each plan makes one attempt, and then the rollout plans again.
@@ -163,7 +163,7 @@ class PodReplacer:
     """
 
     api: Api
-    place: InstanceRef
+    ref: InstanceRef
     directory: MemberDiscovery
     members: Sequence[Member]
     leaving: Sequence[Member]
@@ -175,7 +175,7 @@ class PodReplacer:
     _evictor: Evictor = field(init=False)
 
     def __post_init__(self) -> None:
-        self._evictor = Evictor(self.api, self.place.namespace, self.place.instance)
+        self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance)
 
     @property
     def outdated(self) -> list[PodState]:
@@ -219,12 +219,12 @@ class PodReplacer:
                 raise BlockedError(
                     f"the StatefulSet controller did not observe {', '.join(names[:4])} within "
                     f"{CONTROLLER_TIMEOUT_S:.0f} s",
-                    where=self.place.instance,
+                    where=self.ref.instance,
                     cause="status.observedGeneration is behind metadata.generation",
                     remedy="Check that kube-controller-manager is running.",
                 )
             time.sleep(_POLL_S)
-        path = path_of("v1", "configmaps", self.place.namespace, config_name(self.place.instance))
+        path = path_of("v1", "configmaps", self.ref.namespace, config_name(self.ref.instance))
         self._config_changed_at = _last_changed_at(self.api.find(path) or {})
         self.refresh()
 
@@ -232,7 +232,7 @@ class PodReplacer:
         """Return the error for a rollout that ran out of time. `cause` is what it was waiting for, or ""."""
         return DeadlineExceededError(
             f"the rollout timed out with {len(self.outdated)} of {self._total} Pods still outdated",
-            where=self.place.instance,
+            where=self.ref.instance,
             cause=cause,
             remedy=TIMEOUT_REMEDY,
         )
@@ -268,7 +268,7 @@ class PodReplacer:
         """
 
         def may_bypass(reason: str) -> bool:
-            by_own_pdb = f"disruption budget {self.place.instance} needs" in reason
+            by_own_pdb = f"disruption budget {self.ref.instance} needs" in reason
             return by_own_pdb and (not is_first or self._has_unready_departing_pod())
 
         if not step.not_running and self._evictor.is_backing_off(pod):
@@ -355,7 +355,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
             case SwitchPrimaries():
                 self._switch_over(step.primaries, view)
             case Refuse():
-                raise BlockedError(step.what, where=self._replacer.place.instance, cause=step.cause, remedy=step.remedy)
+                raise BlockedError(step.what, where=self._replacer.ref.instance, cause=step.cause, remedy=step.remedy)
             case Await() | Finished():
                 time.sleep(_POLL_S)
 
@@ -403,7 +403,7 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
         spec: ReplicationSpec,
         options: RolloutOptions,
         replacer: PodReplacer,
-        mode: FailoverMode,
+        mode: SwitchoverStrategy,
         context: SwitchoverContext,
     ) -> None:
         super().__init__(replacer, options)

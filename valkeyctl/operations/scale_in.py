@@ -46,10 +46,10 @@ from valkeyctl.operations.rollout import EXTRA_SWITCHOVER_S
 from valkeyctl.operations.rollout_plan import describe_switchover, group_switchover_candidate
 from valkeyctl.operations.session import hold_update_lease, kube_client
 from valkeyctl.operations.switchover import (
-    FailoverMode,
     GroupPlanner,
-    SentinelMode,
+    SentinelStrategy,
     SwitchoverContext,
+    SwitchoverStrategy,
     reconcile_sentinels,
     spec_with_fresh_primary,
 )
@@ -73,50 +73,50 @@ class ReplicaScaleIn:
     is_cluster: bool = True
 
 
-def departing_members(place: InstanceRef, replicas: int, *, api_retry_s: float = 0.0) -> Sequence[Member]:
+def departing_members(ref: InstanceRef, replicas: int, *, api_retry_s: float = 0.0) -> Sequence[Member]:
     """Return the members that a formed instance's StatefulSets still request beyond `replicas` replicas per shard.
 
     This reads the live StatefulSets, so an update that was killed between two of them resumes correctly. Raises
     KubeError.
     """
-    api = kube_client(place, retry_s=api_retry_s)
-    status = read_status(api, place.namespace, place.instance)
+    api = kube_client(ref, retry_s=api_retry_s)
+    status = read_status(api, ref.namespace, ref.instance)
     if status is None or not status.formed or status.destroying:
         return ()
-    sizes = statefulset_sizes(place, MemberDiscovery(api, place.namespace, place.instance))
+    sizes = statefulset_sizes(ref, MemberDiscovery(api, ref.namespace, ref.instance))
     return [Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(1 + replicas, size)]
 
 
-def preview_switchovers(place: InstanceRef, desired: ReplicaScaleIn) -> list[str]:
+def preview_switchovers(ref: InstanceRef, desired: ReplicaScaleIn) -> list[str]:
     """Return a preview line for each primary on a departing member, or none if the instance cannot be observed."""
     with suppress(ValkeyctlError):
-        if (instance := _connect(place, desired)) is not None:
+        if (instance := _connect(ref, desired)) is not None:
             return [describe_switchover(primary, target) for primary, target in instance.switchovers().items()]
     return []
 
 
 def move_primaries_off_departing_members(
-    place: InstanceRef, desired: ReplicaScaleIn, engine: Engine, show_progress: Callable[[str], None]
+    ref: InstanceRef, desired: ReplicaScaleIn, engine: Engine, show_progress: Callable[[str], None]
 ) -> None:
     """Switch over all primaries on departing members, under the instance's Lease. Idempotent.
 
     Raises BlockedError if no remaining member can take over in time, and LeaseHeldError, ReconcileInterruptedError or
     KubeError.
     """
-    instance = _connect(place, desired, api_retry_s=_API_RETRY_S)
+    instance = _connect(ref, desired, api_retry_s=_API_RETRY_S)
     if instance is None:
         return
-    with _under_lease(instance.api, place, engine, show_progress) as context:
+    with _under_lease(instance.api, ref, engine, show_progress) as context:
         try:
             instance.move_primaries(context)
         except DeadlineExceededError as error:
-            raise _scale_in_blocked(place, desired.replicas, error.pending) from error
+            raise _scale_in_blocked(ref, desired.replicas, error.pending) from error
 
 
-def _scale_in_blocked(place: InstanceRef, replicas: int, cause: str) -> BlockedError:
+def _scale_in_blocked(ref: InstanceRef, replicas: int, cause: str) -> BlockedError:
     return BlockedError(
         "cannot move the primary off the departing Pods, so no replica was removed",
-        where=place.instance,
+        where=ref.instance,
         cause=cause,
         remedy=f"Restore the previous `replicas`, run `pulumi up` until the instance is Ready, then set "
         f"`replicas: {replicas}`.",
@@ -140,9 +140,9 @@ class _Context:
 
 @contextmanager
 def _under_lease(
-    api: Api, place: InstanceRef, engine: Engine, show_progress: Callable[[str], None]
+    api: Api, ref: InstanceRef, engine: Engine, show_progress: Callable[[str], None]
 ) -> Generator[_Context]:
-    with hold_update_lease(api, place, engine, show_progress) as lease:
+    with hold_update_lease(api, ref, engine, show_progress) as lease:
 
         def check_interrupted() -> None:
             engine.require()
@@ -168,13 +168,13 @@ class _ScaleInTopology(Protocol):
         ...
 
 
-def _connect(place: InstanceRef, desired: ReplicaScaleIn, *, api_retry_s: float = 0.0) -> _ScaleInTopology | None:
+def _connect(ref: InstanceRef, desired: ReplicaScaleIn, *, api_retry_s: float = 0.0) -> _ScaleInTopology | None:
     """Return the existing instance, or None if it has no StatefulSet."""
     keep = 1 + desired.replicas
     if desired.is_cluster:
-        cluster = find_cluster(place, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
+        cluster = find_cluster(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
         return cluster and _ClusterScaleIn(cluster.api, cluster, keep)
-    group = find_group(place, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
+    group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
     return group and _GroupScaleIn(group.api, group, keep)
 
 
@@ -237,7 +237,7 @@ class _GroupScaleIn:
             target = group_switchover_candidate(state, primary, among=eligible)
             if target is None:
                 cause = f"a change of `architecture` has not reached all Pods, so none can succeed {primary.member}"
-                raise _scale_in_blocked(group.place, self.keep - 1, cause)
+                raise _scale_in_blocked(group.ref, self.keep - 1, cause)
             mode.switch_over(target, primary.member, _switchover_context(group, mode, context))
 
 
@@ -262,7 +262,7 @@ def plan_group_scale_in(spec: ReplicationSpec, view: ReplicationView, *, keep: i
     )
 
 
-def _switchover_context(group: LiveGroup, mode: FailoverMode, context: _Context) -> SwitchoverContext:
+def _switchover_context(group: LiveGroup, mode: SwitchoverStrategy, context: _Context) -> SwitchoverContext:
     """Return the callbacks that let `mode` act on an existing group, for `SCALE_IN_TIMEOUT_S` seconds from now."""
 
     def reconcile(
@@ -281,9 +281,7 @@ def _switchover_context(group: LiveGroup, mode: FailoverMode, context: _Context)
     def route_writes_to(primary: Member) -> None:
         with suppress(KubeError):  # The agents also write the EndpointSlices.
             if (endpoint := group.directory().get(primary)) is not None:
-                write_endpoints(
-                    group.api, group.place.namespace, group.place.instance, DesiredEndpoints(rw=(endpoint,))
-                )
+                write_endpoints(group.api, group.ref.namespace, group.ref.instance, DesiredEndpoints(rw=(endpoint,)))
 
     return SwitchoverContext(
         reconcile,
@@ -299,10 +297,10 @@ def _switchover_context(group: LiveGroup, mode: FailoverMode, context: _Context)
 # Removing Sentinels from an instance's own set.
 
 
-def preview_sentinel_scaling(sentinels: SentinelConfig | None, place: InstanceRef) -> str:
+def preview_sentinel_scaling(sentinels: SentinelConfig | None, ref: InstanceRef) -> str:
     """Return a preview line if the number of the instance's own Sentinels changes, otherwise ""."""
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        existing = _own_sentinels(sentinels, place)
+        existing = _own_sentinels(sentinels, ref)
         if sentinels is None or not existing:
             return ""
         if departing := [member for member in existing if member.ordinal >= sentinels.replicas]:
@@ -312,16 +310,16 @@ def preview_sentinel_scaling(sentinels: SentinelConfig | None, place: InstanceRe
     return ""
 
 
-def _own_sentinels(sentinels: SentinelConfig | None, place: InstanceRef) -> Collection[Sentinel]:
+def _own_sentinels(sentinels: SentinelConfig | None, ref: InstanceRef) -> Collection[Sentinel]:
     """Return the existing Sentinels of the instance's own set."""
     if sentinels is None or not sentinels.own or not sentinels.set_name:
         return ()
-    return SentinelDiscovery(kube_client(place), place.namespace, sentinels.set_name, sentinels.port).existing_members()
+    return SentinelDiscovery(kube_client(ref), ref.namespace, sentinels.set_name, sentinels.port).existing_members()
 
 
 def deregister_departing_sentinels(
     sentinels: SentinelConfig,
-    place: InstanceRef,
+    ref: InstanceRef,
     desired: ReplicaScaleIn,
     engine: Engine,
     show_progress: Callable[[str], None],
@@ -331,22 +329,20 @@ def deregister_departing_sentinels(
     The agents receive the smaller set first, so that they do not register the group with those Sentinels again. Raises
     LeaseHeldError, Blocked, DeadlineExceededError, Interrupted or KubeError.
     """
-    if all(member.ordinal < sentinels.replicas for member in _own_sentinels(sentinels, place)):
+    if all(member.ordinal < sentinels.replicas for member in _own_sentinels(sentinels, ref)):
         return
-    group = find_group(place, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
-    if group is None or not holds_data(group.api, place):
+    group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    if group is None or not holds_data(group.api, ref):
         return
-    members = GroupMembers(place.namespace, place.instance, len(group.spec.members) - 1, desired.port)
-    with _under_lease(group.api, place, engine, show_progress) as context, ExitStack() as stack:
-        published = read_desired_state(group.api, place.namespace, place.instance)
+    members = GroupMembers(ref.namespace, ref.instance, len(group.spec.members) - 1, desired.port)
+    with _under_lease(group.api, ref, engine, show_progress) as context, ExitStack() as stack:
+        published = read_desired_state(group.api, ref.namespace, ref.instance)
         if published is not None and published.replication is not None and published.sentinel_config is not None:
             remaining = replace(published.replication, sentinel=sentinels)
-            write_desired_state(
-                group.api, place.namespace, replace(published, owner=place.owner, replication=remaining)
-            )
-        side = sentinel_access_of(sentinels, members, group.api, place.transport, group.credentials)
-        mode = replace(group, sentinels=side).failover_mode(stack)
-        if isinstance(mode, SentinelMode):
+            write_desired_state(group.api, ref.namespace, replace(published, owner=ref.owner, replication=remaining))
+        access = sentinel_access_of(sentinels, members, group.api, ref.transport, group.credentials)
+        mode = replace(group, sentinels=access).failover_mode(stack)
+        if isinstance(mode, SentinelStrategy):
             reconcile_sentinels(mode, _switchover_context(group, mode, context))
 
 
@@ -369,23 +365,23 @@ class ShardScaleIn:
     credentials: Mapping[str, str | None] | None = None
 
 
-def require_shard_capacity(place: InstanceRef, desired: ShardScaleIn, engine: Engine, *, api_retry_s: float) -> None:
+def require_shard_capacity(ref: InstanceRef, desired: ShardScaleIn, engine: Engine, *, api_retry_s: float) -> None:
     """Raise BlockedError if the slots of the shards being removed do not fit into the remaining shards. Read-only.
 
     A return to the shard count of the last successful update is always allowed, so that an unfinished update can be
     reverted. Also raises SecretMissingError or another KubeError.
     """
-    api = kube_client(place, retry_s=api_retry_s)
-    leaving = MemberDiscovery(api, place.namespace, place.instance, desired.port).members_from_shard(desired.shards)
-    status = read_status(api, place.namespace, place.instance) if leaving else None
+    api = kube_client(ref, retry_s=api_retry_s)
+    leaving = MemberDiscovery(api, ref.namespace, ref.instance, desired.port).members_from_shard(desired.shards)
+    status = read_status(api, ref.namespace, ref.instance) if leaving else None
     # The count is 0 if no `up` has finished since the status was created; `SlotAssignment` then checks the capacity.
     if status is None or not status.formed or status.shards in (0, desired.shards):
         return
-    cluster = find_cluster(place, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
+    cluster = find_cluster(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
     if cluster is None:
         return
     spec = Spec(
-        place.instance,
+        ref.instance,
         desired.shards,
         desired.replicas,
         desired.slots or planned_layout(desired.shards),
@@ -399,7 +395,7 @@ def require_shard_capacity(place: InstanceRef, desired: ShardScaleIn, engine: En
         )
     except BlockedError as error:
         raise BlockedError(
-            "cannot scale in, so no shard was removed", where=place.instance, cause=error.problem, remedy=error.remedy
+            "cannot scale in, so no shard was removed", where=ref.instance, cause=error.problem, remedy=error.remedy
         ) from error
 
 
@@ -510,7 +506,7 @@ def _migrating_slots(node: NodeView) -> Mapping[str, SlotSet]:
 
 
 def require_shard_drained(
-    place: InstanceRef,
+    ref: InstanceRef,
     shard: int,
     credentials: Mapping[str, str | None] | None,
     *,
@@ -523,41 +519,41 @@ def require_shard_drained(
     requests are retried for at most `WRITE_RETRY_S` seconds. Raises ShardStillNeededError, KubeError, or the errors of
     `on_retry`.
     """
-    api, until = kube_client(place, retry_s=min(timeout_s, WRITE_RETRY_S)), time.monotonic() + timeout_s
-    while not status_permits_deletion(status := read_status(api, place.namespace, place.instance)):
-        state = _observe_shard(api, place, shard, credentials, status)
+    api, until = kube_client(ref, retry_s=min(timeout_s, WRITE_RETRY_S)), time.monotonic() + timeout_s
+    while not status_permits_deletion(status := read_status(api, ref.namespace, ref.instance)):
+        state = _observe_shard(api, ref, shard, credentials, status)
         reason = deletion_blocker(shard, state)
         if not reason:
             return
         if not state.inconclusive or time.monotonic() >= until:
-            raise _refusal(place, shard, reason)
+            raise _refusal(ref, shard, reason)
         on_retry(f"{reason}; retrying for up to {timeout_s:g} s")
         time.sleep(_RETRY_INTERVAL_S)
 
 
 def _observe_shard(
     api: Api,
-    place: InstanceRef,
+    ref: InstanceRef,
     shard: int,
     credentials: Mapping[str, str | None] | None,
     status: InstanceStatus | None,
 ) -> ShardState:
-    directory = MemberDiscovery(api, place.namespace, place.instance, _port(status))
+    directory = MemberDiscovery(api, ref.namespace, ref.instance, _port(status))
     replica_counts = {
         str(workload["metadata"]["name"]): int(workload["spec"].get("replicas") or 0)
         for workload in directory.workloads()
     }
-    name = workload_name(place.instance, shard)
+    name = workload_name(ref.instance, shard)
     if name not in replica_counts:
         return ShardState({}, exists=False)
     pods = [member for member in map(directory.member_of, directory.pods()) if member is not None]
     shard_members = {member for member in pods if member.shard == shard}
     # Count at least one member even if no Pod exists, because the content of the volumes is then unknown.
     shard_members |= {Member(shard, ordinal) for ordinal in range(max(replica_counts[name], 0 if shard_members else 1))}
-    resolved = read_credentials(api, place.namespace, credentials, instance=place.instance)
-    dialer = dialer_for(place.transport, api, place.namespace, resolved)
+    resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
+    dialer = dialer_for(ref.transport, api, ref.namespace, resolved)
     endpoints = directory()
-    spec = _observation_spec(place.instance, [*pods, *shard_members])
+    spec = _observation_spec(ref.instance, [*pods, *shard_members])
     shard_endpoints = {member: endpoint for member, endpoint in endpoints.items() if member.shard == shard}
     state = shard_state_of(shard, shard_members, observe(spec, shard_endpoints, dialer))
     if not state.is_drained:
@@ -566,13 +562,13 @@ def _observe_shard(
     return replace(state, paused=bool(status and status.desired and status.desired.paused))
 
 
-def _refusal(place: InstanceRef, shard: int, reason: str) -> ShardStillNeededError:
+def _refusal(ref: InstanceRef, shard: int, reason: str) -> ShardStillNeededError:
     return ShardStillNeededError(
         "refusing to delete the StatefulSet",
         cause=reason,
-        where=f"{place.namespace}/{workload_name(place.instance, shard)}",
+        where=f"{ref.namespace}/{workload_name(ref.instance, shard)}",
         remedy="Run `pulumi up` until the cluster is Ready and this shard is empty. To delete the whole instance "
-        f"with its data, run `kubectl -n {place.namespace} patch configmap {status_name(place.instance)} --type merge "
+        f"with its data, run `kubectl -n {ref.namespace} patch configmap {status_name(ref.instance)} --type merge "
         """-p '{"data":{"destroying":"true"}}'` and retry.""",
     )
 

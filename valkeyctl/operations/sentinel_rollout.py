@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Credentials, Dialer, Session
+from valkeyctl.dataplane.client import Client, Credentials, Dialer
 from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
@@ -74,7 +74,7 @@ Monitored = Mapping[str, PrimaryStatus]
 """The primaries that one Sentinel monitors, by name."""
 
 
-def _query_monitored(session: Session) -> Monitored:
+def _query_monitored(session: Client) -> Monitored:
     """Run `SENTINEL MASTERS`, and `SENTINEL CKQUORUM` for each name."""
     names_reply = session.execute([observe.INFO_SENTINEL])[0]
     if isinstance(names_reply, errors.ValkeyctlError):
@@ -295,7 +295,7 @@ _POLL_S = 0.3
 class SentinelSet:
     """The desired state of a `SentinelMonitor`. `credentials` locates the operator's password for the Sentinels."""
 
-    place: InstanceRef
+    ref: InstanceRef
     directory: SentinelDiscovery
     credentials: Mapping[str, str | None] | None
     replicas: int
@@ -308,7 +308,7 @@ class SentinelSet:
 
     def connect(self) -> SentinelAuthCheck:
         """Return connections to the Sentinels. Raises SecretMissingError or another KubeError."""
-        return SentinelAuthCheck(self.directory, self.place.transport, self.credentials)
+        return SentinelAuthCheck(self.directory, self.ref.transport, self.credentials)
 
     def pods(self) -> list[PodState]:
         """Return the state of the desired Sentinels' Pods. Raises KubeError."""
@@ -317,12 +317,12 @@ class SentinelSet:
 
 def sentinel_set_of(props: Props) -> SentinelSet:
     """Return the Sentinel set that a resource's properties describe."""
-    place = instance_ref_of(props)
-    api = kube_client(place, retry_s=_API_RETRY_S)
+    ref = instance_ref_of(props)
+    api = kube_client(ref, retry_s=_API_RETRY_S)
     port = int(props.get("port") or SENTINEL_PORT)
     return SentinelSet(
-        place=place,
-        directory=SentinelDiscovery(api, place.namespace, str(props["set_name"]), port),
+        ref=ref,
+        directory=SentinelDiscovery(api, ref.namespace, str(props["set_name"]), port),
         credentials=props.get("credentials"),
         replicas=int(props["replicas"]),
         timeout_s=float(props.get("timeout_s") or 600),

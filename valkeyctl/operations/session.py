@@ -95,19 +95,19 @@ def _connected(kubeconfig: str | None, context: str | None) -> Api:
     return connect(kubeconfig, context)
 
 
-def kube_client(place: InstanceRef, *, retry_s: float = 0.0) -> Api:
-    """Return the Kubernetes client for `place`, without sending a request.
+def kube_client(ref: InstanceRef, *, retry_s: float = 0.0) -> Api:
+    """Return the Kubernetes client for `ref`, without sending a request.
 
     The client is cached for the life of the process, which is one `pulumi up`. All provider calls therefore share its
     connections and its credential plugin token, which can take a second to obtain. `retry_s` is the number of
     seconds for which requests are retried while the API server is unavailable.
     """
-    shared = _connected(place.kubeconfig, place.context)
+    shared = _connected(ref.kubeconfig, ref.context)
     return shared.with_retries(retry_s) if retry_s else shared
 
 
 def hold_update_lease(
-    api: Api, place: InstanceRef, engine: Engine, show_progress: Callable[[str], None]
+    api: Api, ref: InstanceRef, engine: Engine, show_progress: Callable[[str], None]
 ) -> AbstractContextManager[Lease]:
     """Return a context manager that holds the instance's Lease on behalf of `pulumi up`.
 
@@ -116,10 +116,10 @@ def hold_update_lease(
     """
     return hold(
         api,
-        place.namespace,
-        place.instance,
-        owner=place.owner,
-        purpose=f"up of {place.owner}",
+        ref.namespace,
+        ref.instance,
+        owner=ref.owner,
+        purpose=f"up of {ref.owner}",
         progress=show_progress,
         check_interrupted=engine.require,
     )
@@ -139,7 +139,7 @@ class Session(Generic[SpecT]):
     spec: SpecT
 
     @property
-    def place(self) -> InstanceRef:
+    def ref(self) -> InstanceRef:
         """Return the instance's location."""
         return self.desired.ref
 
@@ -164,7 +164,7 @@ def open_session(desired: AssignmentInputs, api: Api, spec_of: Callable[[MemberD
 
     Raises SecretMissingError or another KubeError.
     """
-    place = desired.ref
-    directory = MemberDiscovery(api, place.namespace, place.instance, desired.port)
-    dialer = dialer_by_secret(place.transport, api, place.namespace, desired.credentials, instance=place.instance)
+    ref = desired.ref
+    directory = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
+    dialer = dialer_by_secret(ref.transport, api, ref.namespace, desired.credentials, instance=ref.instance)
     return Session(desired, api, dialer, directory, spec_of(directory))

@@ -105,7 +105,7 @@ class SwitchoverContext:
         return min(at_most_s, max(self.deadline - time.monotonic(), 1.0))
 
 
-class FailoverMode(Protocol):
+class SwitchoverStrategy(Protocol):
     """The interface of a failover mode. `last_primary` is the primary's ordinal in the status, or None."""
 
     last_primary: int | None
@@ -129,7 +129,7 @@ class FailoverMode(Protocol):
         ...
 
 
-def spec_with_fresh_primary(view: ReplicationView, mode: FailoverMode, spec: ReplicationSpec) -> ReplicationSpec:
+def spec_with_fresh_primary(view: ReplicationView, mode: SwitchoverStrategy, spec: ReplicationSpec) -> ReplicationSpec:
     """Return `spec` with a decision on the primary that is fresh enough to change roles in `view`.
 
     If two servers report the primary role, one may have been promoted after the cached decision was read. Acting on the
@@ -142,7 +142,7 @@ def spec_with_fresh_primary(view: ReplicationView, mode: FailoverMode, spec: Rep
 
 
 @dataclass
-class ManualMode:
+class ManualStrategy:
     """The failover mode in which only `pulumi up` promotes a server."""
 
     last_primary: int | None = None
@@ -163,7 +163,7 @@ class ManualMode:
 
 
 @dataclass
-class LeaseMode:
+class LeaseStrategy:
     """The failover mode in which the agents promote the holder of the primary Lease.
 
     It behaves like `ManualMode` while the Lease has no holder. The update appoints the first holder, whose agent then
@@ -172,7 +172,7 @@ class LeaseMode:
     """
 
     api: Api
-    place: InstanceRef
+    ref: InstanceRef
     members: Sequence[Member]
     last_primary: int | None = None
     _holder: Member | None = None
@@ -200,11 +200,11 @@ class LeaseMode:
         promoted = [step.member for step in planned.actions if isinstance(step, Promote)]
         if not promoted:
             return self._resolve_stalled_election(planned)
-        place = self.place
+        ref = self.ref
         self._vacate_if_abandoned()
         if self._holder is None and self._ignores_leases(promoted[0]):
             return planned
-        assign_holder(self.api, place.namespace, place.instance, promoted[0], candidates=self.members)
+        assign_holder(self.api, ref.namespace, ref.instance, promoted[0], candidates=self.members)
         self._read_lease()
         other_actions = tuple(step for step in planned.actions if not isinstance(step, Promote))
         waits = (*planned.waits, *(Wait(member, "its agent has promoted it") for member in promoted))
@@ -212,9 +212,9 @@ class LeaseMode:
 
     def switch_over(self, to: Member, current: Member, context: SwitchoverContext) -> None:
         """Request the switchover on the Lease, and wait for the holder's agent to perform it."""
-        place, lease = self.place, self._read_lease()
+        ref, lease = self.ref, self._read_lease()
         if lease is not None and self._ignores_leases(current):
-            clear_holder(self.api, place.namespace, lease)
+            clear_holder(self.api, ref.namespace, lease)
             self._read_lease()
         # Switch over directly if the Lease has no holder, or names the target although it is not primary. The latter
         # means that the agents run another failover mode, as after an interrupted topology change.
@@ -235,15 +235,15 @@ class LeaseMode:
                 # A change of holder clears the request. Repeat it if another member took over, or if the former holder
                 # took the role back because the target was not ready.
                 requested_of = self._holder
-                request_switchover(self.api, place.namespace, place.instance, to)
+                request_switchover(self.api, ref.namespace, ref.instance, to)
             if time.monotonic() >= until:
-                cancel_switchover(self.api, place.namespace, place.instance)
+                cancel_switchover(self.api, ref.namespace, ref.instance)
                 raise errors.BlockedError(
                     f"the switchover from {requested_of or current} to {to} did not finish within "
                     f"{SWITCHOVER_TIMEOUT_S:.0f} s",
-                    where=place.instance,
-                    remedy=f"Check the agent's log: `kubectl -n {place.namespace} logs "
-                    f"{pod_name(place.instance, requested_of or current)} -c agent`.",
+                    where=ref.instance,
+                    remedy=f"Check the agent's log: `kubectl -n {ref.namespace} logs "
+                    f"{pod_name(ref.instance, requested_of or current)} -c agent`.",
                 )
             time.sleep(_POLL_S)
             self._read_lease()
@@ -278,7 +278,7 @@ class LeaseMode:
             return planned
         # Not while a candidate's agent ignores the Lease: the others would skip it and promote one with less data.
         if self._accepts_data_loss and not without_lease_mode:
-            record_data_loss_consent(self.api, self.place.namespace, self.place.instance, holder)
+            record_data_loss_consent(self.api, self.ref.namespace, self.ref.instance, holder)
             self._undecided_since = None
             return planned
         reason = (
@@ -310,11 +310,11 @@ class LeaseMode:
         has_no_successor = is_stale and bool(ignoring) and (is_back or not lease.candidates.isdisjoint(ignoring))
         if is_lost or has_no_successor or self._ignores_leases(holder):
             with suppress(ApiConflictError):  # Another member has just acquired the Lease.
-                clear_holder(self.api, self.place.namespace, lease)
+                clear_holder(self.api, self.ref.namespace, lease)
             self._read_lease()
 
     def _ignores_leases(self, member: Member) -> bool:
-        mode = read_failover_modes(MemberDiscovery(self.api, self.place.namespace, self.place.instance)).get(member)
+        mode = read_failover_modes(MemberDiscovery(self.api, self.ref.namespace, self.ref.instance)).get(member)
         return mode is not None and mode.ignores_leases
 
     def _is_gone(self, member: Member) -> bool:
@@ -322,11 +322,11 @@ class LeaseMode:
 
         A Pod on an unreachable node does not count as gone: an only candidate there may accept writes indefinitely.
         """
-        (pod,) = read_pod_states(MemberDiscovery(self.api, self.place.namespace, self.place.instance), [member])
+        (pod,) = read_pod_states(MemberDiscovery(self.api, self.ref.namespace, self.ref.instance), [member])
         return not pod.scheduled and not pod.missing_labels
 
     def _read_lease(self) -> PrimaryLease | None:
-        lease = read_primary_lease(self.api, self.place.namespace, self.place.instance)
+        lease = read_primary_lease(self.api, self.ref.namespace, self.ref.instance)
         if lease is not None and lease.version != self._resource_version:
             self._resource_version, self._written_at = lease.version, time.monotonic()
         self._lease_duration_s = lease.duration_s if lease is not None else self._lease_duration_s
@@ -338,14 +338,14 @@ class LeaseMode:
 
 
 @dataclass
-class SentinelMode:
+class SentinelStrategy:
     """The failover mode in which the Sentinels promote a server.
 
     It behaves like `ManualMode` while no Sentinel monitors the group. Sentinels that can no longer fail over are made
     to stop monitoring it, which has the same effect.
     """
 
-    side: SentinelAccess
+    access: SentinelAccess
     servers: Callable[[], Mapping[Member, Endpoint]]
     server_pool: ConnectionPool
     sentinel_pool: ConnectionPool
@@ -359,7 +359,7 @@ class SentinelMode:
         """Return `spec` with the primary that the Sentinels report."""
         if refresh or time.monotonic() - self._read_at >= _DECISION_CACHE_S:
             self._reported, self._read_at = (
-                primary_reported_by(self.side.spec, self._query_sentinels()),
+                primary_reported_by(self.access.spec, self._query_sentinels()),
                 time.monotonic(),
             )
         reported = replace(self._reported, authoritative=False) if self._bypassed else self._reported
@@ -398,7 +398,7 @@ class SentinelMode:
 
     def work(self) -> MonitorReconciler:
         """Return the work item that reconciles the Sentinels."""
-        return self._work(MonitorReconciler, self.side.spec)
+        return self._work(MonitorReconciler, self.access.spec)
 
     def _announce_primary(self, primary: Member, context: SwitchoverContext) -> None:
         """Make the Sentinels monitor a primary that was promoted without them. Starting members query them for it.
@@ -411,7 +411,7 @@ class SentinelMode:
     def _run_until(
         self, kind: type[_PrimaryChange], primary: Member, context: SwitchoverContext, at_most_s: float
     ) -> None:
-        work = self._work(kind, replace(self.side.spec, requested_primary=primary))
+        work = self._work(kind, replace(self.access.spec, requested_primary=primary))
         run_loop(
             work,
             deadline_s=context.remaining_s(at_most_s),
@@ -422,7 +422,7 @@ class SentinelMode:
 
     def _work(self, kind: type[MonitorReconciler], spec: SentinelSpec) -> MonitorReconciler:
         pools = self.sentinel_pool, self.server_pool
-        return kind(spec, self.side.directory, self.servers, pools, self.side.monitor_as)
+        return kind(spec, self.access.directory, self.servers, pools, self.access.monitor_as)
 
     def _stand_down_stalled(self) -> Sequence[StopMonitoring]:
         """Execute the `StopMonitoring` steps that were planned for `confirm_after_s`. Return all planned ones."""
@@ -439,17 +439,17 @@ class SentinelMode:
         return steps
 
     def _query_sentinels(self) -> Mapping[Member, SentinelOutcome]:
-        return query_sentinels(self.sentinel_pool, self.side.spec, self.side.directory())
+        return query_sentinels(self.sentinel_pool, self.access.spec, self.access.directory())
 
 
-def _until_switched(to: Member, former: Member) -> GroupPlanner:
-    """Return a planner that is Done as soon as `to` is primary and `former` is a replica or unreachable.
+def _until_switched(to: Member, previous: Member) -> GroupPlanner:
+    """Return a planner that is Done as soon as `to` is primary and `previous` is a replica or unreachable.
 
     It does not wait for the former primary to synchronize, which it may be unable to do from a newer version.
     """
 
     def decide(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-        target, source = view.nodes.get(to), view.nodes.get(former)
+        target, source = view.nodes.get(to), view.nodes.get(previous)
         settled = target is not None and target.role is Role.PRIMARY and target.switchover is SwitchoverState.NONE
         if settled and (source is None or source.role is Role.REPLICA):
             return Done()
@@ -460,21 +460,23 @@ def _until_switched(to: Member, former: Member) -> GroupPlanner:
 
 def open_failover_mode(
     directory: MemberDiscovery,
-    place: InstanceRef,
+    ref: InstanceRef,
     dialer: Dialer,
     members: Sequence[Member],
     stack: ExitStack,
     *,
-    side: SentinelAccess | None,
-    by_lease: bool,
+    access: SentinelAccess | None,
+    uses_lease: bool,
     recorded: int | None,
-) -> FailoverMode:
+) -> SwitchoverStrategy:
     """Return the failover mode of a replication group. Its connections close with `stack`."""
-    if side is not None:
+    if access is not None:
         server_pool = stack.enter_context(ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL))
-        sentinel_pool = stack.enter_context(ConnectionPool(side.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL))
-        return SentinelMode(side, directory, server_pool, sentinel_pool, recorded)
-    return LeaseMode(directory.api, place, members, recorded) if by_lease else ManualMode(recorded)
+        sentinel_pool = stack.enter_context(
+            ConnectionPool(access.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL)
+        )
+        return SentinelStrategy(access, directory, server_pool, sentinel_pool, recorded)
+    return LeaseStrategy(directory.api, ref, members, recorded) if uses_lease else ManualStrategy(recorded)
 
 
 class _PrimaryChange(MonitorReconciler):
@@ -508,7 +510,7 @@ class _Announcement(_PrimaryChange):
         return state.agreeing == tuple(state.sentinels)
 
 
-def reconcile_sentinels(sentinels: SentinelMode, context: SwitchoverContext) -> SentinelsView:
+def reconcile_sentinels(sentinels: SentinelStrategy, context: SwitchoverContext) -> SentinelsView:
     """Reconcile the Sentinels, and return their final observed state.
 
     Afterward they monitor the primary with the desired parameters, know each other, and have forgotten removed members.
@@ -527,40 +529,40 @@ def reconcile_sentinels(sentinels: SentinelMode, context: SwitchoverContext) -> 
 # with outdated data. A vacant Lease is acquired by the current primary instead.
 
 
-def vacate_unused_lease(api: Api, declaration: AssignmentInputs) -> None:
+def vacate_unused_lease(api: Api, desired: AssignmentInputs) -> None:
     """Vacate the Lease before the update promotes a server, unless Lease failover is enabled. Idempotent.
 
     A conflict with a concurrent renewal is ignored: a promotion needs a second observation, which calls this again.
     Raises KubeError.
     """
-    if declaration.automatic_failover_s is None:
-        _vacate(api, declaration, None)
+    if desired.automatic_failover_s is None:
+        _vacate(api, desired, None)
 
 
-def vacate_stale_lease(api: Api, declaration: AssignmentInputs, before: InstanceStatus | None) -> None:
+def vacate_stale_lease(api: Api, desired: AssignmentInputs, before: InstanceStatus | None) -> None:
     """Vacate a stale Lease when Lease failover is enabled again. Idempotent.
 
     Call this before the agents receive the new failover mode. Raises KubeError.
     """
     previous_spec, primary = before.desired if before else None, recorded_primary(before)
     lease_reenabled = (
-        declaration.automatic_failover_s is not None
+        desired.automatic_failover_s is not None
         and previous_spec is not None
         and previous_spec.automatic_failover_s is None
     )
     if lease_reenabled and primary is not None:
-        _vacate(api, declaration, primary)
+        _vacate(api, desired, primary)
 
 
-def _vacate(api: Api, declaration: AssignmentInputs, primary: int | None) -> None:
+def _vacate(api: Api, desired: AssignmentInputs, primary: int | None) -> None:
     """Vacate the Lease unless the agent of the member with ordinal `primary` acquired it itself.
 
     An appointed holder whose agent does not use the Lease never renews it, so another member would acquire it and be
     promoted. If `primary` is None, any holder is removed.
     """
-    place = declaration.ref
-    lease = read_primary_lease(api, place.namespace, place.instance)
+    ref = desired.ref
+    lease = read_primary_lease(api, ref.namespace, ref.instance)
     holder = None if lease is None else lease.holder
     if lease is not None and holder is not None and (holder.member.ordinal != primary or not holder.token):
         with suppress(ApiConflictError):
-            clear_holder(api, place.namespace, lease)
+            clear_holder(api, ref.namespace, lease)

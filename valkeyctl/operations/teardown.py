@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
-from valkeyctl.dataplane.client import Credentials, Session
+from valkeyctl.dataplane.client import Client, Credentials
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import pod_name
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
@@ -35,30 +35,30 @@ def begin_deletion(props: Props, engine: Engine, urn: str) -> None:
 
     `props` and `urn` belong to the resource that Pulumi is deleting. Raises the errors of `_mark_deleting`.
     """
-    place = instance_ref_of(props)
-    _mark_deleting(place, urn)
+    ref = instance_ref_of(props)
+    _mark_deleting(ref, urn)
     if props.get("sentinel"):
         desired = parse_inputs(props)
         try:
-            leave_shared_sentinels(desired.sentinel_config, desired, kube_client(place))
+            leave_shared_sentinels(desired.sentinel_config, desired, kube_client(ref))
         except ValkeyctlError as error:
-            engine.warn(f"the Sentinels still monitor {place.instance}, which is being deleted: {error}")
+            engine.warn(f"the Sentinels still monitor {ref.instance}, which is being deleted: {error}")
 
 
-def _mark_deleting(place: InstanceRef, urn: str) -> None:
+def _mark_deleting(ref: InstanceRef, urn: str) -> None:
     """Mark the instance as being deleted in its status.
 
     Raises ChangeRefusedError if another stack now owns the instance, because Pulumi deletes objects by name regardless
     of their owner. Raises KubeError if a request fails.
     """
-    api, other_owner = kube_client(place), ""
-    for owner in dict.fromkeys((place.owner, _current_owner(place.owner, urn))):
-        other_owner = mark_destroying(api, place.namespace, place.instance, owner)
+    api, other_owner = kube_client(ref), ""
+    for owner in dict.fromkeys((ref.owner, _current_owner(ref.owner, urn))):
+        other_owner = mark_destroying(api, ref.namespace, ref.instance, owner)
         if not other_owner:
             return
     raise ChangeRefusedError(
         "refusing to delete the instance and its data",
-        where=place.instance,
+        where=ref.instance,
         cause=f"it belongs to {other_owner} now",
         remedy="Remove the component from this stack's state with `pulumi state delete --target-dependents <URN>`, "
         "which deletes no object. `pulumi stack --show-urns` lists the URN.",
@@ -82,10 +82,10 @@ class SentinelRemoveFailedError(ValkeyctlError):
     """`SENTINEL REMOVE` did not reach a Sentinel, which could therefore still fail the replication group over."""
 
 
-def recorded_sentinels(status: InstanceStatus | None, place: InstanceRef) -> SentinelConfig | None:
+def recorded_sentinels(status: InstanceStatus | None, ref: InstanceRef) -> SentinelConfig | None:
     """Return the Sentinels that monitor the instance according to its status. Raises UntrustedStatusError."""
     spec = status.desired if status else None
-    return trusted_sentinel_config(spec.sentinel_config if spec else None, place.namespace, place.instance)
+    return trusted_sentinel_config(spec.sentinel_config if spec else None, ref.namespace, ref.instance)
 
 
 def leave_shared_sentinels(config: SentinelConfig | None, desired: AssignmentInputs, api: Api) -> None:
@@ -94,8 +94,8 @@ def leave_shared_sentinels(config: SentinelConfig | None, desired: AssignmentInp
     Raises SentinelRemoveFailedError or KubeError.
     """
     if config is not None and not config.own:
-        place = desired.ref
-        credentials = read_credentials(api, place.namespace, desired.credentials, instance=place.instance)
+        ref = desired.ref
+        credentials = read_credentials(api, ref.namespace, desired.credentials, instance=ref.instance)
         _remove_from_sentinels(config, desired, api, credentials)
 
 
@@ -140,7 +140,7 @@ def _remove_from_sentinels(
     if sentinels is None:
         return []
 
-    def remove(session: Session) -> bool:
+    def remove(session: Client) -> bool:
         reply = session.execute([("SENTINEL", "REMOVE", config.name)])[0]
         if isinstance(reply, ReplyError) and _UNKNOWN_NAME_ERROR in reply.problem:
             return False

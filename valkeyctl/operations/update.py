@@ -25,7 +25,7 @@ from valkeyctl.operations.pod_wait import restore_replica_counts, restore_select
 from valkeyctl.operations.progress import Engine, ProgressReporter, UpdateFailedError
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.session import hold_update_lease, kube_client
-from valkeyctl.operations.topology.base import Reconciler, Topology, UpdateContext, health_outputs
+from valkeyctl.operations.topology.base import Topology, UpdateContext, Updater, health_outputs
 
 #: Seconds for which requests are retried when the API server stops responding during an update.
 API_RETRY_S = 15.0
@@ -45,16 +45,16 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         UpdateFailedError: The desired state was not reached.
         KubeError: A Kubernetes request failed.
     """
-    desired, place = topology.desired, topology.desired.ref
+    desired, ref = topology.desired, topology.desired.ref
     deadline = Deadline(time.monotonic() + desired.timeout_s, desired.timeout_s)
     engine.require()
-    api = kube_client(place, retry_s=API_RETRY_S)
-    directory = MemberDiscovery(api, place.namespace, place.instance, desired.port)
+    api = kube_client(ref, retry_s=API_RETRY_S)
+    directory = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
     with ExitStack() as cleanup:
-        lease = cleanup.enter_context(hold_update_lease(api, place, engine, engine.progress))
+        lease = cleanup.enter_context(hold_update_lease(api, ref, engine, engine.progress))
         # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
-        previous = read_status(api, place.namespace, place.instance)
-        recorder = EventRecorder(api, place.namespace, place.instance, directory.workloads())
+        previous = read_status(api, ref.namespace, ref.instance)
+        recorder = EventRecorder(api, ref.namespace, ref.instance, directory.workloads())
         context = UpdateContext(
             api,
             engine,
@@ -62,7 +62,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
             previous,
             formed=formed or bool(previous and previous.formed),
             finished=formed or _has_finished(previous),
-            reporter=ProgressReporter(api, place, engine, recorder, deadline),
+            reporter=ProgressReporter(api, ref, engine, recorder, deadline),
             cleanup=cleanup,
         )
         return _pause(topology, context, directory) if desired.paused else _reconcile(topology, context)
@@ -97,7 +97,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         if reporter.status.desired != spec:
             reporter.write(replace(reporter.status, desired=spec))
         _publish(topology.desired, context.api, formed=context.formed)
-        prune_stale_managed_fields(context.api, session.place.namespace, session.directory.workloads())
+        prune_stale_managed_fields(context.api, session.ref.namespace, session.directory.workloads())
         reporter.record_steps(restore_replica_counts(session.directory, session.spec.members))
         reporter.record_steps(
             restore_selector_labels(context.api, read_pod_states(session.directory, session.spec.all_members))
@@ -122,7 +122,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
     return {**result.outputs, "formed": True}
 
 
-def _report_failure(error: ValkeyctlError, reconciler: Reconciler, reporter: ProgressReporter) -> ValkeyctlError:
+def _report_failure(error: ValkeyctlError, reconciler: Updater, reporter: ProgressReporter) -> ValkeyctlError:
     """Record the failure in the status, and return the error to show to the user."""
     pods = reconciler.watch.read_pods(reconciler.session.spec.all_members)
     try:
@@ -139,11 +139,11 @@ def _report_failure(error: ValkeyctlError, reconciler: Reconciler, reporter: Pro
 
 def _pause(topology: Topology, context: UpdateContext, directory: MemberDiscovery) -> dict[str, Any]:
     """Publish the paused spec, wait until all Pods are gone, and return the outputs."""
-    api, previous, place = context.api, context.previous, topology.desired.ref
+    api, previous, ref = context.api, context.previous, topology.desired.ref
     recorder, spec = context.reporter.recorder, topology.desired.published(formed=False)
 
     def write(status: InstanceStatus) -> None:
-        write_status(api, place.namespace, place.instance, place.owner, status)
+        write_status(api, ref.namespace, ref.instance, ref.owner, status)
 
     if previous is not None and previous.desired is not None and spec.replication is not None:
         # Keep the previous Sentinel settings: on resume, those Sentinels must be updated if others take over.
@@ -195,7 +195,7 @@ def _pause_timed_out(directory: MemberDiscovery, pods: Sequence[Object]) -> Upda
     names = sorted(str(pod["metadata"]["name"]) for pod in pods)
     members = [member for pod in pods if (member := directory.member_of(pod)) is not None]
     problems = describe_pod_problems(
-        [fact for fact in read_pod_states(directory, sorted(members)) if fact.reason != TERMINATING]
+        [pod_state for pod_state in read_pod_states(directory, sorted(members)) if pod_state.reason != TERMINATING]
     )
     more = f" and {len(names) - _MAX_LISTED_PODS} more" if len(names) > _MAX_LISTED_PODS else ""
     return UpdateFailedError(

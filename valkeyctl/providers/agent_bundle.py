@@ -288,7 +288,7 @@ class AgentCodeProvider(Provider):
         from valkeyctl.kube.ownership import write_bundle
         from valkeyctl.operations.session import kube_client
 
-        place, bundle = instance_ref_of(news), agent_bundle()
+        ref, bundle = instance_ref_of(news), agent_bundle()
         if bundle.digest != news["digest"]:
             raise ValkeyctlError(
                 "cannot write the agent bundle",
@@ -297,8 +297,8 @@ class AgentCodeProvider(Provider):
                 remedy="Run `pulumi up` again.",
             )
         write_bundle(
-            kube_client(place, retry_s=WRITE_RETRY_S),
-            place.namespace,
+            kube_client(ref, retry_s=WRITE_RETRY_S),
+            ref.namespace,
             str(news["config_map"]),
             files={BUNDLE_FILE: bundle.base64},
             owners=owners(olds, news),
@@ -312,19 +312,19 @@ class AgentCodeProvider(Provider):
         from valkeyctl.kube.ownership import owner_of
         from valkeyctl.operations.session import kube_client
 
-        place = instance_ref_of(props)
+        ref = instance_ref_of(props)
         config_map = _read_config_map(props)
-        if config_map is not None and owner_of(config_map) == place.owner:
-            path = path_of("v1", "configmaps", place.namespace, str(props["config_map"]))
-            kube_client(place).delete(path, uid=str(config_map["metadata"]["uid"]))
+        if config_map is not None and owner_of(config_map) == ref.owner:
+            path = path_of("v1", "configmaps", ref.namespace, str(props["config_map"]))
+            kube_client(ref).delete(path, uid=str(config_map["metadata"]["uid"]))
 
 
 def _read_config_map(props: Props) -> Object | None:
     from valkeyctl.kube.ownership import read_bundle
     from valkeyctl.operations.session import kube_client
 
-    place = instance_ref_of(props)
-    return read_bundle(kube_client(place), place.namespace, str(props["config_map"]))
+    ref = instance_ref_of(props)
+    return read_bundle(kube_client(ref), ref.namespace, str(props["config_map"]))
 
 
 def _has_drifted(config_map: Object | None, outputs: Props) -> bool:

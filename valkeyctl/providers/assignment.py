@@ -157,11 +157,11 @@ class SlotAssignmentProvider(AssignmentProvider):
         from valkeyctl.operations.session import kube_client
 
         live = None
-        place = instance_ref_of(news)
-        if not olds.get("layout") and not is_unknown([place.namespace, place.context, place.kubeconfig]):
+        ref = instance_ref_of(news)
+        if not olds.get("layout") and not is_unknown([ref.namespace, ref.context, ref.kubeconfig]):
             # Preflight reports an unreachable API server, so that the error appears only once.
             with contextlib.suppress(ValkeyctlError):
-                live = read_status(kube_client(place), place.namespace, place.instance)
+                live = read_status(kube_client(ref), ref.namespace, ref.instance)
         return planned_inputs(olds, news, live)
 
     def topology(self, olds: Props, news: Props) -> Topology:

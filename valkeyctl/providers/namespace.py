@@ -62,9 +62,9 @@ class NamespaceProvider(Provider):
         from valkeyctl.kube.client import path_of  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-        place = instance_ref_of(props)
+        ref = instance_ref_of(props)
         try:
-            existing = kube_client(place).find(path_of("v1", "namespaces", None, place.namespace))
+            existing = kube_client(ref).find(path_of("v1", "namespaces", None, ref.namespace))
         except ValkeyctlError as error:
             engine().warn(str(error))
             return dynamic.ReadResult(id_, props)
@@ -75,10 +75,10 @@ class NamespaceProvider(Provider):
         from valkeyctl.operations.namespaces import ensure_namespace  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-        place = instance_ref_of(news)
-        former = [str(olds["owner"])] if olds.get("owner") else []
+        ref = instance_ref_of(news)
+        previous = [str(olds["owner"])] if olds.get("owner") else []
         ensure_namespace(
-            kube_client(place, retry_s=WRITE_RETRY_S), place.namespace, place.owner, engine().progress, former=former
+            kube_client(ref, retry_s=WRITE_RETRY_S), ref.namespace, ref.owner, engine().progress, previous=previous
         )
         return dict(news)
 
@@ -87,8 +87,8 @@ class NamespaceProvider(Provider):
         from valkeyctl.operations.namespaces import delete_namespace  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-        place = instance_ref_of(props)
-        message = delete_namespace(kube_client(place), place.namespace, place.owner, engine().progress)
+        ref = instance_ref_of(props)
+        message = delete_namespace(kube_client(ref), ref.namespace, ref.owner, engine().progress)
         if message:
             engine().info(message)
 
@@ -109,11 +109,11 @@ def _lacks_sentinels(props: Props, owner: str) -> bool:
     from valkeyctl.kube.labels import sentinel_set_name  # noqa: PLC0415
     from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-    place = instance_ref_of(props)
-    if is_unknown([place.namespace, place.context, place.kubeconfig]):
+    ref = instance_ref_of(props)
+    if is_unknown([ref.namespace, ref.context, ref.kubeconfig]):
         return False
     try:
-        return SentinelDiscovery(kube_client(place), place.namespace, sentinel_set_name(owner)).workload() is None
+        return SentinelDiscovery(kube_client(ref), ref.namespace, sentinel_set_name(owner)).workload() is None
     except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return False
 
@@ -124,11 +124,11 @@ def _removed_instances(props: Props) -> list[RemovedInstance]:
     from valkeyctl.operations.namespaces import removed_instances  # noqa: PLC0415
     from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-    declared, place = props.get("instances"), instance_ref_of(props)
-    if declared is None or is_unknown([declared, place.namespace, place.context, place.kubeconfig]):
+    desired, ref = props.get("instances"), instance_ref_of(props)
+    if desired is None or is_unknown([desired, ref.namespace, ref.context, ref.kubeconfig]):
         return []
     try:
-        return removed_instances(kube_client(place), place.namespace, place.owner, declared)
+        return removed_instances(kube_client(ref), ref.namespace, ref.owner, desired)
     except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return []
 

@@ -66,10 +66,10 @@ class PasswordProvider(Provider):
         from valkeyctl.kube.secrets import ensure_password  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-        place = instance_ref_of(news)
+        ref = instance_ref_of(news)
         ensure_password(
-            kube_client(place, retry_s=WRITE_RETRY_S),
-            place.namespace,
+            kube_client(ref, retry_s=WRITE_RETRY_S),
+            ref.namespace,
             str(news["secret_name"]),
             key=str(news["key"]),
             owners=owners(olds, news),
@@ -84,19 +84,19 @@ class PasswordProvider(Provider):
         from valkeyctl.kube.ownership import owner_of  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-        place = instance_ref_of(props)
+        ref = instance_ref_of(props)
         secret = _read_secret(props)
-        if secret is not None and owner_of(secret) == place.owner:
-            path = path_of("v1", "secrets", place.namespace, str(props["secret_name"]))
-            kube_client(place).delete(path, uid=str(secret["metadata"]["uid"]))
+        if secret is not None and owner_of(secret) == ref.owner:
+            path = path_of("v1", "secrets", ref.namespace, str(props["secret_name"]))
+            kube_client(ref).delete(path, uid=str(secret["metadata"]["uid"]))
 
 
 def _read_secret(props: Props) -> dict[str, Any] | None:
     from valkeyctl.kube.client import path_of  # noqa: PLC0415
     from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-    place = instance_ref_of(props)
-    return kube_client(place).find(path_of("v1", "secrets", place.namespace, str(props["secret_name"])))
+    ref = instance_ref_of(props)
+    return kube_client(ref).find(path_of("v1", "secrets", ref.namespace, str(props["secret_name"])))
 
 
 class Password(dynamic.Resource, module="valkey", name="Password"):

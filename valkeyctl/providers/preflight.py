@@ -146,17 +146,17 @@ class PreflightProvider(Provider):
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
         from valkeyctl.operations.teardown import save_retained_state  # noqa: PLC0415
 
-        place = instance_ref_of(props)
-        api, owner_ids = kube_client(place), owners({}, props)
+        ref = instance_ref_of(props)
+        api, owner_ids = kube_client(ref), owners({}, props)
         leftovers = {item for item in checks.objects_of(props) if item.kind != "PersistentVolumeClaim"}
         if checks.has_servers(props):
-            leftovers |= checks.workloads_of(api, place)
-        for item in delete_owned(api, place.namespace, leftovers, owner_ids):
+            leftovers |= checks.workloads_of(api, ref)
+        for item in delete_owned(api, ref.namespace, leftovers, owner_ids):
             engine().info(f"deleted {item.kind} {item.name}, left over from an interrupted update")
         checks.delete_orphans(props, engine())
         if checks.has_servers(props):
-            save_retained_state(api, place.namespace, place.instance, place.owner, checks.claims_of(props))
-            delete_runtime_objects(api, place.namespace, place.instance, owner_ids)
+            save_retained_state(api, ref.namespace, ref.instance, ref.owner, checks.claims_of(props))
+            delete_runtime_objects(api, ref.namespace, ref.instance, owner_ids)
 
 
 class Preflight(dynamic.Resource, module="valkey", name="Preflight"):

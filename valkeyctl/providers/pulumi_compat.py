@@ -181,7 +181,7 @@ async def _is_known(value: asyncio.Future[Any]) -> bool:
 # --- The engine, as seen from the provider's process -----------------------------------------------------------------
 
 
-class Engine:
+class PulumiEngine:
     """Client of the Pulumi engine: logs against the current resource, and detects that the CLI has exited.
 
     `pulumi.log` has no engine connection in a provider process, and nothing ends that process when the CLI is killed
@@ -266,7 +266,7 @@ class Engine:
 
     @contextlib.contextmanager
     def diff_scope(self) -> Generator[None, None, None]:
-        """Wrap a `diff`, so that `to_do` can distinguish a refresh from a preview."""
+        """Wrap a `diff`, so that `log_planned` can distinguish a refresh from a preview."""
         token = _IN_REFRESH.set(bool(_URN.get()) and _URN.get() in self._refreshed)
         try:
             yield
@@ -330,10 +330,10 @@ def _accepts_connections(address: str) -> bool:
         return False
 
 
-_engine = Engine(None)
+_engine = PulumiEngine(None)
 
 
-def engine() -> Engine:
+def engine() -> PulumiEngine:
     """Return the engine client of this process. It has no address until `start_provider_process` has run."""
     return _engine
 
@@ -388,7 +388,7 @@ def _connect_to_engine() -> None:
             "cannot show progress, or stop when the Pulumi CLI is killed",
             "the Pulumi CLI passed no engine address to the server for dynamic providers",
         )
-    _engine = Engine(address)
+    _engine = PulumiEngine(address)
     threading.Thread(target=_engine.exit_when_orphaned, name="orphan-watch", daemon=True).start()
 
 

@@ -126,10 +126,10 @@ class KnownUrns:
         if not identity:
             return
         self._declared[identity] = urn
-        former = self._read.get(identity, urn)
-        if not olds and former != urn:
+        previous = self._read.get(identity, urn)
+        if not olds and previous != urn:
             raise ChangeRefusedError(
-                f"the instance is in Pulumi's state under another URN, {former}",
+                f"the instance is in Pulumi's state under another URN, {previous}",
                 cause=f"Pulumi would create {urn} and then delete the old URN, which would delete the same objects "
                 "and their data",
                 where=identity[-1],
@@ -240,13 +240,13 @@ def refuse_kubernetes_cluster_change(olds: Props, news: Props) -> None:
     from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
     before, after = connection_key(olds), connection_key(news)
-    if before == after or (former := server_of(before)) == server_of(after):
+    if before == after or (previous := server_of(before)) == server_of(after):
         return
-    place, objects_remain = instance_ref_of(olds), True
-    if former:
+    ref, objects_remain = instance_ref_of(olds), True
+    if previous:
         # If the previous cluster does not respond, assume that the objects still exist.
         with suppress(ValkeyctlError):
-            objects_remain = bool(find_objects(kube_client(place), place.namespace, objects_of(olds)))
+            objects_remain = bool(find_objects(kube_client(ref), ref.namespace, objects_of(olds)))
     if not objects_remain:
         return
     keys = [key for key in ("context", "kubeconfig") if olds.get(key) != news.get(key)]

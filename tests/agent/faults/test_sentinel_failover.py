@@ -11,7 +11,7 @@ from tests.agent.pods import NAMESPACE
 from tests.core import core_on
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
-from valkeyctl.agent.client import ReplyError, ServerConnection
+from valkeyctl.agent.client import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import SENTINEL
 from valkeyctl.kube.status import mark_destroying
@@ -157,7 +157,7 @@ def test_old_sentinel_password_stays_valid_until_sentinels_restart() -> None:
 
         def accepts(member: Member, key: str) -> bool:
             with ServerConnection(pods.pods[member].address, PORT, 5.0) as connection:
-                return not isinstance(connection.execute(("AUTH", SENTINEL, key))[0], ReplyError)
+                return not isinstance(connection.execute(("AUTH", SENTINEL, key))[0], RawErrorReply)
 
         (pods.root / "sentinel.key").write_text("changed")
         eventually(lambda: all(accepts(member, "changed") for member in ALL), pods)

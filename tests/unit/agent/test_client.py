@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.unit.agent.servers import Scripted
-from valkeyctl.agent.client import MalformedReplyError, Reply, ReplyError, ServerConnection, connect_authenticated
+from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, connect_authenticated
 
 Serve = Callable[[Callable[[bytes], bytes | None]], Scripted]
 
@@ -36,8 +36,8 @@ def serve() -> Iterator[Serve]:
         (b"$0\r\n\r\n", b""),
         (b"$-1\r\n", None),
         (b"*-1\r\n", None),
-        (b"*3\r\n:1\r\n*1\r\n$1\r\nx\r\n-ERR no\r\n", [1, [b"x"], ReplyError("ERR no")]),
-        (b"-LOADING server is loading\r\n", ReplyError("LOADING server is loading")),
+        (b"*3\r\n:1\r\n*1\r\n$1\r\nx\r\n-ERR no\r\n", [1, [b"x"], RawErrorReply("ERR no")]),
+        (b"-LOADING server is loading\r\n", RawErrorReply("LOADING server is loading")),
     ],
 )
 def test_reads_every_kind_of_reply(serve: Serve, sent: bytes, reply: Reply) -> None:
@@ -102,7 +102,7 @@ def test_error_replies_keep_their_code_and_the_connection(serve: Serve) -> None:
     errors = ["LOADING wait", "NOAUTH no", "NOPERM no", "ERR max number of clients reached"]
     server = serve(lambda _: "".join(f"-{error}\r\n" for error in errors).encode())
     with ServerConnection("127.0.0.1", server.port, 5) as link:
-        assert link.execute(*[("X",)] * len(errors)) == [ReplyError(error) for error in errors]
+        assert link.execute(*[("X",)] * len(errors)) == [RawErrorReply(error) for error in errors]
         assert not link.is_closed()
 
 
@@ -142,5 +142,5 @@ def test_a_loading_server_can_be_queried(serve: Serve) -> None:
     server = serve(lambda _: b"-LOADING server is loading\r\n")
     with connect_authenticated("127.0.0.1", server.port, (b"x",), 5) as link:
         (reply,) = link.execute(("INFO",))
-        assert isinstance(reply, ReplyError)
+        assert isinstance(reply, RawErrorReply)
         assert reply.code == "LOADING"

@@ -12,7 +12,7 @@ from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.monitor import ServerPhase
-from valkeyctl.agent.prestop import ClusterSwitchover, failover_disabled
+from valkeyctl.agent.prestop import ClusterShutdown, failover_disabled
 
 YES = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$3\r\nyes\r\n"
 NO = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$2\r\nno\r\n"
@@ -36,7 +36,7 @@ def test_switchover_skips_replica_with_failover_disabled(answer: bytes, attempte
         ServerPhase.SERVING,
         info=b"role:master\r\nslave0:ip=127.0.0.1,port=%d,state=online,offset=1,lag=0\r\n" % replica.port,
     )
-    switchover = ClusterSwitchover(
+    switchover = ClusterShutdown(
         monitor,  # type: ignore[arg-type]
         lambda address, port: ServerConnection(address, port, 5.0),
         Log(to=log),

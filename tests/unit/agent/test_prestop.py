@@ -10,13 +10,13 @@ import pytest
 
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.monitor import ServerPhase, ServerState
-from valkeyctl.agent.prestop import ClusterSwitchover, SentinelSwitchover
+from valkeyctl.agent.prestop import ClusterShutdown, SentinelShutdown
 from valkeyctl.dataplane.model import Member
 
 
 def candidates(polled: ServerState) -> list[tuple[str, int, int]]:
     """Return the address, port and offset of each switchover candidate of a cluster primary."""
-    switchover = ClusterSwitchover(Mock(), Mock(), Log(to=io.StringIO()))
+    switchover = ClusterShutdown(Mock(), Mock(), Log(to=io.StringIO()))
     return [(one.at.host, one.at.port, one.offset) for one in switchover.candidates(polled)]
 
 
@@ -48,7 +48,7 @@ def test_replication_group_tries_each_member_once_and_skips_foreign_replicas() -
     entries = (f"slave{at}:ip={host},port=6379,state=online,offset={offsets[host]}" for at, host in enumerate(offsets))
     monitor, reconcile = Mock(), Mock()
     monitor.refresh.return_value = state(*entries)
-    switchover = SentinelSwitchover(
+    switchover = SentinelShutdown(
         monitor, members.get, Log(to=io.StringIO()), reconcile=reconcile, reported_primary=lambda: None
     )
     assert "failed" in switchover.to_best_replica(time.monotonic() + 60)

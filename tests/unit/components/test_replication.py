@@ -245,7 +245,7 @@ def test_where_agents_fail_over_a_watchdog_starts_the_server_and_may_end_it() ->
 @pytest.mark.parametrize("version", ["9.1", "8.1"])
 def test_every_server_hands_over_before_it_stops(version: str) -> None:
     server = replica(version=version)["StatefulSet sessions-s0"].inputs["spec"]["template"]["spec"]["containers"][0]
-    assert server["lifecycle"]["preStop"]["exec"]["command"] == ["sh", "/etc/valkey/handover.sh"]
+    assert server["lifecycle"]["preStop"]["exec"]["command"] == ["sh", "/etc/valkey/prestop.sh"]
 
 
 @pytest.mark.parametrize(

@@ -451,7 +451,7 @@ def test_existing_namespace_is_not_modified_or_deleted(api: Api, fake: FakeApi) 
 
 def test_renamed_stack_adopts_its_namespace(api: Api, fake: FakeApi) -> None:
     fake.put(NAMESPACE, owned("acme/valkey/dev"))
-    assert ensure_namespace(api, "valkey", "acme/valkey/prod", print, former=["acme/valkey/dev"])
+    assert ensure_namespace(api, "valkey", "acme/valkey/prod", print, previous=["acme/valkey/dev"])
     assert is_ours(fake.objects[NAMESPACE], OWNER)
 
 

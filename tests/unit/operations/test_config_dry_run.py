@@ -12,7 +12,7 @@ from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode, ended
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.kube.client import Api
 from valkeyctl.operations import config_check as trials
-from valkeyctl.operations.config_check import DryRun, Outcome, run_dry_run_job
+from valkeyctl.operations.config_check import DryRun, DryRunResult, run_dry_run_job
 
 GOOD = 'cluster-enabled "yes"\nproc-title-template "$(HOME) $$ {title}"\nappendonly "yes"\n'
 
@@ -71,7 +71,7 @@ def test_a_pod_that_never_starts_is_not_waited_for_for_ever(
 ) -> None:
     monkeypatch.setattr(trials, "DRY_RUN_TIMEOUT_S", 0.4)
     DryRunNode(fake, lambda _spec: pending(*waiting("ContainerCreating")))
-    assert run_dry_run_job(api, dry_run_of(), ignore_progress) == Outcome(
+    assert run_dry_run_job(api, dry_run_of(), ignore_progress) == DryRunResult(
         skip_reason="the dry-run Pod did not start within 0 s"
     )
 

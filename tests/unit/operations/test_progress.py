@@ -16,7 +16,7 @@ from valkeyctl.kube.pods import PodState
 from valkeyctl.kube.status import EventRecorder
 from valkeyctl.operations.progress import TIMEOUT_REMEDY, ProgressReporter
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.providers.pulumi_compat import Engine
+from valkeyctl.providers.pulumi_compat import PulumiEngine
 
 LATE = DeadlineExceededError("the declared state wasn't reached in time. s0-0: move slots 0-9 to s3-0")
 
@@ -24,7 +24,7 @@ LATE = DeadlineExceededError("the declared state wasn't reached in time. s0-0: m
 @pytest.fixture
 def account(fake: FakeApi) -> ProgressReporter:
     api, place = connect(fake.kubeconfig, None), InstanceRef("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
-    return ProgressReporter(api, place, Engine(None), EventRecorder(api, "valkey", "sessions", []), Deadline(0.0))
+    return ProgressReporter(api, place, PulumiEngine(None), EventRecorder(api, "valkey", "sessions", []), Deadline(0.0))
 
 
 def test_one_that_ran_out_of_time_is_told_to_go_on_and_what_gives_it_more(account: ProgressReporter) -> None:

@@ -36,7 +36,7 @@ from valkeyctl.kube.status import FailureDetails, InstanceStatus, read_status
 from valkeyctl.operations import update
 from valkeyctl.operations.progress import ProgressReporter
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.switchover import LeaseMode, SentinelMode
+from valkeyctl.operations.switchover import LeaseStrategy, SentinelStrategy
 
 TEXT = "any text"
 FIRST, SECOND = Member(0, 0), Member(0, 1)
@@ -105,7 +105,7 @@ def test_the_agent_marks_only_its_own_failures(attending: Any, monkeypatch: pyte
 @pytest.mark.parametrize("reason", [WaitReason.PRIMARY_UNDECIDED, WaitReason.OTHER])
 def test_sentinels_are_checked_only_while_the_primary_is_undecided(reason: WaitReason) -> None:
     sentinels = Mock(**{"_stand_down_stalled.return_value": []})
-    SentinelMode.adapt_plan(sentinels, Steps((), (Wait(FIRST, TEXT, reason),)))
+    SentinelStrategy.adapt_plan(sentinels, Steps((), (Wait(FIRST, TEXT, reason),)))
     assert sentinels._stand_down_stalled.called is (reason is WaitReason.PRIMARY_UNDECIDED)
 
 
@@ -113,7 +113,7 @@ def test_sentinels_are_checked_only_while_the_primary_is_undecided(reason: WaitR
 def test_the_lease_is_freed_only_while_the_primary_is_undecided(
     reason: WaitReason, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    authority = LeaseMode(Mock(), PLACE, (FIRST, SECOND), _holder=FIRST, _undecided_since=time.monotonic() - 3600)
+    authority = LeaseStrategy(Mock(), PLACE, (FIRST, SECOND), _holder=FIRST, _undecided_since=time.monotonic() - 3600)
     free = Mock()
     monkeypatch.setattr(authority, "_vacate_if_abandoned", free)
     monkeypatch.setattr(authority, "_ignores_leases", lambda _member: False)

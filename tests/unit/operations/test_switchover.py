@@ -18,12 +18,12 @@ from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.replication.plan import Demote, plan
 from valkeyctl.dataplane.sentinel.model import SentinelOutcome, SentinelsView
 from valkeyctl.dataplane.sentinel.state import primary_reported_by
-from valkeyctl.operations.switchover import SentinelMode, spec_with_fresh_primary
+from valkeyctl.operations.switchover import SentinelStrategy, spec_with_fresh_primary
 
 BEFORE = watched().view()
 
 
-class Watched(SentinelMode):
+class Watched(SentinelStrategy):
     """With Sentinels that have said `BEFORE` a moment ago, and say `now` when they are asked."""
 
     def __init__(self, now: SentinelsView) -> None:

@@ -15,7 +15,7 @@ from valkeyctl.operations import update
 from valkeyctl.operations.props import InstanceRef, parse_inputs
 from valkeyctl.operations.session import hold_update_lease
 from valkeyctl.operations.topology.cluster import ClusterTopology
-from valkeyctl.providers.pulumi_compat import Engine
+from valkeyctl.providers.pulumi_compat import PulumiEngine
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
 
@@ -38,5 +38,5 @@ def test_what_was_there_is_read_under_the_lease(fake: FakeApi, monkeypatch: pyte
     place = InstanceRef("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
     desired = parse_inputs({**vars(place), "shards": 3, "replicas": 1, "layout": describe_layout(planned_layout(3))})
     with pytest.raises(ValkeyctlError, match="far enough"):
-        update.update(ClusterTopology(desired), Engine(None))
+        update.update(ClusterTopology(desired), PulumiEngine(None))
     assert told == [True]

@@ -26,9 +26,9 @@ from tests.unit.providers.scripted_provider import USER_ERROR, ScriptedProvider
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.providers import pulumi_compat
 from valkeyctl.providers.pulumi_compat import (
-    Engine,
     ProviderInputs,
     PulumiCompatError,
+    PulumiEngine,
     parse_engine_address,
     read_stack_config,
 )
@@ -253,7 +253,7 @@ def test_the_diff_of_a_refresh_is_labeled(fake_engine: FakeEngine) -> None:
 
 
 def test_without_an_engine_messages_go_to_standard_error(capsys: pytest.CaptureFixture[str]) -> None:
-    detached = Engine(None)
+    detached = PulumiEngine(None)
     detached.info("hello")
     detached.require()
     assert detached.alive()
@@ -261,7 +261,7 @@ def test_without_an_engine_messages_go_to_standard_error(capsys: pytest.CaptureF
 
 
 def test_a_repeated_waiting_line_is_shown_once(capsys: pytest.CaptureFixture[str]) -> None:
-    detached = Engine(None)
+    detached = PulumiEngine(None)
     for message in ("Pod starting", "Pod starting", "Pod ready", "Pod starting"):
         detached.waiting(message)
     assert capsys.readouterr().err.splitlines() == ["Pod starting", "Pod ready", "Pod starting"]
@@ -301,7 +301,7 @@ def test_slow_requests_do_not_block_others(fake_engine: FakeEngine) -> None:
 
 def test_an_engine_that_refuses_connections_interrupts_work() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        client = Engine(f"127.0.0.1:{listener.getsockname()[1]}")
+        client = PulumiEngine(f"127.0.0.1:{listener.getsockname()[1]}")
         assert client.alive()
     time.sleep(0.3)
     with pytest.raises(ReconcileInterruptedError):

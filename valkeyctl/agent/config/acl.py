@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import TypeVar
 
-from valkeyctl.agent.client import MalformedReplyError, ReplyError, ServerConnection
+from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.config.files import AppliedConfig, Passwords, read_shared, replace_file
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import ServerPoller, replication_state
@@ -141,23 +141,23 @@ class SentinelUserSync:
     def __init__(
         self,
         environment: Environment,
-        own_server: Callable[[], ServerConnection],
+        connect_local: Callable[[], ServerConnection],
         all_sentinels_updated: Callable[[], bool],
         log: Log,
     ) -> None:
         """Create the loop.
 
         Args:
-            own_server: Returns an authenticated connection, or raises OSError or MalformedReplyError.
+            connect_local: Returns an authenticated connection, or raises OSError or MalformedReplyError.
             all_sentinels_updated: Checks whether every Sentinel in the spec accepts the mounted password.
         """
         self._environment = environment
-        self._own_server = own_server
+        self._connect_local = connect_local
         self._all_sentinels_updated = all_sentinels_updated
         self._log = log
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `look` periodically until `stopping` is set."""
+        """Call `sync` periodically until `stopping` is set."""
         while not stopping.wait(SENTINEL_USER_POLL_S):
             beat()
             with suppress(OSError):  # A transient volume error is retried on the next pass.
@@ -187,12 +187,12 @@ class SentinelUserSync:
     def _reload_acl(self) -> bool:
         """Render the ACL file, run `ACL LOAD`, and return whether both succeeded."""
         try:
-            with self._own_server() as link:
+            with self._connect_local() as link:
                 write_acl_file(self._environment)
                 reply = link.execute(("ACL", "LOAD"))[0]
         except (OSError, MalformedReplyError, ValueError):
             return False  # A server that is down gets the current passwords when it starts.
-        if isinstance(reply, ReplyError):
+        if isinstance(reply, RawErrorReply):
             self._log.warning("sentinels", f"ACL LOAD failed: {reply.text}")
             return False
         return True
@@ -226,7 +226,7 @@ class ReplicationUserSync:
         self._log = log
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `look` periodically until `stopping` is set."""
+        """Call `sync` periodically until `stopping` is set."""
         while not stopping.wait(REPLICATION_USER_POLL_S):
             beat()
             self.sync()
@@ -257,7 +257,7 @@ class ReplicationUserSync:
             return
         rule = replica_rule(AppliedConfig(self._environment.run).passwords)
         reply = link.execute(("ACL", "SETUSER", user, *rule))[0]
-        if isinstance(reply, ReplyError):
+        if isinstance(reply, RawErrorReply):
             self._log.warning("replication", f"ACL SETUSER {user} failed on {primary}: {reply.text}")
         else:
             self._log.info("replication", f"recreated the replication user {user} on {primary}: it was missing")
@@ -335,8 +335,8 @@ class Rotation:
         applied = self._applied
         if password == applied.current:
             return
-        former = tuple(old for old in (applied.current, *applied.previous) if old != password)
-        if self._apply(Passwords(password, former, applied.primary)):
+        previous = tuple(old for old in (applied.current, *applied.previous) if old != password)
+        if self._apply(Passwords(password, previous, applied.primary)):
             self._began_at, self._agreed_at, self._checked_at = self._now(), None, float("-inf")
             self._log("password rotation started: the server accepts the new and the previous password")
 

@@ -138,10 +138,10 @@ class AppliedConfig:
     @property
     def passwords(self) -> Passwords:
         """Return the passwords that were last applied to the server."""
-        former = read_shared(self.run / _FORMER).decode().split() if (self.run / _FORMER).exists() else []
+        previous = read_shared(self.run / _FORMER).decode().split() if (self.run / _FORMER).exists() else []
         return Passwords(
             current=read_shared(self.run / _CURRENT),
-            previous=tuple(bytes.fromhex(line) for line in former),
+            previous=tuple(bytes.fromhex(line) for line in previous),
             primary=read_shared(self.run / _PRIMARY),
         )
 

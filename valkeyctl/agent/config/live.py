@@ -11,7 +11,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
 
-from valkeyctl.agent.client import ReplyError, ServerConnection, info_fields
+from valkeyctl.agent.client import RawErrorReply, ServerConnection, info_fields
 from valkeyctl.agent.config.files import read_consistent
 from valkeyctl.dataplane.info import OUTPUT_BUFFER_LIMIT, changed_settings, listed_replicas, parse_config_get
 
@@ -23,7 +23,7 @@ MIN_REPLICAS = "min-replicas-to-write"
 _LINE = re.compile(r'(?P<name>[\w-]+) (?:"(?P<quoted>(?:[^"\\]|\\.)*)"|(?P<plain>.+))')
 
 
-class ConfigRejectedError(Exception):
+class ConfigSetError(Exception):
     """An error raised when the server rejects a configuration command. The message gives the reason."""
 
 
@@ -145,35 +145,38 @@ def _with_previous_values(text: str, applied: str, names: Collection[str]) -> st
 
 
 def version_of(link: ServerConnection) -> str:
-    """Return the server's version, such as "8.1.8". Raises MalformedReplyError, and as `Link.ask`."""
+    """Return the server's version, such as "8.1.8". Raises MalformedReplyError, and as `ServerConnection.execute`."""
     return info_fields(link.execute(("INFO", "server"))[0]).get("valkey_version", "")
 
 
 def config_get(link: ServerConnection, names: Mapping[str, str]) -> dict[str, str]:
-    """Return the server's values of the directives, by `CONFIG GET`. Raises AccessDeniedError, and as `Link.ask`."""
+    """Return the server's values of the directives, by `CONFIG GET`.
+
+    Raises ConfigSetError, and as `ServerConnection.execute`.
+    """
     if not names:
         return {}
     reply = link.execute(("CONFIG", "GET", *names))[0]
-    if isinstance(reply, ReplyError):
-        raise ConfigRejectedError(reply.text)
+    if isinstance(reply, RawErrorReply):
+        raise ConfigSetError(reply.text)
     return parse_config_get(list(reply)) if isinstance(reply, list) else {}
 
 
 def config_set(link: ServerConnection, settings: Mapping[str, str]) -> dict[str, str]:
     """Apply the directives that differ with one `CONFIG SET`, and return them. Idempotent.
 
-    Raises AccessDeniedError if the server rejects the command, in which case nothing changed, or if a value reads back
-    differently. Also raises as `Link.ask`, in which case the outcome is unknown.
+    Raises ConfigSetError if the server rejects the command, in which case nothing changed, or if a value reads back
+    differently. Also raises as `ServerConnection.execute`, in which case the outcome is unknown.
     """
     changed = changed_settings(settings, config_get(link, settings))
     if not changed:
         return {}
     reply = link.execute(("CONFIG", "SET", *(word for pair in changed.items() for word in pair)))[0]
-    if isinstance(reply, ReplyError):
-        raise ConfigRejectedError(reply.text)
+    if isinstance(reply, RawErrorReply):
+        raise ConfigSetError(reply.text)
     actual = config_get(link, changed)
     for name, value in changed_settings(changed, actual).items():
-        raise ConfigRejectedError(f"CONFIG GET {name} returns {actual.get(name)!r} after it was set to {value!r}")
+        raise ConfigSetError(f"CONFIG GET {name} returns {actual.get(name)!r} after it was set to {value!r}")
     return changed
 
 
@@ -208,7 +211,7 @@ class CertificateReloader:
         yet its key. The files that the server started with are unknown, so they are reloaded once initially, which does
         not count as a renewal. Rejected files are retried only after they change again.
 
-        Raises Refused with the server's error, and as `Link.ask`.
+        Raises ConfigSetError with the server's error, and as `ServerConnection.execute`.
         """
         files = _files(link)
         current = self._snapshot(files)
@@ -220,9 +223,9 @@ class CertificateReloader:
         self._previous = self._snapshot(files)
         if self._previous != current:  # The files changed during the reload.
             return False
-        if isinstance(reply, ReplyError):
+        if isinstance(reply, RawErrorReply):
             self._refused = current
-            raise ConfigRejectedError(reply.text)
+            raise ConfigSetError(reply.text)
         renewed = (self._loaded or self._refused) is not None
         self._loaded = current
         return renewed
@@ -243,8 +246,8 @@ class CertificateReloader:
 def _files(link: ServerConnection) -> dict[str, str]:
     """Return the paths of the server's TLS files by directive name."""
     reply = link.execute(("CONFIG", "GET", *_FILES))[0]
-    if isinstance(reply, ReplyError):
-        raise ConfigRejectedError(reply.text)
+    if isinstance(reply, RawErrorReply):
+        raise ConfigSetError(reply.text)
     return (
         {name: path for name, path in parse_config_get(list(reply)).items() if path} if isinstance(reply, list) else {}
     )

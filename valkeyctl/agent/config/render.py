@@ -19,7 +19,7 @@ SERVER_FILE = "valkey.conf"
 REPLICAOF_FILE = "follow"
 """The file with the `replicaof` line for the next start in a replication group. It is empty for a primary."""
 PID_FILE = "server.pid"
-"""The PID file, which a cluster node writes once its configuration is accepted (see `startup_gate.Attempts`)."""
+"""The PID file, which a cluster node writes once its configuration is accepted (see `startup_gate.FailedStarts`)."""
 NO_PRIMARY = Address("127.0.0.1", 1)
 """An address at which nothing listens. A replica of it rejects writes and cannot serve a full sync."""
 

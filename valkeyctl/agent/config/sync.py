@@ -18,13 +18,19 @@ from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from typing import Any
 
-from valkeyctl.agent.client import MalformedReplyError, ReplyError, ServerConnection, connect_authenticated, info_fields
+from valkeyctl.agent.client import (
+    MalformedReplyError,
+    RawErrorReply,
+    ServerConnection,
+    connect_authenticated,
+    info_fields,
+)
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.config.acl import Rotation, RotationTimeouts
 from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, AppliedConfig, Passwords
 from valkeyctl.agent.config.live import (
     CertificateReloader,
-    ConfigRejectedError,
+    ConfigSetError,
     DesiredConfig,
     config_get,
     config_set,
@@ -56,7 +62,7 @@ def force_full_sync(link: ServerConnection) -> bool:
     """Force a replica to do a full sync, and return whether nothing remains to be done.
 
     Returns False while the link is down, because the replica may hold the only copy. A primary is left unchanged.
-    Raises as `Link.ask`.
+    Raises as `ServerConnection.execute`.
     """
     info = info_fields(link.execute(("INFO", "replication"))[0])
     if info.get("role") != "slave":
@@ -67,7 +73,7 @@ def force_full_sync(link: ServerConnection) -> bool:
     # from ever seeing the server as a primary.
     upstream = ("REPLICAOF", info["master_host"], info["master_port"])
     result = link.execute(("MULTI",), ("REPLICAOF", "NO", "ONE"), upstream, ("EXEC",))[-1]
-    return isinstance(result, list) and not any(isinstance(reply, ReplyError) for reply in result)
+    return isinstance(result, list) and not any(isinstance(reply, RawErrorReply) for reply in result)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -118,7 +124,7 @@ class ConfigSync:
         self._tried: dict[str, str] | None = None
         self._tried_at = self._checked_at = float("-inf")
         self._drifted = self._needs_full_sync = False
-        self._awaited_replicas = 0  # See `Wanted.awaited`.
+        self._awaited_replicas = 0  # See `DesiredConfig.awaited_replicas`.
         self._run_id = ""
         self._last_logged: dict[str, str] = {}
 
@@ -247,7 +253,7 @@ class ConfigSync:
         )
         try:
             changed = config_set(link, desired.settings)
-        except ConfigRejectedError as error:
+        except ConfigSetError as error:
             self._tried, self._awaited_replicas = data, 0
             self._report(LIVE, f"{self._environment.member}: the server rejected the settings in the spec: {error}")
             return
@@ -291,7 +297,7 @@ class ConfigSync:
                     self._runtime.log.warning(SOURCE, f"reverted a manual change: {names}")
             else:
                 self._drifted = bool(changed_settings(applied, config_get(link, applied)))
-        except ConfigRejectedError as error:
+        except ConfigSetError as error:
             self._drifted = False
             self._log_once("drift", f"cannot revert a manual change: {error}", warning=True)
 
@@ -312,7 +318,7 @@ class ConfigSync:
             if self._certificates.reload_if_changed(link):
                 self._last_logged.pop("certificates", None)
                 self._runtime.log.info(SOURCE, "reloaded the changed TLS certificates")
-        except ConfigRejectedError as error:
+        except ConfigSetError as error:
             text = f"{self._environment.member}: the server rejected the changed TLS certificates: {error}"
             self._report("certificates", text)
 
@@ -340,14 +346,14 @@ class ConfigSync:
         with self._link() as link:
             self._write_passwords(passwords)
             replies = link.execute(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._applied.primary_auth))
-            refused = next((reply for reply in replies if isinstance(reply, ReplyError)), None)
+            refused = next((reply for reply in replies if isinstance(reply, RawErrorReply)), None)
             if refused is None:
                 try:
                     connect_authenticated(
                         *self._environment.local_server, (passwords.current,), REPLY_TIMEOUT_S
                     ).close()
                 except PermissionError as error:
-                    refused = ReplyError(str(error))
+                    refused = RawErrorReply(str(error))
             if refused is None:
                 return True
             self._write_passwords(before)

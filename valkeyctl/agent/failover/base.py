@@ -51,7 +51,7 @@ class StartAs:
 
 
 @dataclass(frozen=True)
-class Wait:
+class DelayStart:
     """A decision not to start the server yet. The wait ends at the latest when `waited_s` reaches `until_s`."""
 
     reason: str
@@ -80,7 +80,7 @@ class FailoverMode(Protocol):
         """
         ...
 
-    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
         """Decide whether the stopped local server may start, and in which role.
 
         `waited_s` is the number of seconds since the start was requested. The server starts writable only if no other
@@ -118,7 +118,7 @@ PEER_WAIT_S = 1.0
 
 def start_as(  # noqa: PLR0911  (one return per case)
     desired: DesiredState | None, me: MemberStatus, peers: PeerStatuses, waited_s: float, *, was_replica: bool
-) -> StartAs | Wait:
+) -> StartAs | DelayStart:
     """Decide how a server starts in manual mode. Pure.
 
     `was_replica` is whether this Pod's server was a replica when it was last observed.
@@ -140,7 +140,7 @@ def start_as(  # noqa: PLR0911  (one return per case)
         return StartAs("other replicas are connected to it", upstreams.pop())
     silent = [str(member) for member in desired.members if member != me.member and member not in peers]
     if silent and waited_s < PEER_WAIT_S:
-        return Wait(f"no status yet from {', '.join(silent)}", PEER_WAIT_S)
+        return DelayStart(f"no status yet from {', '.join(silent)}", PEER_WAIT_S)
     return StartAs("no member reports a primary")
 
 
@@ -165,7 +165,7 @@ class ManualMode:
         Args:
             desired: Returns the desired state, or None while it is unknown.
             was_replica: Returns whether this Pod's server was a replica when it was last observed.
-            switch_over: Switches over to the best replica; see `FailoverMode.hand_over`.
+            switch_over: Switches over to the best replica; see `FailoverMode.switch_over`.
         """
         self._desired = desired
         self._was_replica = was_replica
@@ -181,12 +181,12 @@ class ManualMode:
         del since
         return False
 
-    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
         """Apply the module's `start_as` to the current desired state."""
         return start_as(self._desired(), me, peers, waited_s, was_replica=self._was_replica())
 
     def switch_over(self, deadline: float) -> str:
-        """Switch over to the best replica; see `FailoverMode.hand_over`."""
+        """Switch over to the best replica; see `FailoverMode.switch_over`."""
         return self._switch_over(deadline)
 
     def prepare_shutdown(self) -> None:

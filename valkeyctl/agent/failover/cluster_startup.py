@@ -128,11 +128,11 @@ def decide(
         same_shard = [
             owner for owner in new_owners if owner.member is not None and owner.member.shard == me.member.shard
         ]
-        heir_id = max(same_shard, key=lambda owner: owner.config_epoch).node_id if same_shard else ""
+        new_primary_id = max(same_shard, key=lambda owner: owner.config_epoch).node_id if same_shard else ""
         return Start(
             f"{_names(new_owners)} now owns its slots, so it joins as a replica",
             release_slots=True,
-            new_primary_id=heir_id,
+            new_primary_id=new_primary_id,
         )
     return _decide_from_peers(me, peers, waited_s, _known_replicas(me), timeouts)
 
@@ -214,12 +214,12 @@ def _offline_owners(me: MemberStatus, peers: PeerStatuses, timeouts: Timeouts) -
                 for claim in newer_owners(me.node_id, unresolved, me.config_epoch, {me.member: status})
             )
         ]
-        patience_s = max(map(timeouts.wait_s, reporters))
+        timeout_s = max(map(timeouts.wait_s, reporters))
         if all(status.node_id != node_id for status in peers.values()):
-            patience_s = max(patience_s, timeouts.absent_s)
+            timeout_s = max(timeout_s, timeouts.absent_s)
         sources = ", ".join(f"{status.member} (server {status.server})" for status in reporters)
         yield _WaitCause(
-            f"{_names([owner])} owns some of its slots with a newer epoch, known only to {sources}", patience_s
+            f"{_names([owner])} owns some of its slots with a newer epoch, known only to {sources}", timeout_s
         )
 
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 
-from valkeyctl.agent.client import MalformedReplyError, ReplyError, ServerConnection
+from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.datadir import node_table
 from valkeyctl.agent.env import Log
@@ -55,7 +55,7 @@ class FailoverOption(StrEnum):
 
 
 @dataclass(frozen=True)
-class Promote:
+class PromoteNow:
     """A decision to promote the replica now. `warning` is set if newer data may be lost."""
 
     option: FailoverOption
@@ -85,7 +85,7 @@ def decide_takeover(
     *,
     forced_s: float | None = None,
     timeouts: Timeouts = DEFAULT_TIMEOUTS,
-) -> Promote | Stay:
+) -> PromoteNow | Stay:
     """Decide whether to promote the replica `me` now, and how. Pure; acting twice on one result is harmless.
 
     Args:
@@ -178,7 +178,7 @@ class _Takeover:
             return f"no status yet from {silent}"
         return ""
 
-    def promotion(self, forced_s: float | None) -> Promote | Stay:
+    def promotion(self, forced_s: float | None) -> PromoteNow | Stay:
         """Choose the failover option: `FORCE` first, and `TAKEOVER` if the election cannot be won or has failed."""
         why = f"no peer reports newer data than this replica ({self.me.data.kind} at offset {self.me.data.offset})"
         missed = [*map(str, self._silent()), *(str(other.member) for other in self._better_candidates())]
@@ -186,16 +186,16 @@ class _Takeover:
             why += f"; timed out waiting for {', '.join(missed)}"
         stale_reason = self._why_slots_stale()
         if not stale_reason and not self._enough_voters():
-            return Promote(FailoverOption.TAKEOVER, f"{why}; most primaries are down", bool(missed))
+            return PromoteNow(FailoverOption.TAKEOVER, f"{why}; most primaries are down", bool(missed))
         if forced_s is None:
-            return Promote(FailoverOption.FORCE, why, bool(missed))
+            return PromoteNow(FailoverOption.FORCE, why, bool(missed))
         if forced_s < self.timeouts.force_s:
             return Stay("waiting for the election result")
         if not stale_reason:
-            return Promote(FailoverOption.TAKEOVER, f"{why}; not elected within {forced_s:.1f}s", bool(missed))
+            return PromoteNow(FailoverOption.TAKEOVER, f"{why}; not elected within {forced_s:.1f}s", bool(missed))
         if forced_s < self.timeouts.retry_s:
             return Stay(f"the election failed, and TAKEOVER is unsafe: {stale_reason}")
-        return Promote(FailoverOption.FORCE, f"{why}; the last election failed", bool(missed))
+        return PromoteNow(FailoverOption.FORCE, f"{why}; the last election failed", bool(missed))
 
     def _better_candidates(self) -> list[MemberStatus]:
         """Return the other replicas that are better candidates, best first."""
@@ -260,7 +260,7 @@ PEER_TIMEOUT_S = 0.3
 MAX_STATUS_AGE_S = 0.8
 """Maximum age, in seconds, of a status that is acted on.
 
-It is shorter than `startup_gate.PROMISE_S`, the time for which the primary's agent keeps its server down after
+It is shorter than `startup_gate.GUARANTEE_S`, the time for which the primary's agent keeps its server down after
 answering.
 """
 RETRY_INTERVAL_S = 0.1
@@ -351,10 +351,10 @@ class TakeoverLoop:
             self._recent.with_cached(statuses),
         )
         decision = decide_takeover(me, statuses, down_s, forced_s=forced_s, timeouts=rules)
-        if isinstance(decision, Promote) and len(with_silent) > len(statuses):
+        if isinstance(decision, PromoteNow) and len(with_silent) > len(statuses):
             cautious = decide_takeover(me, with_silent, down_s, forced_s=forced_s, timeouts=rules)
             decision = cautious if isinstance(cautious, Stay) else decision
-        if not isinstance(decision, Promote):
+        if not isinstance(decision, PromoteNow):
             self._log_once(str(decision))
         else:
             self._act(decision, queried_at)
@@ -372,7 +372,7 @@ class TakeoverLoop:
         if queried_at - self._silent_at > SILENT_S:
             self._reporter.mark_out_of_sync()
 
-    def _act(self, decision: Promote, queried_at: float) -> None:
+    def _act(self, decision: PromoteNow, queried_at: float) -> None:
         """Send `CLUSTER FAILOVER`, unless the statuses are older than `MAX_STATUS_AGE_S`."""
         try:
             with self._connect() as link:
@@ -388,7 +388,7 @@ class TakeoverLoop:
         except (OSError, MalformedReplyError) as error:
             self._log.error("failover", f"cannot send CLUSTER FAILOVER to the local server: {error}")
             return
-        if isinstance(reply, ReplyError):
+        if isinstance(reply, RawErrorReply):
             self._log.error("failover", f"the local server rejected CLUSTER FAILOVER: {reply.text}")
         self._watch.request_poll()
 
@@ -447,7 +447,7 @@ class UpstreamVerifier:
         self._config.set_isolated(isolated=apart)
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `look` periodically until `stopping` is set."""
+        """Call `check` periodically until `stopping` is set."""
         while not stopping.wait(BLOCKED_INTERVAL_S if self._config.is_isolated else CHECK_INTERVAL_S):
             beat()
             self.check()
@@ -461,7 +461,8 @@ class UpstreamVerifier:
         if not state.serving or not (blocked or state.primary_unreachable):
             return
         expected = self._upstream_is_expected(state)
-        # The check can take seconds. If the server exited meanwhile, `judge` decides before its next start.
+        # The check can take seconds. If the server exited meanwhile, `check_before_start` decides before its next
+        # start.
         if expected == blocked and self._watch.state.serving:
             self._set_blocked(apart=not expected)
 
@@ -477,9 +478,9 @@ class UpstreamVerifier:
 
     def _upstream_is_expected(self, state: ServerState) -> bool:
         """Return whether the upstream is the expected node. True for a primary, which may be demoted at any time."""
-        facts = state.fields
+        fields = state.fields
         return not state.is_replica or self._is_node(
-            facts.get("master_host", ""), int(facts.get("master_port") or 0), state.primary_id
+            fields.get("master_host", ""), int(fields.get("master_port") or 0), state.primary_id
         )
 
     def _is_node(self, address: str, port: int, node_id: str) -> bool:

@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from valkeyctl.agent.client import Command, MalformedReplyError, ReplyError, ServerConnection
+from valkeyctl.agent.client import Command, MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.config.acl import with_previous_passwords
 from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover import sentinel_client
-from valkeyctl.agent.failover.base import PeerStatuses, StartAs, Wait
+from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
 from valkeyctl.agent.failover.sentinel_client import SentinelAddresses, SentinelQuorum, StuckFailovers
 from valkeyctl.agent.failover.sentinel_rules import StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.member_status import MemberStatus
@@ -107,7 +107,7 @@ class SentinelMode:
         return reported if matches or time.monotonic() - self._queried_at < REPLY_EXPIRY_S else None
 
     def confirm_primary(self, since: float) -> bool:
-        """Confirm the local primary as `FailoverMode.confirms` describes.
+        """Confirm the local primary as `FailoverMode.confirm_primary` describes.
 
         Queries the Sentinels unless the last query started after `since`.
         """
@@ -115,8 +115,8 @@ class SentinelMode:
         if self.primary != own:
             return False
         with self._lock:
-            quorum, asked_from = self._quorum, self._query_started_at
-        if asked_from < since:
+            quorum, queried_at = self._quorum, self._query_started_at
+        if queried_at < since:
             quorum = self.query()
         reported = self._deps.desired.member_at(quorum.certain_host)
         if reported is None or reported == own:
@@ -157,7 +157,7 @@ class SentinelMode:
         quorum = self.query(try_previous=False)
         return quorum.size > 0 and len(quorum.replies) == quorum.size
 
-    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
         """Query the Sentinels, abort a stuck failover, and apply `sentinel_rules.start_as`."""
         state = self._startup_state(me, peers, waited_s, self.query())
         if self._sentinel_spec is not None:
@@ -166,7 +166,7 @@ class SentinelMode:
         return start_as(state)
 
     def switch_over(self, deadline: float) -> str:
-        """Switch over to the best replica; see `FailoverMode.hand_over`."""
+        """Switch over to the best replica; see `FailoverMode.switch_over`."""
         return self._switch_over(deadline)
 
     def prepare_shutdown(self) -> None:
@@ -347,7 +347,7 @@ class SentinelMode:
     def _startup_state(
         self, me: MemberStatus, peers: PeerStatuses, waited_s: float, quorum: SentinelQuorum
     ) -> StartupState:
-        declared = self._deps.desired.current
+        desired = self._deps.desired.current
         timing = {} if self._sentinel_spec is None else {"down_after_s": self._sentinel_spec.down_after_ms / 1000}
         return StartupState(
             me,
@@ -355,16 +355,16 @@ class SentinelMode:
             quorum,
             self._reported_primary(quorum),
             self._deps.desired.members,
-            formed=declared is not None and declared.formed,
-            persistent=declared is not None and declared.persistent,
+            formed=desired is not None and desired.formed,
+            persistent=desired is not None and desired.persistent,
             waited_s=waited_s,
             **timing,
         )
 
     @property
     def _sentinel_spec(self) -> SentinelConfig | None:
-        declared = self._deps.desired.current
-        return None if declared is None else declared.sentinel_config
+        desired = self._deps.desired.current
+        return None if desired is None else desired.sentinel_config
 
     @property
     def _name(self) -> str:
@@ -390,11 +390,11 @@ class SentinelMode:
         self.problems = tuple(self._find_problems(quorum)) or tuple(self._find_misdirected(quorum))
 
     def _find_problems(self, quorum: SentinelQuorum) -> Iterator[str]:
-        env, declared = self._deps.environment, self._deps.desired.current
-        if declared is None or declared.sentinel_config is None:
+        env, desired = self._deps.environment, self._deps.desired.current
+        if desired is None or desired.sentinel_config is None:
             return
         replies = {reply.sentinel: reply for reply in quorum.replies}
-        for at in declared.sentinel_config.addresses:
+        for at in desired.sentinel_config.addresses:
             reply = replies.get(at)
             if reply is None:
                 yield f"Sentinel {at} does not respond"
@@ -402,7 +402,7 @@ class SentinelMode:
                 yield f"Sentinel {at} does not monitor this instance"
             elif self._deps.desired.member_at(reply.primary.host) != env.member:
                 yield f"Sentinel {at} reports {reply.primary} as the primary"
-            elif reply.others != len(declared.sentinel_config.addresses) - 1:
+            elif reply.others != len(desired.sentinel_config.addresses) - 1:
                 yield f"Sentinel {at} knows {reply.others} other Sentinels"
             elif reply.rejected:
                 yield f"Sentinel {at} is rejected by a replica or another Sentinel"
@@ -430,7 +430,7 @@ class SentinelMode:
         except (OSError, MalformedReplyError) as error:
             self._deps.log.warning("sentinels", f"cannot send {command[0]} to the local server: {error}")
             return
-        if isinstance(reply, ReplyError):
+        if isinstance(reply, RawErrorReply):
             self._deps.log.error("sentinels", f"the local server rejected {command[0]}: {reply.text}")
         self._deps.watch.request_poll()
 

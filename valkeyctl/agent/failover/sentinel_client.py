@@ -15,8 +15,8 @@ from valkeyctl.agent.client import (
     Command,
     DnsCache,
     MalformedReplyError,
+    RawErrorReply,
     Reply,
-    ReplyError,
     ServerConnection,
     TlsHandshake,
     connect_authenticated,
@@ -197,7 +197,7 @@ def _query_one(
         )
     if not isinstance(own_id, bytes):
         return None
-    if isinstance(primary, ReplyError):
+    if isinstance(primary, RawErrorReply):
         return SentinelReply(at, id=own_id.decode()) if _UNKNOWN_NAME in primary.text else None
     fields = _pairs(primary)
     replicas, others = (
@@ -319,7 +319,7 @@ class StuckFailovers:
                     if number:
                         time.sleep(COMMAND_PAUSE_S)
                     reply = link.execute(command)[0]
-                    if isinstance(reply, ReplyError):
+                    if isinstance(reply, RawErrorReply):
                         self._log.warning("sentinels", f"Sentinel {at} rejected the command: {reply.text}")
         except (OSError, MalformedReplyError) as error:
             self._log.warning("sentinels", f"cannot send the command to Sentinel {at}: {error}")

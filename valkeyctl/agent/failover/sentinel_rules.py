@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from valkeyctl.agent.failover.base import PeerStatuses, StartAs, Wait
+from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
 from valkeyctl.agent.failover.cluster_startup import Timeouts
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum
 from valkeyctl.agent.member_status import MemberStatus
@@ -66,7 +66,7 @@ class StartupState:
         return Timeouts.for_node_timeout(self.down_after_s)
 
 
-def start_as(state: StartupState) -> StartAs | Wait:
+def start_as(state: StartupState) -> StartAs | DelayStart:
     """Decide whether the server may start, and in which role."""
     if not state.formed:
         return StartAs("the first primary has not been chosen yet")
@@ -83,7 +83,7 @@ def is_failover_stuck(state: StartupState) -> bool:
     They selected a replica that died at that moment, and would wait for it until `failoverTimeout`.
     """
     others = set(state.members) - {state.me.member}
-    nobody_runs = (
+    none_running = (
         not state.me.running
         and others <= set(state.peers)
         and not any(status.running for status in state.peers.values())
@@ -92,7 +92,7 @@ def is_failover_stuck(state: StartupState) -> bool:
         state.quorum.has_majority
         and state.reported_primary == state.me.member
         and state.quorum.failing_over
-        and nobody_runs
+        and none_running
     )
 
 
@@ -123,12 +123,12 @@ def _promotion_delay_s(state: StartupState) -> float:
         return (
             state.timeouts.alive_s if unfinished or any(status.running for status in ahead) else state.timeouts.stuck_s
         )
-    answered, declared = 1 + len(state.peers), len(state.members)
-    if has_synced or answered >= declared:
+    answered, expected = 1 + len(state.peers), len(state.members)
+    if has_synced or answered >= expected:
         return 0.0
     if unfinished:
         return state.timeouts.alive_s if state.persistent else state.timeouts.absent_s
-    return 0.0 if answered >= majority(declared) else state.timeouts.stuck_s
+    return 0.0 if answered >= majority(expected) else state.timeouts.stuck_s
 
 
 def _comes_first(state: StartupState, ranking: CandidateRanking, member: Member, *, has_synced: bool) -> bool:
@@ -141,7 +141,7 @@ def _comes_first(state: StartupState, ranking: CandidateRanking, member: Member,
     return not has_synced and ranking.replica(status) > ranking.replica(state.me)
 
 
-def _start_as_replica(state: StartupState, reported: Member) -> StartAs | Wait:
+def _start_as_replica(state: StartupState, reported: Member) -> StartAs | DelayStart:
     """Start as a replica of `reported`. If no other replica is running, wait for `named` to start first."""
     as_replica = StartAs("the Sentinels report it as the primary", reported)
     if any(status.running for member, status in state.peers.items() if member != reported):
@@ -157,10 +157,10 @@ def _start_as_replica(state: StartupState, reported: Member) -> StartAs | Wait:
         why, until_s = f"the Sentinels have not detected yet that {reported} is back", state.timeouts.absent_s
     else:
         return as_replica
-    return Wait(why, until_s) if state.waited_s < until_s else as_replica
+    return DelayStart(why, until_s) if state.waited_s < until_s else as_replica
 
 
-def _start_as_primary(state: StartupState) -> StartAs | Wait:
+def _start_as_primary(state: StartupState) -> StartAs | DelayStart:
     """Decide for the member that the Sentinels report as the primary."""
     if failover := _pending_failover(state):
         return _wait(state, *failover)
@@ -179,7 +179,7 @@ def _start_as_primary(state: StartupState) -> StartAs | Wait:
     silent = sorted(str(member) for member in state.members if member != state.me.member and member not in state.peers)
     timeout_s = _peer_timeout_s(state)
     if silent and state.waited_s < timeout_s:
-        return Wait(f"no status yet from {', '.join(silent)}", timeout_s)
+        return DelayStart(f"no status yet from {', '.join(silent)}", timeout_s)
     why = "the Sentinels report this member as the primary, and no peer reports newer data"
     if silent:
         return StartAs(f"{why}; no status from {', '.join(silent)}", writable=True, warning=True)
@@ -219,9 +219,9 @@ def _pending_failover(state: StartupState) -> tuple[float, str] | None:
     return until_s, "the Sentinels are about to fail over"
 
 
-def _wait(state: StartupState, until_s: float, why: str) -> StartAs | Wait:
+def _wait(state: StartupState, until_s: float, why: str) -> StartAs | DelayStart:
     """Wait until `until_s`, then start as a replica without a primary, which is always safe."""
-    return Wait(why, until_s) if state.waited_s < until_s else StartAs(why, warning=True)
+    return DelayStart(why, until_s) if state.waited_s < until_s else StartAs(why, warning=True)
 
 
 def _ahead(state: StartupState) -> list[MemberStatus]:
@@ -238,7 +238,7 @@ def _ranking(state: StartupState) -> CandidateRanking:
     return CandidateRanking(state.peers.values())
 
 
-def _start_without_quorum(state: StartupState) -> StartAs | Wait:
+def _start_without_quorum(state: StartupState) -> StartAs | DelayStart:
     """Decide from the peers alone, because too few Sentinels answer or they report no member as the primary."""
     primaries = [member for member, status in sorted(state.peers.items()) if status.is_primary]
     if len(primaries) == 1:
@@ -249,5 +249,5 @@ def _start_without_quorum(state: StartupState) -> StartAs | Wait:
     if len(upstreams) == 1 and not primaries:
         return StartAs("other replicas are connected to it, and there is no Sentinel quorum", upstreams.pop())
     if state.waited_s < QUORUM_TIMEOUT_S:
-        return Wait("there is no Sentinel quorum", QUORUM_TIMEOUT_S)
+        return DelayStart("there is no Sentinel quorum", QUORUM_TIMEOUT_S)
     return StartAs("there is no Sentinel quorum")

@@ -112,13 +112,13 @@ class ReconcileReporter:
             in_progress: Whether the reconcile has only started. The previous failure is then kept.
         """
         failure = self.status.failure if in_progress else failure
-        failure_of = self.status.failed_process if in_progress else self._observer
+        failed_process = self.status.failed_process if in_progress else self._observer
         status = replace(
             observed,
             conditions=self._conditions(tuple(observed.conditions), failure),
             applied_steps=self.completed or self.status.applied_steps,
             failure=failure,
-            failed_process=failure_of if failure else "",
+            failed_process=failed_process if failure else "",
             failure_details=self.status.failure_details if in_progress else FailureDetails(by_agent=True),
             observed_at="",
             observer=self._observer,
@@ -172,7 +172,7 @@ class ReconcileReporter:
 # The flow of a reconcile.
 
 
-class Reconciler(Protocol):
+class Healer(Protocol):
     """The topology-specific part of one reconcile. It keeps the latest observed state."""
 
     def find_problems(self) -> Sequence[str] | None:
@@ -196,7 +196,7 @@ class Reconciler(Protocol):
 
 
 def heal(
-    context: ReconcileContext, create: Callable[[DesiredState, ReconcileReporter, Dialer], Reconciler]
+    context: ReconcileContext, create: Callable[[DesiredState, ReconcileReporter, Dialer], Healer]
 ) -> ReconcileResult:
     """Reconcile the instance and report the result, while the Lease is held.
 
@@ -230,7 +230,7 @@ def _has_desired_mode(environment: Environment, state: DesiredState) -> bool:
     return pod_mode == (state.architecture, state.automatic_failover_s is not None)
 
 
-def _run(reconciler: Reconciler, reporter: ReconcileReporter) -> ReconcileResult:
+def _run(reconciler: Healer, reporter: ReconcileReporter) -> ReconcileResult:
     def write_status(failure: str = "", *, in_progress: bool = False) -> None:
         reporter.write_status(*reconciler.status(failed=bool(failure)), failure, in_progress=in_progress)
 
@@ -263,7 +263,7 @@ CLUSTER_TIMEOUT_S = 90.0
 """Seconds after which a reconcile reports failure and is retried later. A `CLUSTER FORGET` ban lasts a minute."""
 
 
-class ClusterReconciler:
+class ClusterHealer:
     """The `Reconciler` of a cluster."""
 
     _view: View

@@ -133,8 +133,8 @@ class ReconcileLock:
     def try_reconcile(self, *, after_others: bool, missing_since: Mapping[Member, float]) -> ReconcileResult:
         """Acquire the Lease if it is free, reconcile, and release it. Never waits for another holder.
 
-        `after_others` is as for `AgentLock.take`, and `missing_since` as for `ReconcileContext`. Raises KubeError if
-        the API server fails before the reconcile begins.
+        `after_others` is as for `AgentLock.try_acquire`, and `missing_since` as for `ReconcileContext`. Raises
+        KubeError if the API server fails before the reconcile begins.
         """
         # Check before acquiring the Lease, so that an instance without a desired state causes no write.
         state = self._read_desired_state()
@@ -156,7 +156,7 @@ class ReconcileLock:
             lease.release()
 
     def _acquire(self, owner: str, *, after_others: bool) -> Lease | None:
-        """Call `AgentLock.take`, and recreate the Lease if it was deleted."""
+        """Call `AgentLock.try_acquire`, and recreate the Lease if it was deleted."""
         try:
             return self._lease.try_acquire(after_others=after_others)
         except ApiNotFoundError:

@@ -122,7 +122,7 @@ def heal_replication(context: ReconcileContext, failover: FailoverHooks) -> Reco
     """Reconcile the replication group and report the result. See `heal`."""
     env = context.runtime.environment
 
-    def create(state: DesiredState, reporter: ReconcileReporter, dialer: Dialer) -> ReplicationReconciler:
+    def create(state: DesiredState, reporter: ReconcileReporter, dialer: Dialer) -> ReplicationHealer:
         spec = ReplicationSpec(
             state.instance,
             state.replicas,
@@ -138,7 +138,7 @@ def heal_replication(context: ReconcileContext, failover: FailoverHooks) -> Reco
         ):
             context.runtime.log.warning(SOURCE, f"recreated EndpointSlice {name}: it was deleted")
         endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter.log)
-        return ReplicationReconciler(reporter, state, spec, dialer, failover, endpoint_updater)
+        return ReplicationHealer(reporter, state, spec, dialer, failover, endpoint_updater)
 
     return heal(context, create)
 
@@ -151,7 +151,7 @@ def _last_primary(status: InstanceStatus, state: DesiredState) -> int | None:
 
 
 @dataclass
-class ReplicationReconciler:
+class ReplicationHealer:
     """The `Reconciler` of a replication group and its Sentinels."""
 
     _reporter: ReconcileReporter

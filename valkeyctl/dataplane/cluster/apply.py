@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from valkeyctl.dataplane import errors, steps
-from valkeyctl.dataplane.client import Command, Dialer, Session
+from valkeyctl.dataplane.client import Client, Command, Dialer
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.migrate import Move, apply_migrations
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
@@ -72,7 +72,8 @@ _FAILOVER_OPTIONS: Mapping[type[Action], tuple[str, ...]] = {
 def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = 2.0) -> None:
     """Apply one step to its member. Repeating a step that has already taken effect is not an error.
 
-    Connects only to addresses in `endpoints`. Raises `errors.Unreachable`, `errors.Refused` or `errors.ReplyError`.
+    Connects only to addresses in `endpoints`. Raises `errors.UnreachableError`, `errors.AccessDeniedError` or
+    `errors.ReplyError`.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as pool:
         failed = apply_all(pool, [step], endpoints)
@@ -99,7 +100,7 @@ def apply_all(
         else:
             by_member[step.member].append(step)
 
-    def query(session: Session) -> Mapping[Action, errors.ValkeyctlError]:
+    def query(session: Client) -> Mapping[Action, errors.ValkeyctlError]:
         return _apply_on_member(session, by_member[session.endpoint.member], endpoints)
 
     for member, result in pool.each({member: endpoints[member] for member in by_member}, query).items():
@@ -109,7 +110,7 @@ def apply_all(
 
 
 def _apply_on_member(
-    session: Session, actions: Sequence[Action], endpoints: Mapping[Member, Endpoint]
+    session: Client, actions: Sequence[Action], endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Action, errors.ValkeyctlError]:
     if any(isinstance(step, steps.ClusterSwitchover) for step in actions):
         # After a full sync, the primary holds back the replication stream until the replica sends REPLCONF ACK, which
@@ -168,7 +169,7 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
             return [("CONFIG", "SET", "cluster-node-timeout", timeout_ms)]
 
 
-def _is_primary(session: Session) -> bool:
+def _is_primary(session: Client) -> bool:
     reply = session.execute([parse.ROLE])[0]
     return isinstance(reply, bytes) and parse.is_primary(reply)
 
@@ -187,7 +188,7 @@ def _subcommand_unknown(error: errors.ValkeyctlError) -> bool:
     return isinstance(error, errors.ReplyError) and "wrong number of arguments" in error.problem
 
 
-def _flush_persisted_keys(session: Session, step: Action) -> Mapping[Action, errors.ValkeyctlError]:
+def _flush_persisted_keys(session: Client, step: Action) -> Mapping[Action, errors.ValkeyctlError]:
     """Run FLUSHALL on a node that is now an empty primary, to clear its AOF and RDB.
 
     A detached or reset replica drops its keys from memory but not from disk. After a restart it would load them and
@@ -200,7 +201,7 @@ def _flush_persisted_keys(session: Session, step: Action) -> Mapping[Action, err
     return {} if error is None else {step: error}
 
 
-def _detach_by_reset(session: Session, step: steps.Detach) -> Mapping[Action, errors.ValkeyctlError]:
+def _detach_by_reset(session: Client, step: steps.Detach) -> Mapping[Action, errors.ValkeyctlError]:
     """Detach a replica with `CLUSTER RESET SOFT`, the only way before Valkey 9.0. Fails if it is not a replica."""
     nodes_reply = session.execute([parse.CLUSTER_NODES])[0]
     if not (isinstance(nodes_reply, bytes) and parse.is_replica(nodes_reply)):

@@ -79,7 +79,7 @@ def overfull_shards(
 def fits_without_counting(state: ClusterState, settings: Mapping[str, str]) -> bool:
     """Return whether every target could hold all the data of its sources, so that keys need not be counted.
 
-    See `crowded` for `settings`.
+    See `overfull_shards` for `settings`.
     """
     incoming = defaultdict[int, float](float)
     for member, shard, _ in _transfers(state):
@@ -199,7 +199,8 @@ class CapacityCheck:
     def needs_more_memory(self, spec: Spec, view: View) -> bool:
         """Return whether the slots exceed the servers' current memory limits, so that migration must wait. Read-only.
 
-        Raises `errors.Blocked` if they do not fit with the desired settings either, before anything has been changed.
+        Raises `errors.BlockedError` if they do not fit with the desired settings either, before anything has been
+        changed.
         """
         state = ClusterState(spec, view)
         if fits_without_counting(state, self.settings) and fits_without_counting(state, {}):

@@ -192,8 +192,8 @@ def _is_drained_and_missing(state: ClusterState, stale: StaleNode) -> bool:
 def _forget_drained(state: ClusterState, stale: StaleNode, builder: PlanBuilder[Action], *, election_due: bool) -> None:
     """Forget an unreachable leaving member, so that it cannot rejoin with old data if its PVC is reused.
 
-    A node that its peers still reach would rejoin by itself. They get `PATIENCE_S` to detect a failure; if they do not,
-    the node is forgotten after its Pod is deleted.
+    A node that its peers still reach would rejoin by itself. They get `MISSING_MEMBER_TIMEOUT_S` to detect a failure;
+    if they do not, the node is forgotten after its Pod is deleted.
     """
     reporters = sorted(stale.entries.keys() & state.view.nodes.keys())
     if stale.seen_alive:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar, cast
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Command, Reply, Session
+from valkeyctl.dataplane.client import Client, Command, Reply
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.info import parse_config_get
@@ -37,7 +37,7 @@ SAMPLES = 10_000
 LIMITS: Command = ("CONFIG", "GET", "cluster-node-timeout", "proto-max-bulk-len")
 
 
-def check_key_sizes(session: Session, slots: Iterable[int]) -> None:
+def check_key_sizes(session: Client, slots: Iterable[int]) -> None:
     """Check that every key in `slots` can migrate within the node timeout and `proto-max-bulk-len`. Read-only.
 
     Skips the per-key check if the whole dataset is below the limit. Raises `errors.ReplyError` for a key that is too
@@ -64,7 +64,7 @@ def check_key_sizes(session: Session, slots: Iterable[int]) -> None:
     )
 
 
-def _keys_larger_than(session: Session, slots: Sequence[int], limit: int) -> Iterator[tuple[int, int]]:
+def _keys_larger_than(session: Client, slots: Sequence[int], limit: int) -> Iterator[tuple[int, int]]:
     """Yield the slot and the size in bytes of each key in `slots` that uses more than `limit` bytes.
 
     Uses large pipelines, because the latency to the server may be high.
@@ -217,7 +217,7 @@ class _MigrationPass:
     def _check_key_sizes(self, moves: Sequence[MigrateKeys]) -> None:
         by_source = self._group_by([move for move in moves if move.slots != move.begun], lambda move: move.member)
 
-        def query(session: Session) -> Failed:
+        def query(session: Client) -> Failed:
             failed: Failed = {}
             for move in by_source[session.endpoint.member]:
                 try:
@@ -237,7 +237,7 @@ class _MigrationPass:
         credentials = self.slow_pool.credentials
         by_source = self._group_by(moves, lambda move: move.member)
 
-        def query(session: Session) -> Mapping[MigrateKeys, SlotSet | errors.ValkeyctlError]:
+        def query(session: Client) -> Mapping[MigrateKeys, SlotSet | errors.ValkeyctlError]:
             until = time.monotonic() + SEND_DURATION_S / len(by_source[session.endpoint.member])
             emptied: dict[MigrateKeys, SlotSet | errors.ValkeyctlError] = {}
             for move in by_source[session.endpoint.member]:
@@ -315,7 +315,7 @@ class _MigrationPass:
     ) -> dict[AnyMove, list[Reply]]:
         """Send each migration's commands, in one pipeline per member. Record failures and return the other replies."""
 
-        def query(session: Session) -> dict[AnyMove, list[Reply]]:
+        def query(session: Client) -> dict[AnyMove, list[Reply]]:
             batches = [(move, list(commands(move))) for move in by_member[session.endpoint.member]]
             replies = iter(session.execute([command for _, batch in batches for command in batch]))
             return {move: [next(replies) for _ in batch] for move, batch in batches}
@@ -347,7 +347,7 @@ class _MigrationPass:
 class _Sender:
     """A sender of `MIGRATE` commands for one source and target, which adapts the batch size to the time taken."""
 
-    def __init__(self, session: Session, head: Command, limit: int) -> None:
+    def __init__(self, session: Client, head: Command, limit: int) -> None:
         self._session = session
         self._command_prefix = head
         self._max_keys = limit
@@ -357,7 +357,7 @@ class _Sender:
     def send(self, slots: SlotSet, until: float) -> SlotSet:
         """Migrate keys until none is left or the monotonic time `until` has passed. Return the emptied slots.
 
-        Raises `errors.ReplyError` for an error reply and `errors.Unreachable` if the connection fails.
+        Raises `errors.ReplyError` for an error reply and `errors.UnreachableError` if the connection fails.
         """
         empty: list[int] = []
         left = deque(slots)
@@ -437,7 +437,7 @@ def measure_slots(
     keys: dict[int, int] = {}
     sizes: dict[int, float] = {}
 
-    def query(session: Session) -> tuple[list[int], float]:
+    def query(session: Client) -> tuple[list[int], float]:
         slots = list(outgoing[session.endpoint.member])
         result, *counts = session.execute([parse.DATASET, *(parse.count_keys(slot) for slot in slots)])
         for reply in (result, *counts):

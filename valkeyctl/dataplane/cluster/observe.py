@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Dialer, Reply, Session
+from valkeyctl.dataplane.client import Client, Dialer, Reply
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, describe_endpoint, member_of_host
 from valkeyctl.dataplane.pool import (
@@ -48,7 +48,7 @@ def observe_over(pool: ConnectionPool, spec: Spec, endpoints: Mapping[Member, En
     """Observe like `observe`, but over an existing connection pool and without the retry."""
     wanted = {member: endpoints[member] for member in spec.all_members if member in endpoints}
 
-    def query(session: Session) -> Outcome:
+    def query(session: Client) -> Outcome:
         return _query_node(session, with_timeout=spec.node_timeout_ms is not None)
 
     results = pool.each(wanted, query)
@@ -56,7 +56,7 @@ def observe_over(pool: ConnectionPool, spec: Spec, endpoints: Mapping[Member, En
     return _with_open_slot_keys(pool, view)
 
 
-def _query_node(session: Session, *, with_timeout: bool) -> Outcome:
+def _query_node(session: Client, *, with_timeout: bool) -> Outcome:
     commands = [*parse.FULL_OBSERVATION, *((parse.NODE_TIMEOUT,) if with_timeout else ())]
     # Query the migrations before the slots, so that the slots reflect every migration reported as finished. In the
     # other order, a migration that finished in between would show its slots on the source with no job running.
@@ -102,7 +102,7 @@ def _with_open_slot_keys(pool: ConnectionPool, view: View) -> View:
         return view
     commands = [parse.count_keys(slot) for slot in slots]
 
-    def query(session: Session) -> list[Reply]:
+    def query(session: Client) -> list[Reply]:
         return session.execute(commands)
 
     results = pool.each({member: node.endpoint for member, node in view.nodes.items()}, query)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import TypeVar
 
-from valkeyctl.dataplane.client import Command, Dialer, Session
+from valkeyctl.dataplane.client import Client, Command, Dialer
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.replicas import in_sync, lag_bytes, owner_of
 from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
@@ -66,7 +66,7 @@ def aof_problems(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, str]:
 def _persistence_problems(
     dialer: Dialer, endpoints: Endpoints, problem_of: Callable[[Mapping[str, str]], str]
 ) -> Mapping[Member, str]:
-    def query(session: Session) -> str:
+    def query(session: Client) -> str:
         reply = session.execute([("INFO", "persistence")])[0]
         if isinstance(reply, ValkeyctlError):
             raise reply
@@ -78,7 +78,7 @@ def _persistence_problems(
 
 
 def _execute(dialer: Dialer, endpoints: Endpoints, commands: list[Command]) -> Mapping[Member, ValkeyctlError]:
-    def execute(session: Session) -> None:
+    def execute(session: Client) -> None:
         for reply in session.execute(commands):
             if isinstance(reply, ValkeyctlError):
                 raise reply
@@ -88,7 +88,7 @@ def _execute(dialer: Dialer, endpoints: Endpoints, commands: list[Command]) -> M
 
 
 def _each_with_retry(
-    dialer: Dialer, endpoints: Endpoints, query: Callable[[Session], ResultT]
+    dialer: Dialer, endpoints: Endpoints, query: Callable[[Client], ResultT]
 ) -> Mapping[Member, ResultT | ValkeyctlError]:
     """Call `query` for all members and retry timeouts, which a busy machine can cause. `query` must be idempotent."""
     with ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:

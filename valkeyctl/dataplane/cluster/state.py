@@ -357,11 +357,11 @@ class ClusterState:
         """Return the target layout without regard to `Spec.keep_slots`."""
         spec = self.spec
         padding = (EMPTY,) * (spec.span - spec.shards)
-        declared = spec.layout + padding
+        desired = spec.layout + padding
         if spec.explicit:
-            return declared
+            return desired
         nearest = planned_layout(spec.shards, self.held) + padding
-        return declared if slots_moved(self.held, declared) <= slots_moved(self.held, nearest) else nearest
+        return desired if slots_moved(self.held, desired) <= slots_moved(self.held, nearest) else nearest
 
     @cached_property
     def target_shard(self) -> Mapping[int, int]:

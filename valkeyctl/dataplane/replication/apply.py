@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from valkeyctl.dataplane import errors, reconcile
-from valkeyctl.dataplane.client import Command, Dialer, Session
+from valkeyctl.dataplane.client import Client, Command, Dialer
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK, ROLE, is_primary
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member
 from valkeyctl.dataplane.plan import Plan, StepT
@@ -22,7 +22,7 @@ from valkeyctl.dataplane.replication.plan import Action, plan
 # ----------------------------------------------------------------------------------------------------------------------
 # Execution of steps on the servers.
 
-COMMANDS_NEEDED: tuple[str, ...] = (
+REQUIRED_COMMANDS: tuple[str, ...] = (
     "client|kill",
     "config|get",
     "config|set",
@@ -46,7 +46,7 @@ _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
 def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = TIMEOUT_S) -> None:
     """Execute one step on its member. Repeating a step that has already taken effect is not an error.
 
-    Raises `errors.Unreachable`, `errors.Refused` or `errors.ReplyError`.
+    Raises `errors.UnreachableError`, `errors.AccessDeniedError` or `errors.ReplyError`.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as pool:
         failed = apply_all(pool, [step], endpoints)
@@ -88,7 +88,7 @@ def send_steps(
                 f"{step.member} has no Pod with an IP address", where=step.describe()
             )
 
-    def send(session: Session) -> Mapping[StepT, errors.ValkeyctlError]:
+    def send(session: Client) -> Mapping[StepT, errors.ValkeyctlError]:
         endpoint = session.endpoint
         commands = [(step, command) for step in by_member[endpoint.member] for command in commands_of(step, endpoint)]
         rejected: dict[StepT, errors.ValkeyctlError] = {}
@@ -104,7 +104,7 @@ def send_steps(
 
 def _commands(step: Action, at: Endpoint) -> list[Command]:
     match step:
-        case replication_plan.Announce():
+        case replication_plan.SetAnnounceIp():
             # The primary learns the name when the replica reconnects, which needs only a partial resynchronization.
             return [("CONFIG", "SET", "replica-announce-ip", at.host), ("CLIENT", "KILL", "TYPE", "primary")]
         case replication_plan.Promote():
@@ -121,7 +121,7 @@ def _took_effect(step: Action, _command: Command, reply: errors.ValkeyctlError) 
     return any(text in reply.problem for text in _TOOK_EFFECT.get(type(step), ()))
 
 
-def _request_acks(session: Session) -> None:
+def _request_acks(session: Client) -> None:
     """Make a switchover target acknowledge its offset repeatedly, until it is the primary or `ACK_POLL_S` has passed.
 
     A replica acknowledges only once a second by itself, and the primary pauses writes until it does. In measurements,
@@ -172,7 +172,7 @@ def reconcile_replication(
 
 @dataclass
 class _ReplicationReconciler:
-    """The implementation of `reconcile.Work` for a replication group."""
+    """The implementation of `Reconciler` for a replication group."""
 
     spec: ReplicationSpec
     pool: ConnectionPool

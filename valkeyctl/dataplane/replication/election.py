@@ -115,7 +115,7 @@ class ReplicationState:
 
     @cached_property
     def awaited(self) -> Sequence[Member]:
-        """The members that have been unresponsive for less than `spec.patience_s`."""
+        """The members that have been unresponsive for less than `spec.member_timeout_s`."""
         return [m for m, outcome in self.view.missing.items() if outcome.for_s < self.spec.member_timeout_s]
 
     @cached_property
@@ -182,7 +182,7 @@ class ReplicationState:
         """
         return node.member == self.last_primary and node.keys > 0 and not node.has_offset and not node.was_linked
 
-    def replicated_until_restart(self, replica: ServerView, former: ServerView) -> bool:
+    def replicated_until_restart(self, replica: ServerView, old_primary: ServerView) -> bool:
         """Return whether a replica ran continuously and stayed linked until the now restarted former primary stopped.
 
         The result is false if the replica lagged far behind and the former primary has an AOF, which contains the
@@ -192,10 +192,10 @@ class ReplicationState:
         if not replica.was_linked:
             return False
         lag = self.view.baseline_offsets.get(replica.history.replication_id, 0) - replica.history.offset
-        if former.aof_enabled and lag > MAX_LAG_BYTES:
+        if old_primary.aof_enabled and lag > MAX_LAG_BYTES:
             return False
         cut_off_s = replica.link_down_s
-        return replica.has_offset and cut_off_s is not None and cut_off_s <= former.uptime_s + RESTART_MARGIN_S
+        return replica.has_offset and cut_off_s is not None and cut_off_s <= old_primary.uptime_s + RESTART_MARGIN_S
 
     def in_sync(self, replica: ServerView, primary: ServerView) -> bool:
         """Return whether a replica is linked to this primary and lags by at most `MAX_LAG_BYTES`."""
@@ -348,13 +348,13 @@ def _most_advanced(state: ReplicationState, with_data: Sequence[ServerView]) -> 
     the two cannot be ranked.
     """
     placed = [node for node in with_data if node.has_offset]
-    former = [node for node in with_data if state.restarted_without_offset(node)]
-    if former:
-        if state.spec.aof_is_complete and state.restarted_from_aof(former[0]):
-            return former[0]
-        placed = [node for node in placed if state.replicated_until_restart(node, former[0])]
-        if not placed and state.restarted_from_aof(former[0]):
-            return former[0]
+    old_primary = [node for node in with_data if state.restarted_without_offset(node)]
+    if old_primary:
+        if state.spec.aof_is_complete and state.restarted_from_aof(old_primary[0]):
+            return old_primary[0]
+        placed = [node for node in placed if state.replicated_until_restart(node, old_primary[0])]
+        if not placed and state.restarted_from_aof(old_primary[0]):
+            return old_primary[0]
     leading = [node for node in placed if not any(state.has_more_data(other, node) for other in placed)]
     candidates = leading or with_data
     if len(candidates) == 1 or (leading and all(_contains(state, a, b) for a in leading for b in leading)):
@@ -408,7 +408,7 @@ def _promotion_blockers(
 
     An unresponsive member may have more data, or may be the primary. If the candidate replicated the primary until that
     was gone, or is the former primary with its AOF, it has the primary's data, and unresponsive members get only
-    `spec.patience_s` to return.
+    `spec.member_timeout_s` to return.
 
     Any other candidate was restored from its disk and has data of unknown age. Members that may return with data are
     then awaited indefinitely, unless the user accepts data loss. That consent covers members that stay away, but not

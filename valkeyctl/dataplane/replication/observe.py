@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Dialer, Session
+from valkeyctl.dataplane.client import Client, Dialer
 from valkeyctl.dataplane.info import StillLoadingError
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.pool import (
@@ -57,7 +57,7 @@ def query_members(
     return {member: outcome_of(member, wanted, results) for member in spec.all_members}
 
 
-def _query(session: Session) -> ServerView:
+def _query(session: Client) -> ServerView:
     info, announced = session.execute(FULL_OBSERVATION)
     for reply in (info, announced):
         if isinstance(reply, errors.ValkeyctlError):

@@ -28,7 +28,7 @@ SWITCHOVER_TIMEOUT_MS = 5000
 
 
 @dataclass(frozen=True)
-class Announce(BaseStep):
+class SetAnnounceIp(BaseStep):
     """A step that sets `replica-announce-ip` to the server's DNS name, because its IP address changes with its Pod."""
 
     retry_after_s: ClassVar[float] = 1.0
@@ -134,7 +134,7 @@ class AbortSwitchover(BaseStep):
         return f"{self.member}: abort a stuck switchover (FAILOVER ABORT)"
 
 
-Action: TypeAlias = Announce | Promote | Replicate | Demote | Switchover | AbortSwitchover
+Action: TypeAlias = SetAnnounceIp | Promote | Replicate | Demote | Switchover | AbortSwitchover
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -172,7 +172,7 @@ def announce_names(state: ReplicationState, builder: PlanBuilder[Action]) -> Non
     """Plan for every desired member to announce its DNS name, because an IP address changes with the Pod."""
     for node in state.nodes.values():
         if node.announced_host != node.endpoint.host and node.member in state.spec.members:
-            builder.add(Announce(node.member))
+            builder.add(SetAnnounceIp(node.member))
 
 
 def plan_promotion(state: ReplicationState, choice: PrimaryChoice, builder: PlanBuilder[Action]) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 
 from valkeyctl.dataplane import errors, reconcile
-from valkeyctl.dataplane.client import Command, Credentials, Dialer, Session
+from valkeyctl.dataplane.client import Client, Command, Credentials, Dialer
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
@@ -88,7 +88,7 @@ class SwitchoverRunner:
     ) -> errors.ValkeyctlError | None:
         finished = threading.Event()
 
-        def run(session: Session) -> None:
+        def run(session: Client) -> None:
             if session.endpoint.member != primary:
                 _request_acks(session, finished, within_s)
                 return
@@ -102,7 +102,7 @@ class SwitchoverRunner:
         return outcome if isinstance(outcome, errors.ValkeyctlError) else None
 
 
-def run_switchover(session: Session, within_s: float, command: Command | None) -> None:
+def run_switchover(session: Client, within_s: float, command: Command | None) -> None:
     """Send the `FAILOVER` command `command` to a primary, and wait up to `within_s` seconds until it is a replica.
 
     If `command` is None, only wait for a switchover that a Sentinel started.
@@ -138,7 +138,7 @@ def run_switchover(session: Session, within_s: float, command: Command | None) -
     )
 
 
-def _request_acks(session: Session, finished: threading.Event, within_s: float) -> None:
+def _request_acks(session: Client, finished: threading.Event, within_s: float) -> None:
     """Make the replica acknowledge its offset repeatedly, instead of once a second, until `finished` is set.
 
     Always raises at the end so that the pool discards the connection: the command has no reply on success, so an unread
@@ -156,7 +156,7 @@ def _request_acks(session: Session, finished: threading.Event, within_s: float) 
 # ----------------------------------------------------------------------------------------------------------------------
 # Execution of steps on Sentinels and servers.
 
-SERVER_COMMANDS_NEEDED: tuple[str, ...] = ("config|get", "config|set", "failover", "info", "replconf")
+REQUIRED_SERVER_COMMANDS: tuple[str, ...] = ("config|get", "config|set", "failover", "info", "replconf")
 """The minimal set of commands that this package needs on the servers."""
 
 Failures = Mapping[Action, errors.ValkeyctlError]

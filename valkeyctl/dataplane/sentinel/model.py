@@ -146,7 +146,7 @@ CLIENT_RULES_ON_SENTINELS: tuple[str, ...] = (
 )
 """The ACL rules of clients on the Sentinels: queries and event subscriptions, but no changes."""
 
-SENTINEL_COMMANDS_NEEDED: tuple[str, ...] = (
+REQUIRED_SENTINEL_COMMANDS: tuple[str, ...] = (
     "info",
     "sentinel|ckquorum",
     "sentinel|debug",
@@ -271,7 +271,7 @@ class SentinelSpec:
                 raise ValueError(f"{member} is not a server in the spec")
         if any(ordinal.ordinal < self.sentinels for ordinal in self.leaving):
             raise ValueError("a Sentinel cannot be both in the spec and leaving")
-        if any(not _ID.fullmatch(declared) for declared in self.ids.values()):
+        if any(not _ID.fullmatch(desired) for desired in self.ids.values()):
             raise ValueError("a Sentinel ID must have 40 hexadecimal digits")
         if len(set(self.ids.values())) < len(self.ids):
             raise ValueError("Sentinel IDs must be unique")

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Dialer, Reply, Session
+from valkeyctl.dataplane.client import Client, Dialer, Reply
 from valkeyctl.dataplane.info import (
     is_loading,
     parse_info,
@@ -265,7 +265,7 @@ def query_sentinels(
     """Observe the Sentinels over pooled connections, with one round trip each."""
     targets: dict[Member, Endpoint] = {member: endpoints[member] for member in spec.all_members if member in endpoints}
 
-    def run(session: Session) -> SentinelOutcome:
+    def run(session: Client) -> SentinelOutcome:
         error_replies: dict[int, str] = {}
         replies = session.execute(observation_commands(spec.name))
         for index, reply in enumerate(replies):
@@ -285,7 +285,7 @@ def query_servers(
     """Observe the servers over pooled connections, with one round trip each."""
     targets = {member: endpoints[member] for member in spec.servers if member in endpoints}
 
-    def run(session: Session) -> ServerOutcome:
+    def run(session: Client) -> ServerOutcome:
         replies = _without_errors(session.execute(SERVER_COMMANDS))
         view = _parse_or_raise(session, lambda: server_view(session.endpoint, replies))
         if view is None:
@@ -303,7 +303,7 @@ def _without_errors(replies: Sequence[Reply]) -> Sequence[Reply]:
     return replies
 
 
-def _parse_or_raise(session: Session, read: Callable[[], _Parsed]) -> _Parsed:
+def _parse_or_raise(session: Client, read: Callable[[], _Parsed]) -> _Parsed:
     try:
         return read()
     except (ValueError, LookupError) as e:

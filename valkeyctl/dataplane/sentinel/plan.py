@@ -111,10 +111,10 @@ def await_sentinels(state: SentinelState, builder: PlanBuilder[Action]) -> None:
 def check_ids(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Report a problem for each Sentinel with a wrong or duplicate ID. Two Sentinels with one ID have one vote."""
     for member, view in state.sentinels.items():
-        declared = state.spec.ids.get(member.ordinal)
-        if declared is not None and view.sentinel_id != declared:
+        desired = state.spec.ids.get(member.ordinal)
+        if desired is not None and view.sentinel_id != desired:
             builder.block(
-                f"{member} has the Sentinel ID {view.sentinel_id}, expected {declared}",
+                f"{member} has the Sentinel ID {view.sentinel_id}, expected {desired}",
                 "Restart it with the expected `sentinel myid` in its configuration file.",
                 member,
             )
@@ -238,8 +238,8 @@ def can_follow(state: SentinelState) -> bool:
     """Return whether `SENTINEL FAILOVER` can move the Sentinels from the former primary to the current one."""
     if state.primary is None or state.agreeing or not state.majority_responds or not state.disagreeing:
         return False
-    former = {state.member_at(state.monitoring[member].address) for member in state.disagreeing}
-    if len(former) > 1 or None in former:
+    previous = {state.member_at(state.monitoring[member].address) for member in state.disagreeing}
+    if len(previous) > 1 or None in previous:
         return False
     known = [state.replica_of(state.sentinels[member], state.primary.member) for member in state.disagreeing]
     return any(replica is not None and replica.priority != 0 for replica in known)

@@ -105,9 +105,9 @@ def sentinels_of(props: Props) -> SentinelConfig | None:
     return parse_sentinel_config(props.get("sentinels"), instance_ref_of(props).namespace)
 
 
-def workloads_of(api: Api, place: InstanceRef) -> set[ObjectRef]:
+def workloads_of(api: Api, ref: InstanceRef) -> set[ObjectRef]:
     """Return the instance's existing shard StatefulSets, whether declared or not. Raises API errors."""
-    found = MemberDiscovery(api, place.namespace, place.instance).workloads()
+    found = MemberDiscovery(api, ref.namespace, ref.instance).workloads()
     return {ObjectRef("apps/v1", "StatefulSet", str(item["metadata"]["name"])) for item in found}
 
 
@@ -142,27 +142,27 @@ def refuse_orphan_removal(olds: Props, news: Props, engine: Engine) -> None:
 
 def delete_orphans(props: Props, engine: Engine) -> None:
     """Delete the orphaned Pods of a destroyed instance, unless another stack owns it. Idempotent; raises API errors."""
-    place, found = instance_ref_of(props), _orphans(props, _workloads(props))
-    api = kube_client(place)
+    ref, found = instance_ref_of(props), _orphans(props, _workloads(props))
+    api = kube_client(ref)
     # Pods have no owner annotation, so the status ConfigMap decides.
-    status = api.find(path_of("v1", "configmaps", place.namespace, status_name(place.instance))) if found else None
+    status = api.find(path_of("v1", "configmaps", ref.namespace, status_name(ref.instance))) if found else None
     if status is not None and owner_of(status) not in owners({}, props):
         return
     for orphan in found:
-        delete_pod(api, place.namespace, orphan.pod, uid=orphan.uid)
+        delete_pod(api, ref.namespace, orphan.pod, uid=orphan.uid)
         engine.info(f"deleted orphaned Pod {orphan.pod}")
 
 
 def _orphans(props: Props, workloads: set[str]) -> list[Orphan]:
     """Return the orphaned Pods of the StatefulSets in `workloads`, and of any shard of the instance."""
-    place = instance_ref_of(props)
+    ref = instance_ref_of(props)
     # For a standalone set of Sentinels, the `instance` input includes the suffix `-sentinel`.
-    name = place.instance if has_servers(props) else place.instance.removesuffix(sentinel_set_name(""))
+    name = ref.instance if has_servers(props) else ref.instance.removesuffix(sentinel_set_name(""))
 
     def belongs_to_instance(workload: str) -> bool:
         return workload in workloads or (has_servers(props) and shard_of(workload, name) is not None)
 
-    return find_orphans(kube_client(place), place.namespace, name, belongs_to_instance)
+    return find_orphans(kube_client(ref), ref.namespace, name, belongs_to_instance)
 
 
 def _workloads(props: Props) -> set[str]:
@@ -192,18 +192,18 @@ def refuse_foreign_objects(props: Props) -> Mapping[ObjectRef, Object]:
 
     Also rejects an unsupported Kubernetes version.
     """
-    place = instance_ref_of(props)
-    check_kubernetes_version(kube_client(place))
+    ref = instance_ref_of(props)
+    check_kubernetes_version(kube_client(ref))
     wanted = objects_of(props)
     if has_servers(props):
-        wanted.append(ObjectRef("v1", "ConfigMap", status_name(place.instance)))
-        wanted.append(ObjectRef("v1", "ConfigMap", desired_state_name(place.instance)))
-        wanted.append(ObjectRef("coordination.k8s.io/v1", "Lease", place.instance))
+        wanted.append(ObjectRef("v1", "ConfigMap", status_name(ref.instance)))
+        wanted.append(ObjectRef("v1", "ConfigMap", desired_state_name(ref.instance)))
+        wanted.append(ObjectRef("coordination.k8s.io/v1", "Lease", ref.instance))
     if is_replication_group(props):
-        wanted.append(ObjectRef("coordination.k8s.io/v1", "Lease", primary_lease_name(place.instance)))
-        for service in (primary_service_name(place.instance), replicas_service_name(place.instance)):
+        wanted.append(ObjectRef("coordination.k8s.io/v1", "Lease", primary_lease_name(ref.instance)))
+        for service in (primary_service_name(ref.instance), replicas_service_name(ref.instance)):
             wanted.append(ObjectRef("discovery.k8s.io/v1", "EndpointSlice", service))
-    return check_ownership(kube_client(place), place.namespace, wanted, owners({}, props))
+    return check_ownership(kube_client(ref), ref.namespace, wanted, owners({}, props))
 
 
 def check_storage(olds: Props, news: Props) -> None:
@@ -252,41 +252,39 @@ def warn_of_missing_classes(olds: Props, news: Props, engine: Engine) -> None:
 
 def refuse_unsafe_changes(olds: Props, news: Props, running: Sequence[Object]) -> None:
     """Reject changes that lose data without `allow_data_loss`, and a Secret whose password the servers do not use."""
-    place = instance_ref_of(news)
-    api = kube_client(place)
-    status = read_status(api, place.namespace, place.instance)
+    ref = instance_ref_of(news)
+    api = kube_client(ref)
+    status = read_status(api, ref.namespace, ref.instance)
     refuse_unsafe(olds, news, status, runs=bool(running))
-    _refuse_password_change(place, news.get("credentials"), status, running)
+    _refuse_password_change(ref, news.get("credentials"), status, running)
     shards = shards_of(news)
     last_status = status or parse_status(
-        {"metadata": {}, "data": read_retained_state(api, place.namespace, claims_of(news))}
+        {"metadata": {}, "data": read_retained_state(api, ref.namespace, claims_of(news))}
     )
-    refuse_without_last_primaries(place, int(news.get("replicas") or 0), last_status.primaries)
+    refuse_without_last_primaries(ref, int(news.get("replicas") or 0), last_status.primaries)
     if shards is not None and not olds and status is None:
         refuse_fewer_shards(shards, last_status.layout)
 
 
 def running_pods(props: Props) -> Sequence[Object]:
     """Return the running server Pods, or the running Sentinel Pods of a standalone set."""
-    place = instance_ref_of(props)
+    ref = instance_ref_of(props)
     if has_servers(props):
-        return running_servers(kube_client(place), place.namespace, place.instance)
-    return _running_sentinels(place, place.instance)
+        return running_servers(kube_client(ref), ref.namespace, ref.instance)
+    return _running_sentinels(ref, ref.instance)
 
 
-def _running_sentinels(place: InstanceRef, name: str) -> Sequence[Object]:
+def _running_sentinels(ref: InstanceRef, name: str) -> Sequence[Object]:
     """Return the running Pods of a set of Sentinels. The other Pods can safely be replaced with any spec."""
-    return [pod for pod in SentinelDiscovery(kube_client(place), place.namespace, name).pods() if is_pod_running(pod)]
+    return [pod for pod in SentinelDiscovery(kube_client(ref), ref.namespace, name).pods() if is_pod_running(pod)]
 
 
 def check_tls_change(props: Props, running: Sequence[Object]) -> None:
     """Reject enabling or disabling TLS, or changing the CA, while servers or Sentinels are running."""
-    place, secret = instance_ref_of(props), str((props.get("tls") or {}).get("secretName") or "")
-    refuse_incompatible_tls(
-        place, secret, running, PodGroup.SERVERS if has_servers(props) else PodGroup.SHARED_SENTINELS
-    )
+    ref, secret = instance_ref_of(props), str((props.get("tls") or {}).get("secretName") or "")
+    refuse_incompatible_tls(ref, secret, running, PodGroup.SERVERS if has_servers(props) else PodGroup.SHARED_SENTINELS)
     if (watch := sentinels_of(props)) is not None and watch.own and watch.set_name:
-        refuse_incompatible_tls(place, secret, _running_sentinels(place, watch.set_name), PodGroup.OWN_SENTINELS)
+        refuse_incompatible_tls(ref, secret, _running_sentinels(ref, watch.set_name), PodGroup.OWN_SENTINELS)
 
 
 def check_version_change(olds: Props, props: Props) -> None:
@@ -358,41 +356,41 @@ def _format_version(version: tuple[int, int]) -> str:
 
 
 def refuse_topology_change(
-    place: InstanceRef, architecture: str, owners: Collection[str], claims: Collection[ObjectRef] = ()
+    ref: InstanceRef, architecture: str, owners: Collection[str], claims: Collection[ObjectRef] = ()
 ) -> None:
     """Refuse a change between cluster and replication, for a running instance or for its retained PVCs.
 
     `claims` are the desired PVCs. Changes between `replica` and `failover` are allowed, because both use the same data
     and objects. Raises ChangeRefusedError or KubeError.
     """
-    api = kube_client(place)
-    status = read_status(api, place.namespace, place.instance)
+    api = kube_client(ref)
+    status = read_status(api, ref.namespace, ref.instance)
     if status is not None and not status.destroying:
-        config_map = api.find(path_of("v1", "configmaps", place.namespace, desired_state_name(place.instance)))
+        config_map = api.find(path_of("v1", "configmaps", ref.namespace, desired_state_name(ref.instance)))
         before = published_architecture(config_map) if _owner(config_map) in owners else ""
         if _is_incompatible(before, architecture):
             raise ChangeRefusedError(
-                f"cannot change {place.instance} from {before} to {architecture}",
+                f"cannot change {ref.instance} from {before} to {architecture}",
                 where="architecture",
                 cause=_incompatibility_reason(before),
                 remedy=f"Restore `architecture: {before}`. To migrate, create a new instance with `architecture: "
-                f"{architecture}`, copy the data, switch the applications over, and then remove {place.instance}.",
+                f"{architecture}`, copy the data, switch the applications over, and then remove {ref.instance}.",
             )
         return
     retained = {
         claim.name: str((item["metadata"].get("labels") or {}).get(COMPONENT_LABEL) or "")
-        for claim, item in find_objects(api, place.namespace, claims).items()
+        for claim, item in find_objects(api, ref.namespace, claims).items()
         if status is not None or RETAINED_STATE_ANNOTATION in (item["metadata"].get("annotations") or {})
     }
     incompatible = sorted(name for name, before in retained.items() if _is_incompatible(before, architecture))
     if incompatible:
         before = retained[incompatible[0]]
         raise ChangeRefusedError(
-            f"cannot create {place.instance} as a {architecture} instance on the retained PVCs of a {before} instance",
+            f"cannot create {ref.instance} as a {architecture} instance on the retained PVCs of a {before} instance",
             where="architecture",
             cause=_incompatibility_reason(before),
             remedy=f"Restore `architecture: {before}`, or rename the new instance. To discard the retained data, run "
-            f"`kubectl -n {place.namespace} delete pvc {' '.join(incompatible)}`.",
+            f"`kubectl -n {ref.namespace} delete pvc {' '.join(incompatible)}`.",
         )
 
 
@@ -416,7 +414,7 @@ def _owner(obj: Object | None) -> str:
 
 
 def _refuse_downgrade(
-    place: InstanceRef,
+    ref: InstanceRef,
     *,
     version: str,
     previous_version: str,
@@ -436,7 +434,7 @@ def _refuse_downgrade(
         shards: The desired shard count, or None for a replication group.
     """
     desired = minor_version_tuple(version)
-    status = read_status(kube_client(place), place.namespace, place.instance)
+    status = read_status(kube_client(ref), ref.namespace, ref.instance)
     if desired is None or status is None or not status.formed or status.destroying:
         return
     known = [v for v in status.server_version.split(", ") if (minor_version_tuple(v) or desired) > desired]
@@ -444,7 +442,7 @@ def _refuse_downgrade(
         return
     servers: Collection[VersionedServer] = ()
     with suppress(ValkeyctlError):
-        cluster = find_cluster(place, port=port, credentials=credentials)
+        cluster = find_cluster(ref, port=port, credentials=credentials)
         servers = cluster.servers(shards) if cluster else ()
     if servers:
         newer = nodes_blocking_downgrade(persistent, servers, desired)
@@ -462,7 +460,7 @@ def _refuse_downgrade(
 
 
 def _refuse_password_change(
-    place: InstanceRef, credentials: SecretReference, status: InstanceStatus | None, servers: Sequence[Object]
+    ref: InstanceRef, credentials: SecretReference, status: InstanceStatus | None, servers: Sequence[Object]
 ) -> None:
     """Refuse to switch a running instance to a Secret that holds a different password, or none.
 
@@ -474,27 +472,27 @@ def _refuse_password_change(
     """
     if credentials is None or status is None or not status.formed or status.destroying:
         return
-    api = kube_client(place)
+    api = kube_client(ref)
     old = password_in_use(servers)
     # Certificates are checked separately.
     credentials = {"user": None, **credentials, "tls": None}
     if old is None or {**old, "tls": None} == credentials:
         return
     try:
-        desired = read_credentials(api, place.namespace, credentials, instance=place.instance)
+        desired = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
     except SecretMissingError as error:
         matching_pods = [pod for pod in servers if mounts_password_secret(pod, old["secretName"])]
         name, key = str(credentials["secretName"]), str(credentials.get("key") or "password")
-        owner = place.owner if name == secret_name(place.instance) else ""
+        owner = ref.owner if name == secret_name(ref.instance) else ""
         raise ChangeRefusedError(
             f"cannot switch from Secret '{old['secretName']}', whose password the running servers use",
             where="auth.passwordSecret",
             cause=error.problem,
             remedy="Revert `auth`, or copy the current password first:\n"
-            + password_restore_commands(place.namespace, matching_pods, name, key, owner=owner),
+            + password_restore_commands(ref.namespace, matching_pods, name, key, owner=owner),
         ) from error
     with suppress(SecretMissingError):  # Without the old Secret, the passwords cannot be compared.
-        if read_credentials(api, place.namespace, {**old, "tls": None}).password != desired.password:
+        if read_credentials(api, ref.namespace, {**old, "tls": None}).password != desired.password:
             raise ChangeRefusedError(
                 f"cannot switch to Secret '{credentials['secretName']}'",
                 where="auth.passwordSecret",

@@ -126,12 +126,12 @@ def _effective_olds(olds: Props, live: InstanceStatus | None) -> Props:
     """Return the old inputs as corrected by the status. The inputs may stem from an update that did not finish."""
     if live is None or live.destroying or live.desired is None:
         return olds
-    declared = live.desired
+    desired = live.desired
     return {
-        "paused": declared.paused or olds.get("paused"),
-        "architecture": declared.architecture,
-        "shards": declared.shards,
-        "replicas": declared.replicas,
+        "paused": desired.paused or olds.get("paused"),
+        "architecture": desired.architecture,
+        "shards": desired.shards,
+        "replicas": desired.replicas,
         "version": live.server_version or olds.get("version"),
     }
 
@@ -295,7 +295,7 @@ def refuse_storage_difference(before: Any, after: Any, where: str, used_by: str)
 
 def owners(olds: Props, news: Props, limit: int = 8) -> list[str]:
     """Return the current owner and up to `limit` former ones, so that a renamed stack still owns its objects."""
-    former: Mapping[str, None] = dict.fromkeys(
+    previous: Mapping[str, None] = dict.fromkeys(
         str(owner)
         for owner in (
             *(news.get("former_owners") or []),
@@ -304,7 +304,7 @@ def owners(olds: Props, news: Props, limit: int = 8) -> list[str]:
         )
         if owner and owner != news.get("owner") and not is_unknown(owner)
     )
-    return [str(news.get("owner") or ""), *list(former)[:limit]]
+    return [str(news.get("owner") or ""), *list(previous)[:limit]]
 
 
 def refuse_invalid_primary(news: Props) -> None:

@@ -33,18 +33,18 @@ from valkeyctl.operations.teardown import read_retained_state
 
 def preview_scale_in(props: Props) -> list[str]:
     """Return the preview lines for Sentinel scaling, and for a pending removal of members and its switchovers."""
-    place, spec = instance_ref_of(props), _replica_scale_in(props)
+    ref, spec = instance_ref_of(props), _replica_scale_in(props)
     if props.get("paused"):
         return []
-    sentinels = scale_in.preview_sentinel_scaling(sentinels_of(props), place)
+    sentinels = scale_in.preview_sentinel_scaling(sentinels_of(props), ref)
     lines = [sentinels] if sentinels else []
     removed: Sequence[Member] = ()
     if props.get("replicas") is not None:
         with suppress(ValkeyctlError):  # Other checks report an unreachable API server.
-            removed = scale_in.departing_members(place, spec.replicas)
+            removed = scale_in.departing_members(ref, spec.replicas)
     if not removed:
         return lines
-    return [*lines, f"remove {', '.join(map(str, removed))}", *scale_in.preview_switchovers(place, spec)]
+    return [*lines, f"remove {', '.join(map(str, removed))}", *scale_in.preview_switchovers(ref, spec)]
 
 
 def preview_pause(props: Props) -> list[str]:
@@ -59,14 +59,14 @@ def preview_pause(props: Props) -> list[str]:
 
 def wait_for_terminating(props: Props, found: Mapping[ObjectRef, Object], engine: Engine) -> None:
     """Wait until the terminating objects in `found` are gone, such as after a recent scale-in or destroy."""
-    place = instance_ref_of(props)
-    wait_for_deletion(kube_client(place), place.namespace, found, engine.waiting)
+    ref = instance_ref_of(props)
+    wait_for_deletion(kube_client(ref), ref.namespace, found, engine.waiting)
 
 
 def release_field_managers(props: Props, found: Mapping[ObjectRef, Object]) -> None:
     """Release the fields that Pulumi's field managers from a lost state still own, so that Pulumi can write them."""
-    place = instance_ref_of(props)
-    release_fields(kube_client(place, retry_s=WRITE_RETRY_S), place.namespace, found)
+    ref = instance_ref_of(props)
+    release_fields(kube_client(ref, retry_s=WRITE_RETRY_S), ref.namespace, found)
 
 
 def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
@@ -93,13 +93,13 @@ def ensure_shared_objects(props: Props) -> None:
 
     If the instance is recreated on retained PVCs, the status is restored from their annotations.
     """
-    place = instance_ref_of(props)
-    api, architecture = kube_client(place, retry_s=WRITE_RETRY_S), architecture_of(props)
-    status_missing = read_status(api, place.namespace, place.instance) is None
-    remembered = read_retained_state(api, place.namespace, claims_of(props)) if status_missing else None
-    ensure_status(api, place.namespace, place.instance, place.owner, architecture=architecture, initial=remembered)
+    ref = instance_ref_of(props)
+    api, architecture = kube_client(ref, retry_s=WRITE_RETRY_S), architecture_of(props)
+    status_missing = read_status(api, ref.namespace, ref.instance) is None
+    remembered = read_retained_state(api, ref.namespace, claims_of(props)) if status_missing else None
+    ensure_status(api, ref.namespace, ref.instance, ref.owner, architecture=architecture, initial=remembered)
     for ensure in (ensure_desired_state, ensure_lease):
-        ensure(api, place.namespace, place.instance, place.owner, architecture=architecture)
+        ensure(api, ref.namespace, ref.instance, ref.owner, architecture=architecture)
 
 
 def check_capacity(props: Props, engine: Engine) -> None:
@@ -122,14 +122,14 @@ def prepare_scale_in(props: Props, engine: Engine) -> None:
     """Switch over from primaries that a scale-in removes, and deregister the Sentinels that it removes."""
     if props.get("paused"):  # `replicas` cannot change in a pause; surplus members belong to shards being deleted.
         return
-    place, spec = instance_ref_of(props), _replica_scale_in(props)
+    ref, spec = instance_ref_of(props), _replica_scale_in(props)
     removed = props.get("replicas") is not None and scale_in.departing_members(
-        place, spec.replicas, api_retry_s=WRITE_RETRY_S
+        ref, spec.replicas, api_retry_s=WRITE_RETRY_S
     )
     if removed:
-        scale_in.move_primaries_off_departing_members(place, spec, engine, engine.progress)
+        scale_in.move_primaries_off_departing_members(ref, spec, engine, engine.progress)
     if (watch := sentinels_of(props)) is not None:
-        scale_in.deregister_departing_sentinels(watch, place, spec, engine, engine.progress)
+        scale_in.deregister_departing_sentinels(watch, ref, spec, engine, engine.progress)
 
 
 def _replica_scale_in(props: Props) -> ReplicaScaleIn:

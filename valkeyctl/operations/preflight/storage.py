@@ -31,7 +31,7 @@ _CLAIM, _SET = "PersistentVolumeClaim", "StatefulSet"
 _DRY_RUN_UNAVAILABLE = re.compile("cannot patch resource|support dry run")
 
 
-def with_accepted_sizes(place: InstanceRef, olds: Props, news: Props, objects: Collection[ObjectRef]) -> Props:
+def with_accepted_sizes(ref: InstanceRef, olds: Props, news: Props, objects: Collection[ObjectRef]) -> Props:
     """Return the old inputs, with the new size wherever a dry run shows that the PVCs accept it.
 
     The PVCs may never have had the size in the old inputs, so an apparent shrink can be valid. `objects` are all
@@ -42,14 +42,14 @@ def with_accepted_sizes(place: InstanceRef, olds: Props, news: Props, objects: C
         before, after = olds.get(key), news.get(key)
         if not before or not after or int(before["bytes"]) == int(after["bytes"]):
             continue
-        api, growth = kube_client(place), int(after["bytes"]) - int(before["bytes"])
-        existing = find_objects(api, place.namespace, [obj for obj in objects if obj.kind == _CLAIM])
-        refusal = _dry_run_resize(api, _paths(place, existing, _CLAIM, for_sentinels=for_sentinels), after, growth)
+        api, growth = kube_client(ref), int(after["bytes"]) - int(before["bytes"])
+        existing = find_objects(api, ref.namespace, [obj for obj in objects if obj.kind == _CLAIM])
+        refusal = _dry_run_resize(api, _paths(ref, existing, _CLAIM, for_sentinels=for_sentinels), after, growth)
         if not refusal:
             adjusted[key] = {**before, "size": after["size"], "bytes": after["bytes"]}
         elif growth > 0:
             if for_sentinels:
-                _refuse_if_all_pending(place, _paths(place, existing, _CLAIM, for_sentinels=True), where)
+                _refuse_if_all_pending(ref, _paths(ref, existing, _CLAIM, for_sentinels=True), where)
             raise ChangeRefusedError(
                 f"cannot expand the volumes from {before['size']} to {after['size']}",
                 where=f"{where}.size",
@@ -59,9 +59,9 @@ def with_accepted_sizes(place: InstanceRef, olds: Props, news: Props, objects: C
     return adjusted
 
 
-def _refuse_if_all_pending(place: InstanceRef, claims: Sequence[str], where: str) -> None:
+def _refuse_if_all_pending(ref: InstanceRef, claims: Sequence[str], where: str) -> None:
     """Raise ChangeRefusedError, naming what to delete, if all Sentinel PVCs are Pending. An unbound PVC cannot grow."""
-    api = kube_client(place)
+    api = kube_client(ref)
     if any((api.get(path).get("status") or {}).get("phase") != "Pending" for path in claims):
         return
     targets = " ".join(f"pvc/{path.rpartition('/')[2]}" for path in claims)
@@ -69,21 +69,21 @@ def _refuse_if_all_pending(place: InstanceRef, claims: Sequence[str], where: str
         "cannot expand the volumes",
         cause="all PVCs are Pending: their StorageClass has provisioned no volume of the previous size",
         where=f"{where}.size",
-        remedy=f"Run `kubectl -n {place.namespace} delete sts/{sentinel_set_name(place.instance)} {targets}`, and then "
+        remedy=f"Run `kubectl -n {ref.namespace} delete sts/{sentinel_set_name(ref.instance)} {targets}`, and then "
         "`pulumi up --refresh` to recreate them.",
     )
 
 
-def refuse_mismatch_with_existing(place: InstanceRef, news: Props, existing_objects: Collection[ObjectRef]) -> None:
+def refuse_mismatch_with_existing(ref: InstanceRef, news: Props, existing_objects: Collection[ObjectRef]) -> None:
     """Refuse storage that differs from the StatefulSets and PVCs in `existing_objects`, which Pulumi's state lacks.
 
     Pulumi would apply them as new objects, and fail partway through. Raises ChangeRefusedError or KubeError.
     """
-    api = kube_client(place)
+    api = kube_client(ref)
     outdated: list[str] = []
     for key, where, used_by, for_sentinels in _STORAGES:
         desired = news.get(key) or None
-        for path in _paths(place, existing_objects, _SET, for_sentinels=for_sentinels):
+        for path in _paths(ref, existing_objects, _SET, for_sentinels=for_sentinels):
             templates = api.get(path)["spec"].get("volumeClaimTemplates")
             refuse_storage_difference((desired or {}) if templates else None, desired, where, used_by)
             if (
@@ -96,34 +96,34 @@ def refuse_mismatch_with_existing(place: InstanceRef, news: Props, existing_obje
                 outdated.append(path.rpartition("/")[2])
         if desired:
             _refuse_mismatched_claims(
-                place, _paths(place, existing_objects, _CLAIM, for_sentinels=for_sentinels), desired, where
+                ref, _paths(ref, existing_objects, _CLAIM, for_sentinels=for_sentinels), desired, where
             )
     if outdated:
         raise ChangeRefusedError(
             f"cannot adopt StatefulSet {', '.join(outdated)}, which is not in Pulumi's state",
             cause="its volumeClaimTemplates are immutable, and have another size or StorageClass than the spec",
             where="persistence",
-            remedy=f"Run `kubectl -n {place.namespace} delete sts {' '.join(outdated)} --cascade=orphan`, which keeps "
+            remedy=f"Run `kubectl -n {ref.namespace} delete sts {' '.join(outdated)} --cascade=orphan`, which keeps "
             "all Pods and PVCs, and then `pulumi up` to recreate the StatefulSet.",
         )
 
 
-def refuse_without_last_primaries(place: InstanceRef, replicas: int, last: Mapping[str, str]) -> None:
+def refuse_without_last_primaries(ref: InstanceRef, replicas: int, last: Mapping[str, str]) -> None:
     """Refuse to recreate an instance without the member whose retained PVC has the newest data.
 
     `last` maps each shard to the Pod of its last primary, such as `{"s0": "sessions-s0-1"}`. No member waits for one
     that is not desired, so an older copy would become primary, or none could be elected. Shards that still have a
     StatefulSet are exempt, because a switchover precedes their scale-in. Raises ChangeRefusedError or KubeError.
     """
-    api = kube_client(place)
+    api = kube_client(ref)
     for pod in last.values():
-        member = member_of_host(place.instance, pod)
+        member = member_of_host(ref.instance, pod)
         if member is None or member.ordinal <= replicas:
             continue
-        claim, workload = f"data-{pod}", workload_name(place.instance, member.shard)
-        if api.find(path_of("apps/v1", "statefulsets", place.namespace, workload)) is not None:
+        claim, workload = f"data-{pod}", workload_name(ref.instance, member.shard)
+        if api.find(path_of("apps/v1", "statefulsets", ref.namespace, workload)) is not None:
             continue
-        if api.find(path_of("v1", PLURALS[_CLAIM], place.namespace, claim)) is None:
+        if api.find(path_of("v1", PLURALS[_CLAIM], ref.namespace, claim)) is None:
             continue
         raise ChangeRefusedError(
             f"cannot recreate the instance with `replicas: {replicas}`: an older copy of the data would become primary",
@@ -134,16 +134,14 @@ def refuse_without_last_primaries(place: InstanceRef, replicas: int, last: Mappi
         )
 
 
-def _refuse_mismatched_claims(
-    place: InstanceRef, claims: Sequence[str], desired: Mapping[str, Any], where: str
-) -> None:
+def _refuse_mismatched_claims(ref: InstanceRef, claims: Sequence[str], desired: Mapping[str, Any], where: str) -> None:
     for path in claims:
-        if refusal := _dry_run_patch(kube_client(place), path, _spec(desired)):
+        if refusal := _dry_run_patch(kube_client(ref), path, _spec(desired)):
             raise ChangeRefusedError(
                 "an existing PVC of this instance cannot be changed to match the spec",
                 where=where,
                 cause=refusal,
-                remedy=f"Set the size and StorageClass that `kubectl -n {place.namespace} get pvc` shows.",
+                remedy=f"Set the size and StorageClass that `kubectl -n {ref.namespace} get pvc` shows.",
             )
 
 
@@ -173,14 +171,14 @@ def _dry_run_patch(api: Api, path: str, spec: Object, *, if_unavailable: str = "
     return ""
 
 
-def _paths(place: InstanceRef, existing_objects: Collection[ObjectRef], kind: str, *, for_sentinels: bool) -> list[str]:
+def _paths(ref: InstanceRef, existing_objects: Collection[ObjectRef], kind: str, *, for_sentinels: bool) -> list[str]:
     """Return the API paths of the objects of one kind, for either the instance's own Sentinels or its servers."""
-    sentinel_set = sentinel_set_name(place.instance)
+    sentinel_set = sentinel_set_name(ref.instance)
     names = sorted(
         obj.name for obj in existing_objects if obj.kind == kind and (sentinel_set in obj.name) is for_sentinels
     )
     version = "v1" if kind == _CLAIM else "apps/v1"
-    return [path_of(version, PLURALS[kind], place.namespace, name) for name in names]
+    return [path_of(version, PLURALS[kind], ref.namespace, name) for name in names]
 
 
 def _size_spec(size: str) -> Object:
@@ -253,7 +251,7 @@ def _missing_class(name: str, classes: Sequence[Object]) -> str:
 _IMMUTABLE_KINDS = {"StatefulSet": "sts", "PersistentVolumeClaim": "pvc"}
 
 
-def refuse_unless_deleted(place: InstanceRef, objects: Collection[ObjectRef], refused: ChangeRefusedError) -> None:
+def refuse_unless_deleted(ref: InstanceRef, objects: Collection[ObjectRef], refused: ChangeRefusedError) -> None:
     """Allow a `refused` storage change if the instance was never Ready and its StatefulSets and PVCs are gone.
 
     The user must delete those by hand. Pulumi would have to replace them, which `protect` forbids and which would leave
@@ -263,7 +261,7 @@ def refuse_unless_deleted(place: InstanceRef, objects: Collection[ObjectRef], re
     Raises `refused` if the instance may have been Ready, a ChangeRefusedError that names what to delete if objects
     remain, or KubeError.
     """
-    leftovers = _leftovers(place, objects)
+    leftovers = _leftovers(ref, objects)
     if leftovers is None:
         raise refused
     if leftovers:
@@ -273,21 +271,21 @@ def refuse_unless_deleted(place: InstanceRef, objects: Collection[ObjectRef], re
             where=refused.where,
             cause="the storage settings of StatefulSets and PVCs are immutable",
             remedy="The instance was never Ready. To discard any data written to it, run `kubectl -n "
-            f"{place.namespace} delete {targets}`, and then `pulumi up --refresh` to recreate the objects.",
+            f"{ref.namespace} delete {targets}`, and then `pulumi up --refresh` to recreate the objects.",
         )
 
 
-def _leftovers(place: InstanceRef, objects: Collection[ObjectRef]) -> Sequence[ObjectRef] | None:
+def _leftovers(ref: InstanceRef, objects: Collection[ObjectRef]) -> Sequence[ObjectRef] | None:
     """Return the StatefulSets and PVCs created for an instance that was never Ready, or None if it may have been.
 
     PVCs older than the status are excluded, because they may hold the data of an earlier instance of the same name.
     """
-    api = kube_client(place)
-    status = read_status(api, place.namespace, place.instance)
-    status_map = api.find(path_of("v1", "configmaps", place.namespace, status_name(place.instance)))
+    api = kube_client(ref)
+    status = read_status(api, ref.namespace, ref.instance)
+    status_map = api.find(path_of("v1", "configmaps", ref.namespace, status_name(ref.instance)))
     if status is None or status.formed or status_map is None:
         return None
-    existing = find_objects(api, place.namespace, [obj for obj in objects if obj.kind in _IMMUTABLE_KINDS])
+    existing = find_objects(api, ref.namespace, [obj for obj in objects if obj.kind in _IMMUTABLE_KINDS])
     preexisting = {obj for obj, item in existing.items() if _created_at(item) < _created_at(status_map)}
     # A StatefulSet older than the status means that the original status, with its history, was deleted.
     return None if any(obj.kind == "StatefulSet" for obj in preexisting) else sorted(existing.keys() - preexisting)

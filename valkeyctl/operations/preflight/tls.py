@@ -26,22 +26,20 @@ _CERTIFICATE_REMEDY = (
 )
 
 
-def check_certificates(place: InstanceRef, tls: Props, engine: Engine, *, planning: bool) -> None:
+def check_certificates(ref: InstanceRef, tls: Props, engine: Engine, *, planning: bool) -> None:
     """Refuse a certificate that members or `pulumi up` could not use, and warn about lesser problems.
 
     Raises ChangeRefusedError, SecretMissingError or another KubeError.
 
     Args:
-        told: A map of `secretName`, the host names that the certificate must cover (`members`), and those that clients
+        tls: A map of `secretName`, the host names that the certificate must cover (`members`), and those that clients
             may use (`services`). The names exclude the namespace suffix.
         planning: Whether a missing Secret is only a warning, because the program may still create it.
     """
-    secret, suffix = str(tls["secretName"]), f".{place.namespace}.svc"
+    secret, suffix = str(tls["secretName"]), f".{ref.namespace}.svc"
     members, services = ([f"{name}{suffix}" for name in tls.get(kind) or ()] for kind in ("members", "services"))
     try:
-        result = verify_certificates(
-            read_certificates(kube_client(place), place.namespace, secret), [*members, *services]
-        )
+        result = verify_certificates(read_certificates(kube_client(ref), ref.namespace, secret), [*members, *services])
     except SecretMissingError as error:
         if not planning:
             raise
@@ -104,18 +102,18 @@ class PodGroup(StrEnum):
     SHARED_SENTINELS = "the Sentinels"
 
 
-def refuse_incompatible_tls(place: InstanceRef, secret: str, running: Iterable[Object], group: PodGroup) -> None:
+def refuse_incompatible_tls(ref: InstanceRef, secret: str, running: Iterable[Object], group: PodGroup) -> None:
     """Refuse to enable or disable TLS, or to switch to an untrusted CA, while Pods are running.
 
     `secret` is the desired certificate Secret, or "" for no TLS. `running` are the running Pods of `group`.
     Raises ChangeRefusedError or KubeError.
     """
-    api = kube_client(place)
+    api = kube_client(ref)
     mounted = {mounted_certificates(pod) for pod in running}
     refuse_tls_toggle(mounted, secret, group)
     for old_secret in mounted - {secret}:
         with suppress(SecretMissingError):  # A missing Secret is reported elsewhere.
-            current, desired = (read_certificates(api, place.namespace, name) for name in (old_secret, secret))
+            current, desired = (read_certificates(api, ref.namespace, name) for name in (old_secret, secret))
             refuse_untrusted_ca(current, desired, old_secret, group)
 
 

@@ -190,7 +190,7 @@ class UpdateContext:
             deadline=self.reporter.deadline,
         )
         pods = PodReplacer(
-            session.api, session.place, session.directory, session.spec.members, session.spec.leaving, context
+            session.api, session.ref, session.directory, session.spec.members, session.spec.leaving, context
         )
         return watch, pods
 
@@ -204,7 +204,7 @@ class UpdateResult:
     outputs: Mapping[str, Any]
 
 
-class Reconciler(Protocol):
+class Updater(Protocol):
     """The topology-specific steps of one update, in the order in which `operations.update` calls them.
 
     Methods raise BlockedError, DeadlineExceededError, KubeError, or the errors of `check_continue`, unless stated
@@ -264,7 +264,7 @@ class Topology(Protocol):
         """
         ...
 
-    def start_update(self, context: UpdateContext) -> Reconciler:
+    def start_update(self, context: UpdateContext) -> Updater:
         """Open a session, and return the reconciler of one update. Raises SecretMissingError or another KubeError."""
         ...
 

@@ -97,9 +97,9 @@ class ClusterTopology:
         session = self.connect(kube_client(self.desired.ref), formed=query.formed)
         endpoints = session.directory()
         view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
-        facts = read_pod_states(session.directory, session.spec.members)
-        spec = with_placed_primaries(session, view, facts)
-        pods = rollout_pods(facts, revision=query.revision)
+        pod_states = read_pod_states(session.directory, session.spec.members)
+        spec = with_placed_primaries(session, view, pod_states)
+        pods = rollout_pods(pod_states, revision=query.revision)
         outdated = any(pod.outdated for pod in pods.values())
         planned = plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
         drained: list[str] = []
@@ -120,12 +120,12 @@ class ClusterTopology:
                 after_rollout=awaits_memory or migration_waits_for_rollout(spec, view, pods, self.desired.version),
             ),
             # A misplaced primary is pending work, but does not make the cluster unhealthy.
-            outputs=self.outputs(report(replace(spec, primaries={}), view), facts),
+            outputs=self.outputs(report(replace(spec, primaries={}), view), pod_states),
         )
 
-    def start_update(self, context: UpdateContext) -> ClusterReconciler:
+    def start_update(self, context: UpdateContext) -> ClusterUpdater:
         """Open a session, and return the reconciler of one update."""
-        return ClusterReconciler(self, context)
+        return ClusterUpdater(self, context)
 
     def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:  # noqa: ARG002
         """Record the planned layout unless the status has one: slots cannot move while no Pod runs."""
@@ -161,7 +161,7 @@ def _estimate_migration(
     # The desired settings are applied before slots migrate, so check the capacity with them too.
     over_capacity = overfull_shards(state, keys, session.live_settings) if size else ()
     if size and not size.unknown and not over_capacity_now and not over_capacity:
-        _fitting_key_counts[session.place, session.spec.layout] = time.monotonic(), keys
+        _fitting_key_counts[session.ref, session.spec.layout] = time.monotonic(), keys
     problem = capacity_warning(over_capacity)
     if (blocked := capacity_blocked(over_capacity)) is not None:
         problem = f"`pulumi up` will not migrate any slots: {blocked.reason}. {blocked.remedy}"
@@ -181,7 +181,7 @@ def _measure_slots(
     return replace(size, unknown=size.unknown | (moving - owned)), migrated
 
 
-class ClusterReconciler:
+class ClusterUpdater:
     """The `Reconciler` of one update of a cluster."""
 
     def __init__(self, topology: ClusterTopology, context: UpdateContext) -> None:
@@ -203,7 +203,7 @@ class ClusterReconciler:
         if not self._desired.layout_changed:
             return
         spec = self.session.spec
-        checked_at, keys = _fitting_key_counts.get((self.session.place, spec.layout), (float("-inf"), {}))
+        checked_at, keys = _fitting_key_counts.get((self.session.ref, spec.layout), (float("-inf"), {}))
         if time.monotonic() - checked_at < KEY_COUNT_MAX_AGE_S:
             self._capacity.keys = keys
         else:

@@ -52,7 +52,7 @@ from valkeyctl.operations.session import ReplicationSession, kube_client, open_s
 from valkeyctl.operations.switchover import (
     SWITCHOVER_TIMEOUT_S,
     GroupPlanner,
-    SentinelMode,
+    SentinelStrategy,
     SwitchoverContext,
     open_failover_mode,
     reconcile_sentinels,
@@ -140,8 +140,8 @@ class ReplicationTopology:
         with suppress(SecretMissingError):  # The update that is being previewed may create the Sentinels.
             sentinels = self.connect_sentinels(session)
         observed = _observe(session, sentinels, status, query.timeout_s)
-        facts = read_pod_states(session.directory, session.spec.members)
-        pods = rollout_pods(facts, revision=query.revision)
+        pod_states = read_pod_states(session.directory, session.spec.members)
+        pods = rollout_pods(pod_states, revision=query.revision)
         final_spec = replace(observed.spec, primary=self._final_primary(observed, status))
         rollout = preview_rollout(ObservedGroup(final_spec, observed.view), pods)
         todo = (*lines_of(observed.plan), *lines_of(observed.sentinel_plan))
@@ -156,7 +156,7 @@ class ReplicationTopology:
             data_loss=data_loss_blocker(
                 lambda allowed: plan(replace(observed.spec, accept_data_loss=allowed), observed.view)
             ),
-            outputs=self.outputs(observed.report, facts),
+            outputs=self.outputs(observed.report, pod_states),
         )
 
     def pending_switchover(self, status: InstanceStatus | None) -> SwitchoverSpec | None:
@@ -174,9 +174,9 @@ class ReplicationTopology:
         candidate = _best_replica(observed.spec, observed.view)
         return None if candidate is None else candidate.ordinal
 
-    def start_update(self, context: UpdateContext) -> ReplicationReconciler:
+    def start_update(self, context: UpdateContext) -> ReplicationUpdater:
         """Open a session, and return the reconciler of one update."""
-        return ReplicationReconciler(self, context)
+        return ReplicationUpdater(self, context)
 
     def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:
         """Remove the group from its shared Sentinels, record the last primary, and empty the EndpointSlices.
@@ -185,16 +185,16 @@ class ReplicationTopology:
         over a server of another monitored instance. The primary is recorded first because the EndpointSlice may be the
         only record of it, and resuming needs it. Resuming also registers the group with the Sentinels again.
         """
-        place = self.desired.ref
+        ref = self.desired.ref
         try:
-            leave_shared_sentinels(recorded_sentinels(status, place), self.desired, api)
+            leave_shared_sentinels(recorded_sentinels(status, ref), self.desired, api)
         except ValkeyctlError as error:
-            engine.warn(f"the Sentinels still monitor {place.instance}, which is paused: {error}")
-        if primary := last_primary(api, place.namespace, place.instance):
+            engine.warn(f"the Sentinels still monitor {ref.instance}, which is paused: {error}")
+        if primary := last_primary(api, ref.namespace, ref.instance):
             status = replace(status, primaries={"s0": primary})
-            write_status(api, place.namespace, place.instance, place.owner, status)
+            write_status(api, ref.namespace, ref.instance, ref.owner, status)
         with suppress(ApiNotFoundError):  # An instance that was created paused has no EndpointSlices yet.
-            write_endpoints(api, place.namespace, place.instance, DesiredEndpoints(rw=(), ro=()))
+            write_endpoints(api, ref.namespace, ref.instance, DesiredEndpoints(rw=(), ro=()))
         return status
 
     def paused_outputs(self, status: InstanceStatus) -> dict[str, Any]:
@@ -233,24 +233,24 @@ def target_disk_problem(view: ReplicationView, primary: Member, target: Member) 
     )
 
 
-class ReplicationReconciler:
+class ReplicationUpdater:
     """The `Reconciler` of one update of a replication group."""
 
     def __init__(self, topology: ReplicationTopology, context: UpdateContext) -> None:
         """Open a session and select the failover mode. Raises SecretMissingError or another KubeError."""
         self.session = session = topology.connect(context.api, context.previous, formed=context.formed)
         self.watch, self._pods = context.track_pods(session, self.check_continue)
-        self._topology, self._desired, self._place = topology, topology.desired, session.place
+        self._topology, self._desired, self._ref = topology, topology.desired, session.ref
         self._context, self._reporter = context, context.reporter
         self._sentinels = topology.connect_sentinels(session)
         self._mode = open_failover_mode(
             session.directory,
-            session.place,
+            session.ref,
             session.dialer,
             session.spec.members,
             context.cleanup,
-            side=self._sentinels,
-            by_lease=self._desired.automatic_failover_s is not None,
+            access=self._sentinels,
+            uses_lease=self._desired.automatic_failover_s is not None,
             recorded=recorded_primary(context.previous),
         )
         self._switchover = SwitchoverContext(
@@ -264,9 +264,7 @@ class ReplicationReconciler:
         terms = RolloutOptions(version=minor_version_tuple(self._desired.version))
         self._rollout = GroupRollout(session.spec, terms, self._pods, self._mode, self._switchover)
         self._rollout.desired_primary = self._desired.primary
-        self._endpoints = EndpointUpdater(
-            session.api, self._place.namespace, self._place.instance, context.engine.progress
-        )
+        self._endpoints = EndpointUpdater(session.api, self._ref.namespace, self._ref.instance, context.engine.progress)
         self._last_view: ReplicationView | None = None
         self._primary_moved = False
 
@@ -275,7 +273,7 @@ class ReplicationReconciler:
     def prepare(self) -> None:
         """Clean up after the previous failover mode, and create the EndpointSlices and any primary Lease."""
         desired, previous, api = self._desired, self._context.previous, self.session.api
-        namespace, instance, owner = self._place.namespace, self._place.instance, self._place.owner
+        namespace, instance, owner = self._ref.namespace, self._ref.instance, self._ref.owner
         self._reporter.record_steps(leave_previous_sentinels(desired, previous, api, self.session.dialer.credentials))
         vacate_stale_lease(api, desired, previous)
         ensure_endpoints(api, namespace, instance, owner, architecture=desired.architecture)
@@ -298,7 +296,7 @@ class ReplicationReconciler:
         self._write_endpoints(self._run_loop(self._rollout.plan_pass))
         if self._desired.automatic_failover_s is None:
             # The Lease is unused now, and its holder would be stale if Lease failover were enabled again.
-            delete_primary_lease(self.session.api, self._place.namespace, self._place.instance)
+            delete_primary_lease(self.session.api, self._ref.namespace, self._ref.instance)
 
     def check_continue(self) -> None:
         """Raise if the update must stop."""
@@ -387,16 +385,16 @@ class ReplicationReconciler:
         with suppress(KubeError):
             if (endpoint := self.session.directory().get(primary)) is not None:
                 write_endpoints(
-                    self.session.api, self._place.namespace, self._place.instance, DesiredEndpoints(rw=(endpoint,))
+                    self.session.api, self._ref.namespace, self._ref.instance, DesiredEndpoints(rw=(endpoint,))
                 )
 
     def _record_primary(self, primary: Member) -> None:
         """Record the primary for this and later updates: the former one may return and still claim the role."""
         self._mode.last_primary = primary.ordinal
-        self._reporter.write(replace(self._reporter.status, primaries={"s0": pod_name(self._place.instance, primary)}))
+        self._reporter.write(replace(self._reporter.status, primaries={"s0": pod_name(self._ref.instance, primary)}))
 
     def _reconcile_sentinels(self) -> None:
-        if isinstance(self._mode, SentinelMode):
+        if isinstance(self._mode, SentinelStrategy):
             reconcile_sentinels(self._mode, self._switchover)
 
     def _write_endpoints(self, view: ReplicationView) -> None:
@@ -405,7 +403,7 @@ class ReplicationReconciler:
             endpoints = self.session.directory()
             wanted = desired_endpoints_of(self._mode.with_primary(self.session.spec), view, endpoints)
             try:
-                changes = write_endpoints(self.session.api, self._place.namespace, self._place.instance, wanted)
+                changes = write_endpoints(self.session.api, self._ref.namespace, self._ref.instance, wanted)
             except ApiConflictError:
                 if attempt == ENDPOINT_WRITE_ATTEMPTS - 1:
                     raise
@@ -453,14 +451,14 @@ class ReplicationReconciler:
             self._primary_moved
             and previous is not None
             and primary is not None
-            and pod_name(self._place.instance, primary) != previous.primaries.get("s0")
+            and pod_name(self._ref.instance, primary) != previous.primaries.get("s0")
         ):
             return None
         candidate = _best_replica(self._mode.with_primary(self.session.spec), view)
         if candidate is None:
             raise BlockedError(
                 f"cannot switch over from {primary}",
-                where=self._place.instance,
+                where=self._ref.instance,
                 cause="no replica can be promoted",
                 remedy="Set `replicas` to at least 1, and wait until a replica is in sync.",
             )
@@ -473,7 +471,7 @@ class ReplicationReconciler:
             if time.monotonic() >= deadline:
                 raise BlockedError(
                     f"cannot switch over from {primary} to {target}",
-                    where=self._place.instance,
+                    where=self._ref.instance,
                     cause=f"{target} would reject writes ({problem})",
                     remedy="Free space on its volume or increase `persistence.size`, then run `pulumi up` again.",
                 )

@@ -12,7 +12,7 @@ import pytest
 
 from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.config.files import MountChangedError, read_consistent
-from valkeyctl.agent.config.live import CertificateReloader, ConfigRejectedError
+from valkeyctl.agent.config.live import CertificateReloader, ConfigSetError
 
 
 class FakeTlsServer:
@@ -118,7 +118,7 @@ def test_mismatched_pair_is_rejected_once_and_retried_on_change(server: FakeTlsS
         poll(certificates, link, 2)
         server.files["tls-cert-file"].write_text("second pair")
         certificates.reload_if_changed(link)
-        with pytest.raises(ConfigRejectedError, match="Unable to update TLS configuration"):
+        with pytest.raises(ConfigSetError, match="Unable to update TLS configuration"):
             certificates.reload_if_changed(link)
         assert poll(certificates, link, 2) == [False, False]
         assert set(server.loaded.values()) == {"first pair"}

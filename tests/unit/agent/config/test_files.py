@@ -40,8 +40,8 @@ def test_symlink_at_persisted_config_path_is_not_followed(tmp_path: Path, token:
 
 
 def test_symlink_at_ipc_request_path_is_not_followed(tmp_path: Path, token: Path) -> None:
-    channel = IpcChannel(tmp_path / "run" / "handover")
-    (tmp_path / "run" / "handover" / "request").symlink_to(token)
+    channel = IpcChannel(tmp_path / "run" / "prestop")
+    (tmp_path / "run" / "prestop" / "request").symlink_to(token)
     assert channel.pending_token() == ""
     channel.answer(channel.pending_token(), "the server is a replica")
     assert TOKEN not in readable_text(tmp_path / "run")

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide, is_replica_of
-from valkeyctl.agent.failover.cluster_takeover import FailoverOption, Promote, decide_takeover
+from valkeyctl.agent.failover.cluster_takeover import FailoverOption, PromoteNow, decide_takeover
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.agent.startup_gate import GUARANTEE_S
 from valkeyctl.dataplane.candidates import DataKind, DataState
@@ -331,7 +331,7 @@ class World:
             pod.seen_down_at = self.now
         forced_s = None if pod.forced_at is None else self.now - pod.forced_at
         decision = decide_takeover(me, peers, self.now - pod.seen_down_at, forced_s=forced_s)
-        if not isinstance(decision, Promote):
+        if not isinstance(decision, PromoteNow):
             return
         if decision.option is FailoverOption.FORCE:
             pod.forced_at = self.now

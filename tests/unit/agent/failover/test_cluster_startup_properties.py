@@ -14,7 +14,7 @@ from tests.unit.agent.failover.startup_cases import State, node_id, record_failo
 from tests.unit.agent.failover.startup_world import World
 from tests.unit.agent.member_statuses import LAYOUT, P0, P1, P2, R0, R0B, primary, replica
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Hold, Start, decide, is_replica_of, newer_owners
-from valkeyctl.agent.failover.cluster_takeover import Promote, decide_takeover
+from valkeyctl.agent.failover.cluster_takeover import PromoteNow, decide_takeover
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.candidates import CandidateRanking, DataKind, DataState
 from valkeyctl.dataplane.model import Member
@@ -216,7 +216,7 @@ def test_takeover_requires_held_primary_and_known_data(
     peer: MemberStatus, me: MemberStatus, others: dict[Member, MemberStatus], down_s: float, forced_s: float | None
 ) -> None:
     decision = decide_takeover(me, {P0: peer, **others}, down_s, forced_s=forced_s)
-    if isinstance(decision, Promote):
+    if isinstance(decision, PromoteNow):
         assert peer.held or peer.node_id != me.primary_id
         assert me.data.kind not in (DataKind.NONE, DataKind.UNKNOWN)
 
@@ -228,5 +228,5 @@ def test_primary_and_replica_never_both_serve_without_warning(
 ) -> None:
     held = replace(me, server=ProcessState.DOWN, held=True)
     takeover = decide_takeover(peer, {P0: held, **others}, down_s)
-    if isinstance(takeover, Promote) and peer.primary_id == held.node_id:
+    if isinstance(takeover, PromoteNow) and peer.primary_id == held.node_id:
         assert not serves_without_warning(held, {R0: peer, **others}, waited_s), takeover

@@ -24,7 +24,7 @@ from tests.unit.agent.member_statuses import (
     replica,
 )
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
-from valkeyctl.agent.failover.cluster_takeover import FailoverOption, Promote, Stay, decide_takeover
+from valkeyctl.agent.failover.cluster_takeover import FailoverOption, PromoteNow, Stay, decide_takeover
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
@@ -38,15 +38,15 @@ DOWN = primary(NOTHING)
 
 def decide(
     me: MemberStatus, *others: MemberStatus, down_s: float = 0.0, forced_s: float | None = None
-) -> Promote | Stay:
+) -> PromoteNow | Stay:
     return decide_takeover(me, by_member(*others), down_s, forced_s=forced_s)
 
 
-def option_of(decision: Promote | Stay) -> FailoverOption | None:
-    return decision.option if isinstance(decision, Promote) else None
+def option_of(decision: PromoteNow | Stay) -> FailoverOption | None:
+    return decision.option if isinstance(decision, PromoteNow) else None
 
 
-def stay_reason(decision: Promote | Stay) -> str:
+def stay_reason(decision: PromoteNow | Stay) -> str:
     assert isinstance(decision, Stay), decision
     return decision.why
 
@@ -161,7 +161,7 @@ def test_primary_with_new_node_id_is_replaced_in_any_state() -> None:
 BOTH = (R0, R0B)
 
 
-def pair(first: MemberStatus, second: MemberStatus) -> tuple[Promote | Stay, Promote | Stay]:
+def pair(first: MemberStatus, second: MemberStatus) -> tuple[PromoteNow | Stay, PromoteNow | Stay]:
     """Return the decisions of two replicas of one primary, each with the other's status."""
     stopped = primary(NOTHING, replicas=BOTH)
     return decide(first, second, stopped, *VOTERS), decide(second, first, stopped, *VOTERS)
@@ -195,7 +195,7 @@ def test_better_replica_that_is_down_is_awaited() -> None:
         decide(me, stopped, better, *VOTERS, down_s=DEFAULT_TIMEOUTS.stuck_s - 0.1)
     )
     late = decide(me, stopped, better, *VOTERS, down_s=DEFAULT_TIMEOUTS.stuck_s)
-    assert isinstance(late, Promote)
+    assert isinstance(late, PromoteNow)
     assert late.warning
     assert "s0-2" in late.why
 
@@ -218,7 +218,7 @@ def test_unreachable_replica_timeout_depends_on_own_sync_state(*, synced: bool, 
     stopped = primary(NOTHING, replicas=BOTH)
     assert stay_reason(decide(me, stopped, *VOTERS, down_s=timeout_s - 0.1)) == "no status yet from s0-2"
     late = decide(me, stopped, *VOTERS, down_s=timeout_s)
-    assert isinstance(late, Promote)
+    assert isinstance(late, PromoteNow)
     assert late.warning
 
 
@@ -258,7 +258,7 @@ def test_replica_with_unresponsive_server_is_awaited(
     busy = replica(data, R0B, server=server, replicas=BOTH)
     assert stay_reason(decide(me, stopped, busy, *VOTERS, down_s=timeout_s - 0.1)) == "no status yet from s0-2"
     late = decide(me, stopped, busy, *VOTERS, down_s=timeout_s)
-    assert isinstance(late, Promote)
+    assert isinstance(late, PromoteNow)
     assert late.warning
 
 

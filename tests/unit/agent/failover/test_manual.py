@@ -8,7 +8,7 @@ import pytest
 
 from tests.desired_states import group_state
 from tests.unit.agent.replication_statuses import AOF, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
-from valkeyctl.agent.failover.base import PEER_WAIT_S, PeerStatuses, StartAs, Wait, start_as
+from valkeyctl.agent.failover.base import PEER_WAIT_S, DelayStart, PeerStatuses, StartAs, start_as
 from valkeyctl.dataplane.candidates import DataState
 from valkeyctl.dataplane.model import Member
 
@@ -16,7 +16,7 @@ TWO = group_state("o", "sessions", "replica", 2, formed=True)
 ALONE = group_state("o", "sessions", "replica", 0, formed=True)
 
 
-def upstream_of(decision: StartAs | Wait) -> Member | None:
+def upstream_of(decision: StartAs | DelayStart) -> Member | None:
     assert isinstance(decision, StartAs)
     assert not decision.writable
     return decision.replica_of
@@ -41,7 +41,7 @@ def test_server_starts_as_replica_of_unambiguous_primary(
 
 
 def test_unresponsive_peers_are_awaited_briefly() -> None:
-    assert isinstance(start_as(TWO, down(), {}, 0.0, was_replica=False), Wait)
+    assert isinstance(start_as(TWO, down(), {}, 0.0, was_replica=False), DelayStart)
     assert upstream_of(start_as(TWO, down(), {}, PEER_WAIT_S, was_replica=False)) is None
 
 

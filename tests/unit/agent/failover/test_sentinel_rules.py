@@ -21,7 +21,7 @@ from tests.unit.agent.replication_statuses import (
     primary,
     replica,
 )
-from valkeyctl.agent.failover.base import PeerStatuses, StartAs, Wait
+from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel_rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
@@ -81,7 +81,7 @@ VOLUMES = {"volumes": True, "memory": False}
 CASES = list(itertools.product(QUORUMS, DATA, PEERS, VOLUMES))
 
 
-def decide(sentinels: str, data: str, peers: str, waited_s: float, *, persistent: bool = False) -> StartAs | Wait:
+def decide(sentinels: str, data: str, peers: str, waited_s: float, *, persistent: bool = False) -> StartAs | DelayStart:
     (quorum, reported), me = QUORUMS[sentinels], down(data=DATA[data])
     return start_as(StartupState(me, PEERS[peers], quorum, reported, ALL, waited_s=waited_s, persistent=persistent))
 
@@ -96,18 +96,18 @@ def test_startup_role_for_every_combination(sentinels: str, data: str, peers: st
     if reports_me and not others_primary and not ahead:
         assert final == StartAs(final.reason, writable=True, warning=final.warning)
         silent = len(PEERS[peers]) < 2
-        assert isinstance(initial, Wait if silent else StartAs)
+        assert isinstance(initial, DelayStart if silent else StartAs)
         assert final.warning is silent
     else:
         assert not final.writable
         assert not (isinstance(initial, StartAs) and initial.writable)
     if sentinels == "all report another":
         assert final == StartAs("the Sentinels report it as the primary", SECOND)
-        assert isinstance(initial, Wait) is ((peers, data) in PRIMARY_STARTS_FIRST), (
+        assert isinstance(initial, DelayStart) is ((peers, data) in PRIMARY_STARTS_FIRST), (
             "the primary starts first if no peer is running"
         )
     if reports_me and (others_primary or ahead):
-        assert isinstance(initial, Wait), "the server is held so that the Sentinels fail over"
+        assert isinstance(initial, DelayStart), "the server is held so that the Sentinels fail over"
         assert final.replica_of is None
         assert final.warning
     if sentinels in ("one reports me", "one reports another", "unknown address", "not monitored", "no replies"):
@@ -129,7 +129,7 @@ def test_aof_shortens_wait_for_unresponsive_peers() -> None:
         warning=True,
     )
     assert isinstance(
-        decide("all report me", "nothing", "one empty, one unreachable", DEFAULT_TIMEOUTS.with_aof_s), Wait
+        decide("all report me", "nothing", "one empty, one unreachable", DEFAULT_TIMEOUTS.with_aof_s), DelayStart
     )
 
 
@@ -137,7 +137,7 @@ def test_primary_waits_for_imminent_failover() -> None:
     """Starting just before `down-after-milliseconds` expires could produce two writable primaries."""
     replies = tuple(SentinelReply(Address(f"s{n}"), Address("me"), 1, others=2, silent_s=3.5) for n in range(3))
     late = StartupState(down(data=COMPLETE_AOF), PEERS["two in sync"], SentinelQuorum(replies, 3), ME, ALL)
-    assert isinstance(start_as(late), Wait)
+    assert isinstance(start_as(late), DelayStart)
     assert not getattr(start_as(replace(late, waited_s=60.0)), "writable", True)
     for early in (
         replace(late, down_after_s=30.0),
@@ -152,7 +152,7 @@ def test_running_primary_is_writable_despite_short_down_after() -> None:
     back = replace(primary(ME), role=Role.REPLICA)
     state = StartupState(back, PEERS["two in sync"], SentinelQuorum(replies, 3), ME, ALL, down_after_s=2.0)
     assert getattr(start_as(state), "writable", False)
-    assert isinstance(start_as(replace(state, me=down(data=COMPLETE_AOF))), Wait), (
+    assert isinstance(start_as(replace(state, me=down(data=COMPLETE_AOF))), DelayStart), (
         "a stopped server may still be marked down"
     )
 
@@ -166,10 +166,10 @@ def test_primary_marked_down_starts_immediately_but_not_writable() -> None:
     decision = start_as(late)
     assert isinstance(decision, StartAs)
     assert not decision.writable
-    assert isinstance(start_as(replace(late, me=down(data=NOTHING))), Wait), (
+    assert isinstance(start_as(replace(late, me=down(data=NOTHING))), DelayStart), (
         "a replica with newer data should be promoted"
     )
-    assert isinstance(start_as(replace(late, peers=PEERS["a primary"])), Wait)
+    assert isinstance(start_as(replace(late, peers=PEERS["a primary"])), DelayStart)
 
 
 def test_wait_for_unresponsive_peers_grows_with_down_after() -> None:
@@ -177,7 +177,7 @@ def test_wait_for_unresponsive_peers_grows_with_down_after() -> None:
     quorum, reported = QUORUMS["all report me"]
     alone = StartupState(down(data=NOTHING), {}, quorum, reported, ALL, waited_s=DEFAULT_TIMEOUTS.absent_s)
     assert isinstance(start_as(alone), StartAs)
-    assert isinstance(start_as(replace(alone, down_after_s=30.0)), Wait)
+    assert isinstance(start_as(replace(alone, down_after_s=30.0)), DelayStart)
 
 
 def test_primary_with_lost_volume_waits_for_peers() -> None:
@@ -185,14 +185,14 @@ def test_primary_with_lost_volume_waits_for_peers() -> None:
     alone = StartupState(
         down(data=NOTHING), {}, quorum, reported, ALL, persistent=True, waited_s=DEFAULT_TIMEOUTS.stuck_s
     )
-    assert isinstance(start_as(alone), Wait)
+    assert isinstance(start_as(alone), DelayStart)
     assert start_as(replace(alone, persistent=False)).writable, "without volumes no stopped peer has data"
     assert isinstance(start_as(replace(alone, peers={SECOND: empty(SECOND), THIRD: empty(THIRD)})), StartAs)
 
 
 def test_running_replica_is_awaited_longer_than_stopped_one() -> None:
     at = DEFAULT_TIMEOUTS.stuck_s
-    assert isinstance(decide("all report me", "nothing", "two in sync", at), Wait)
+    assert isinstance(decide("all report me", "nothing", "two in sync", at), DelayStart)
     assert isinstance(decide("all report me", "nothing", "two with old RDBs", at), StartAs)
 
 
@@ -204,7 +204,7 @@ def test_stopping_replica_is_not_awaited() -> None:
     assert decision.writable
 
 
-def replica_start(primary: MemberStatus | None, waited_s: float = 0.0, **flags: bool) -> StartAs | Wait:
+def replica_start(primary: MemberStatus | None, waited_s: float = 0.0, **flags: bool) -> StartAs | DelayStart:
     """Return the decision for a replica with an AOF, when the Sentinels report SECOND and no other peer runs."""
     replies = tuple(SentinelReply(Address(f"s{n}"), Address("second"), 1, others=2, **flags) for n in range(3))
     peers = {} if primary is None else {SECOND: primary}
@@ -217,9 +217,9 @@ STARTS = StartAs("the Sentinels report it as the primary", SECOND)
 def test_replica_waits_for_primary_that_is_about_to_start() -> None:
     """The primary's AOF may contain writes that were not replicated."""
     held = down(SECOND, AOF)
-    assert isinstance(replica_start(held), Wait)
-    assert isinstance(replica_start(held, DEFAULT_TIMEOUTS.with_aof_s), Wait)
-    assert isinstance(replica_start(held, DEFAULT_TIMEOUTS.absent_s), Wait), "the container restart may be delayed"
+    assert isinstance(replica_start(held), DelayStart)
+    assert isinstance(replica_start(held, DEFAULT_TIMEOUTS.with_aof_s), DelayStart)
+    assert isinstance(replica_start(held, DEFAULT_TIMEOUTS.absent_s), DelayStart), "the restart may be delayed"
     assert replica_start(held, DEFAULT_TIMEOUTS.stuck_s) == STARTS
     assert replica_start(replace(held, stopping=True)) == STARTS
     assert replica_start(down(SECOND, NOTHING)) == STARTS
@@ -228,14 +228,14 @@ def test_replica_waits_for_primary_that_is_about_to_start() -> None:
 def test_replica_waits_until_sentinels_see_primary_again() -> None:
     """The Sentinels do not abort a running failover when the primary returns."""
     assert replica_start(primary(SECOND)) == STARTS
-    assert isinstance(replica_start(primary(SECOND), down=True), Wait)
-    assert isinstance(replica_start(primary(SECOND), failing_over=True), Wait)
+    assert isinstance(replica_start(primary(SECOND), down=True), DelayStart)
+    assert isinstance(replica_start(primary(SECOND), failing_over=True), DelayStart)
     assert replica_start(primary(SECOND), DEFAULT_TIMEOUTS.absent_s, down=True) == STARTS
 
 
 def test_replica_waits_for_discovery_of_primary() -> None:
     """The primary's agent may have just started at an address that is not discovered yet."""
-    assert isinstance(replica_start(None, DISCOVERY_S / 2), Wait)
+    assert isinstance(replica_start(None, DISCOVERY_S / 2), DelayStart)
     assert replica_start(None, DISCOVERY_S) == STARTS
 
 

@@ -8,7 +8,7 @@ from typing import cast
 
 import pytest
 
-from valkeyctl.agent.client import Command, ReplyError, ServerConnection
+from valkeyctl.agent.client import Command, RawErrorReply, ServerConnection
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.sentinel_client import (
@@ -53,9 +53,9 @@ class _Connection:
     sentinels: Sentinels
     host: str
 
-    def execute(self, *commands: Command) -> list[ReplyError | bytes]:
+    def execute(self, *commands: Command) -> list[RawErrorReply | bytes]:
         self.sentinels.commands += [(self.host, " ".join(map(str, command))) for command in commands]
-        return [ReplyError(self.sentinels.refusal) if self.sentinels.refusal else b"OK" for _ in commands]
+        return [RawErrorReply(self.sentinels.refusal) if self.sentinels.refusal else b"OK" for _ in commands]
 
     def __enter__(self) -> _Connection:
         return self

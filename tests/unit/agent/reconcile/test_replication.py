@@ -1,4 +1,4 @@
-"""Tests of the plans that an agent's `ReplicationReconciler` makes in each failover mode."""
+"""Tests of the plans that an agent's `ReplicationHealer` makes in each failover mode."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, gone, name, promote_manually
-from valkeyctl.agent.reconcile.replication import ReplicationReconciler
+from valkeyctl.agent.reconcile.replication import ReplicationHealer
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Plan, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
@@ -22,7 +22,7 @@ def plan_for(failover: Any, view: ReplicationView, *forbidden: Member) -> Plan[A
     reporter: Any = SimpleNamespace(
         directory=SimpleNamespace(forbidden_members=forbidden, terminating_members=frozenset)
     )
-    return ReplicationReconciler(reporter, stub, SPEC, stub, failover, stub)._plan(SPEC, view)
+    return ReplicationHealer(reporter, stub, SPEC, stub, failover, stub)._plan(SPEC, view)
 
 
 @pytest.mark.parametrize(("refreshed", "demoted"), [(B, {A}), (A, {B}), (None, set())])

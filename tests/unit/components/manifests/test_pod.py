@@ -123,7 +123,7 @@ def test_probes() -> None:
     ],
 )
 def test_before_9_0_the_agent_is_asked_to_hand_over(image: str, asked: bool) -> None:  # noqa: FBT001
-    hands_over = {"exec": {"command": ["sh", "/etc/valkey/handover.sh"]}}
+    hands_over = {"exec": {"command": ["sh", "/etc/valkey/prestop.sh"]}}
     waits = {"httpGet": {"path": "/may-end", "port": 9379, "scheme": "HTTP"}}
     assert server(ClusterArgs(image=image))["lifecycle"] == {"preStop": hands_over if asked else waits}
 

@@ -11,7 +11,7 @@ import pytest
 from tests.unit.dataplane.cluster.test_parse import CLUSTER, PRIMARY, A, B
 from tests.unit.dataplane.cluster.views import S00, endpoint
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Command, Reply, Session
+from valkeyctl.dataplane.client import Client, Command, Reply
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.observe import _check_identity, _query_node
 from valkeyctl.dataplane.slots import SlotSet
@@ -58,7 +58,7 @@ def test_address_reused_by_another_member_is_detected(host: str, *, is_other: bo
 @pytest.mark.parametrize("ends_after", range(9))
 def test_completed_migration_never_shows_slots_on_source(ends_after: int) -> None:
     """Otherwise the planner would migrate the slots again, which the server rejects."""
-    observed = _query_node(cast("Session", MigrationSource(ends_after)), with_timeout=False)
+    observed = _query_node(cast("Client", MigrationSource(ends_after)), with_timeout=False)
     assert isinstance(observed, NodeView)
     (job,) = observed.jobs
     assert job.state is JobState.RUNNING or not observed.slots & MIGRATED

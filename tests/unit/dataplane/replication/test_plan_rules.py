@@ -22,10 +22,10 @@ from valkeyctl.dataplane.replication.model import (
 from valkeyctl.dataplane.replication.plan import (
     AbortSwitchover,
     Action,
-    Announce,
     Demote,
     Promote,
     Replicate,
+    SetAnnounceIp,
     Switchover,
     plan,
 )
@@ -399,7 +399,7 @@ def test_replicas_are_pointed_at_primary_hostname() -> None:
 
 def test_hostname_is_announced_first() -> None:
     view = change(formed().view(), B, announced_host="10.0.0.2")
-    assert actions(view) == (Announce(B),)
+    assert actions(view) == (SetAnnounceIp(B),)
 
 
 def test_replica_with_keys_is_not_attached_to_empty_primary() -> None:

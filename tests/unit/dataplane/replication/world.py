@@ -189,7 +189,7 @@ class World:
         """Apply a step as a server would. Raises `Unsafe` if it violates an invariant."""
         server = self.current[step.member]
         match step:
-            case plan.Announce():
+            case plan.SetAnnounceIp():
                 server.announces = True
             case plan.Promote():
                 self._promote(server)

@@ -17,17 +17,17 @@ from valkeyctl.agent.failover.lease.state import (
     KILL_MARGIN_S,
     Action,
     ArmFence,
-    Demote,
+    DemoteSelf,
     EndpointOf,
     HoldLease,
     Idle,
     LeaseState,
-    Promote,
+    PromoteSelf,
     QueryPeers,
-    Replicate,
+    ReplicateFrom,
     ReportPartition,
     RequestFailsafe,
-    Switchover,
+    SwitchToHolder,
     Timing,
     TransferLease,
     shared_info,
@@ -57,8 +57,8 @@ MAX_WRITABLE_S = 1e9
 SOURCE = "lease"
 
 
-class ServerMonitor(Protocol):
-    """The monitor of the local server, implemented by `monitor.Watch`."""
+class ReplicationMonitor(Protocol):
+    """The monitor of the local server, implemented by `monitor.ServerPoller`."""
 
     @property
     def state(self) -> ServerState:
@@ -95,7 +95,7 @@ class LeaseController:
         me: HolderIdentity,
         timing: Timing,
         *,
-        watch: ServerMonitor,
+        watch: ReplicationMonitor,
         held: Callable[[], bool],
         connect: Callable[[Member], ServerConnection],
         endpoint_of: EndpointOf,
@@ -385,14 +385,14 @@ class LeaseController:
                 return
             case ArmFence(until=until):
                 self.fence.arm(until)
-            case Promote():
+            case PromoteSelf():
                 if self._local.promote(self._may_promote):
                     self._log.warning(SOURCE, "promoted self to primary")
-            case Demote(to=to):
+            case DemoteSelf(to=to):
                 self._local.demote(self._address_of(to))
-            case Replicate(to=to):
+            case ReplicateFrom(to=to):
                 self._local.follow(self._address_of(to) or NO_PRIMARY)
-            case Switchover(to=to):
+            case SwitchToHolder(to=to):
                 self._switch_over(to)
         self._watch.refresh(POLL_TIMEOUT_S)
         self.wake()
@@ -532,19 +532,21 @@ class LeaseController:
                 text = f"acquiring the Lease: {why}"
             case TransferLease(to=to, why=why):
                 text = f"transferring the Lease to {to.member}: {why}"
-            case Promote(why=why):
+            case PromoteSelf(why=why):
                 text = f"promoting self: {why}"
-            case Demote(to=to, why=why):
+            case DemoteSelf(to=to, why=why):
                 text = f"demoting self to a replica of {to}: {why}" if to else f"demoting self: {why}"
-            case Replicate(to=to):
+            case ReplicateFrom(to=to):
                 text = f"replicating from {to}: it holds the Lease"
             case ArmFence():
                 text = "allowing writes without a Lease renewal: no other member can acquire the Lease now"
-            case Switchover(to=to):
+            case SwitchToHolder(to=to):
                 text = f"switching over to {to} (FAILOVER TO): the target is ready"
         if text != self._last_message:
             self._last_message = text
             if text:
                 # Writes that a demoted primary has not replicated yet are discarded by its next sync.
-                demotes = isinstance(action, Demote) and self._watch.state.serving and not self._watch.state.is_replica
+                demotes = (
+                    isinstance(action, DemoteSelf) and self._watch.state.serving and not self._watch.state.is_replica
+                )
                 (self._log.warning if demotes else self._log.info)(SOURCE, text)

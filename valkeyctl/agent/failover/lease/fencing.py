@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from valkeyctl.agent.client import Command, MalformedReplyError, ReplyError, ServerConnection, info_fields
+from valkeyctl.agent.client import Command, MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.failover.lease.state import DEMOTE_MARGIN_S, MIN_REMAINING_S
 from valkeyctl.dataplane.model import Address, Member
@@ -232,7 +232,7 @@ class LocalServer:
             if not _is_settled_replica(info_fields(link.execute(INFO_REPLICATION)[0])):
                 return False
             reply = link.execute(("REPLICAOF", to.host, to.port))[0]
-            return not isinstance(reply, ReplyError)
+            return not isinstance(reply, RawErrorReply)
         return False
 
     def switch_over(self, listed: Address, within_s: float, request_ack: Callable[[], None]) -> bool:
@@ -251,7 +251,7 @@ class LocalServer:
                 return False
             timeout_ms = max(1, int(within_s * 1000))
             reply = link.execute(failover_to(listed, timeout_ms))[0]
-            if isinstance(reply, ReplyError):
+            if isinstance(reply, RawErrorReply):
                 return False
             deadline = self._now() + within_s + 1.0
             while self._now() < deadline:

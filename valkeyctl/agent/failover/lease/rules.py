@@ -14,17 +14,17 @@ from valkeyctl.agent.failover.lease.state import (
     RETRY_S,
     Action,
     ArmFence,
-    Demote,
+    DemoteSelf,
     Election,
     HoldLease,
     Idle,
     LeaseState,
-    Promote,
+    PromoteSelf,
     QueryPeers,
-    Replicate,
+    ReplicateFrom,
     ReportPartition,
     RequestFailsafe,
-    Switchover,
+    SwitchToHolder,
     TransferLease,
     choose,
     upstream_address,
@@ -155,7 +155,7 @@ def renew(state: LeaseState) -> Action:
     # `replacement` counts as holding: a restarted agent may never have read the Lease before it was deleted.
     if (state.holds or state.replacement is not None) and not state.busy:
         if state.writable_until is None and failing:
-            return Demote(None, "primary Lease was not renewed in time")
+            return DemoteSelf(None, "primary Lease was not renewed in time")
         transfer = None if state.failover_disabled else _start_switchover(state) or transfer_on_partition(state)
         if transfer is not None:
             return transfer
@@ -232,13 +232,13 @@ def _continue_switchover(state: LeaseState, target: HolderIdentity) -> Action:
     if state.busy or state.own.fields.get("master_failover_state", "no-failover") != "no-failover":
         return Idle()
     if state.writable_until is None:
-        return Demote(target.member, "the write deadline passed during the switchover")
+        return DemoteSelf(target.member, "the write deadline passed during the switchover")
     if state.peers is None:
         return QueryPeers()
     failed = state.now < state.retry_switchover_at
     peer = state.peers.get(target.member)
     if peer is not None and peer.identity == target and peer.writable_s > 0 and not failed:
-        return Switchover(target.member)
+        return SwitchToHolder(target.member)
     if (failed or state.age_s > TARGET_READY_S) and state.is_due(RETRY_S):
         return HoldLease("the switchover did not complete")
     return Idle("delaying switchover: the target is not ready yet")
@@ -272,7 +272,7 @@ def _demote_non_holder(state: LeaseState, holder: HolderIdentity) -> Action:
             if state.writable_until is not None
             else ArmFence(state.now + UNLEASED_WRITES_S)
         )
-    return Demote(holder.member, f"{holder.member} holds the Lease")
+    return DemoteSelf(holder.member, f"{holder.member} holds the Lease")
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -310,7 +310,7 @@ def as_holder(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> 
     )
 
 
-def _await_switchover(state: LeaseState, former: HolderIdentity) -> Action:
+def _await_switchover(state: LeaseState, previous: HolderIdentity) -> Action:
     """Act as a switchover target: arm the fence and wait for the former holder's `FAILOVER TO`.
 
     This agent must not promote its server while the former holder can accept writes. It clears `yielding` only after
@@ -326,10 +326,10 @@ def _await_switchover(state: LeaseState, former: HolderIdentity) -> Action:
         return Idle()
     if state.peers is None:
         return QueryPeers()
-    peer = state.peers.get(former.member)
-    if peer is not None and peer.identity == former and peer.is_settled_replica and peer.writable_s <= 0:
+    peer = state.peers.get(previous.member)
+    if peer is not None and peer.identity == previous and peer.is_settled_replica and peer.writable_s <= 0:
         return HoldLease("the previous holder no longer accepts writes")
-    return HoldLease("preparing for a switchover to this member", after=former)
+    return HoldLease("preparing for a switchover to this member", after=previous)
 
 
 def _promote_or_transfer(state: LeaseState, spec: ReplicationSpec, peers: PeerStatuses) -> Action:
@@ -365,7 +365,7 @@ def _why_another_may_write(state: LeaseState, peers: PeerStatuses) -> str:
 def _promote(state: LeaseState) -> Action:
     """Promote the local server, first extending its deadline if less than `MIN_REMAINING_S` remains."""
     if state.remaining_s >= MIN_REMAINING_S:
-        return Promote("this member holds the Lease, and no reachable member has newer data")
+        return PromoteSelf("this member holds the Lease, and no reachable member has newer data")
     if state.candidates == frozenset({state.me.member}):
         # No other member may take the Lease, so no renewal is needed.
         return ArmFence(NO_DEADLINE)
@@ -404,7 +404,7 @@ def as_follower(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -
         return Idle()
     holder = lease.holder.member
     if state.writable_until is not None:
-        return Demote(holder, f"{holder} holds the Lease")
+        return DemoteSelf(holder, f"{holder} holds the Lease")
     if _may_acquire(state, lease, spec):
         if state.peers is None:
             return QueryPeers()
@@ -413,7 +413,7 @@ def as_follower(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -
             return action
     # During a switchover, keep replicating from the old primary until the switchover is complete.
     other = holder not in (state.upstream, state.me.member) and lease.previous_holder is None
-    return Replicate(holder) if other and holder in spec.all_members else report_partition(state, lease, spec)
+    return ReplicateFrom(holder) if other and holder in spec.all_members else report_partition(state, lease, spec)
 
 
 def _may_acquire(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> bool:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from valkeyctl.agent import http
 from valkeyctl.agent.client import DnsCache, ServerConnection, connect_authenticated
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.failover.base import PeerStatuses, StartAs, Wait
-from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseController, ServerMonitor
+from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
+from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseController, ReplicationMonitor
 from valkeyctl.agent.failover.lease.fencing import Fence, PersistentState, boot_time
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseRef
 from valkeyctl.agent.failover.lease.state import EndpointOf, Timing
@@ -98,7 +98,7 @@ class LeaseFailover:
         log: Log,
         *,
         duration_s: int,
-        watch: ServerMonitor,
+        watch: ReplicationMonitor,
         held: Callable[[], bool],
         connect: Callable[[], ServerConnection],
         passwords: Callable[[], tuple[bytes, ...]],
@@ -222,7 +222,7 @@ class LeaseFailover:
         del since
         return self.is_primary
 
-    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | Wait:
+    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
         """Let the exited server start, always as a replica, and disarm the fence."""
         del me, peers, waited_s
         self._controller.shutting_down = False
@@ -314,7 +314,7 @@ class LeaseFailover:
             self._peers.update_addresses(changed)
 
     def _own_status(self) -> MemberStatus:
-        assert self._sent_status is not None  # noqa: S101 - `ask` has just set it
+        assert self._sent_status is not None  # noqa: S101 - `query` has just set it
         return self._sent_status
 
     def _handle_peer_request(self, request: http.Request) -> http.Response:

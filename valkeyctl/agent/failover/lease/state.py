@@ -378,14 +378,14 @@ class RequestFailsafe:
 
 
 @dataclass(frozen=True)
-class Promote:
+class PromoteSelf:
     """The promotion of the local server with `REPLICAOF NO ONE`."""
 
     why: str
 
 
 @dataclass(frozen=True)
-class Demote:
+class DemoteSelf:
     """The demotion of the local server to a replica of `to`, or of an unreachable address if `to` is None."""
 
     to: Member | None
@@ -400,7 +400,7 @@ class ReportPartition:
 
 
 @dataclass(frozen=True)
-class Replicate:
+class ReplicateFrom:
     """A `REPLICAOF` that points the local replica at the member `to`."""
 
     to: Member
@@ -418,7 +418,7 @@ class ArmFence:
 
 
 @dataclass(frozen=True)
-class Switchover:
+class SwitchToHolder:
     """A `FAILOVER TO` from the local primary to the new holder `to`, whose fence is armed."""
 
     to: Member
@@ -430,10 +430,10 @@ Action: TypeAlias = (
     | HoldLease
     | TransferLease
     | RequestFailsafe
-    | Promote
-    | Demote
+    | PromoteSelf
+    | DemoteSelf
     | ReportPartition
-    | Replicate
+    | ReplicateFrom
     | ArmFence
-    | Switchover
+    | SwitchToHolder
 )

@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from valkeyctl.agent.client import Command, Reply, ReplyError
+from valkeyctl.agent.client import Command, RawErrorReply, Reply
 from valkeyctl.dataplane.model import Member
 
 PORT = 6379
@@ -96,16 +96,16 @@ class Server:
                 return b"OK"
             case ["REPLICAOF", host, _]:
                 if self.switchover_target is not None:
-                    return ReplyError("ERR REPLICAOF not allowed while failing over.")
+                    return RawErrorReply("ERR REPLICAOF not allowed while failing over.")
                 self._follow(host)
                 return b"OK"
             case ["FAILOVER", "TO", host, *_]:
                 if self.replica:
-                    return ReplyError("ERR FAILOVER is not valid when server is a replica.")
+                    return RawErrorReply("ERR FAILOVER is not valid when server is a replica.")
                 self.switchover_target = _member(host)
                 return b"OK"
             case _:
-                return ReplyError(f"ERR unknown command {command}")
+                return RawErrorReply(f"ERR unknown command {command}")
 
     def promote(self) -> None:
         """Become a primary with a new replication ID, as `REPLICAOF NO ONE` does."""

@@ -6,7 +6,7 @@
 set -eu
 umask 077
 
-ipc_dir="${VALKEY_RUN:-/run/valkey}/handover"
+ipc_dir="${VALKEY_RUN:-/run/valkey}/prestop"
 if [ ! -p "$ipc_dir/wake" ] || [ ! -p "$ipc_dir/go" ]; then
   exit 0
 fi
@@ -21,7 +21,7 @@ echo >&3
 # second while it waits for a replica, so give up after one timer interval without such a heartbeat.
 (
   for _ in 1 2 3 4 5 6 7 8 9; do
-    sleep "${VALKEY_HANDOVER_S:-12}"
+    sleep "${VALKEY_PRESTOP_S:-12}"
     echo timeout >&4
   done
 ) >/dev/null 2>&1 &
@@ -43,4 +43,4 @@ while [ "$reply_token" != "$token" ]; do
   fi
 done
 kill "$timer" 2>/dev/null || true
-echo "handover.sh: ${result:-the agent did not respond in time}"
+echo "prestop.sh: ${result:-the agent did not respond in time}"
