@@ -83,7 +83,7 @@ class _Engine(mocks.Mocks):
         return f"{args.name}-id", outputs
 
     def call(self, args: mocks.MockCallArgs) -> dict[str, Any]:
-        raise AssertionError(f"nothing here asks a provider a question: {args.token}")
+        raise AssertionError(f"unexpected provider function call: {args.token}")
 
 
 def record(program: Callable[[], dict[str, pulumi.Output[Any]] | None], *, preview: bool = False) -> Program:
@@ -96,11 +96,11 @@ def record(program: Callable[[], dict[str, pulumi.Output[Any]] | None], *, previ
     monitor = settings.get_monitor()
     register = monitor.RegisterResource
 
-    def remember(request: Any) -> Any:
+    def record_request(request: Any) -> Any:
         requests.append(request)
         return register(request)
 
-    monitor.RegisterResource = remember
+    monitor.RegisterResource = record_request
     outputs: dict[str, Any] = {}
 
     def run() -> Any:

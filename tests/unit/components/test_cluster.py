@@ -1,4 +1,4 @@
-"""What a ValkeyCluster registers: which objects, with which names, in which order, through which provider."""
+"""Tests of the resources that `ValkeyCluster` registers: names, inputs, dependencies and providers."""
 
 import inspect
 import json
@@ -35,7 +35,7 @@ OBJECTS = {
     "StatefulSet sessions-s1",
     "StatefulSet sessions-s2",
 }
-OURS = {
+DYNAMIC_RESOURCES = {
     "Preflight sessions",
     "Password sessions-auth",
     "AgentCode sessions-agent",
@@ -55,15 +55,15 @@ def program(args: ClusterArgs | None = None, opts: Any = None, *, preview: bool 
     return record(run, preview=preview)
 
 
-def test_what_a_cluster_is_made_of() -> None:
-    seen = {resource.label for resource in program()}
-    assert seen == OBJECTS | OURS | {"Cluster sessions", "Provider sessions-kubernetes"}
+def test_cluster_registers_expected_resources() -> None:
+    stack = {resource.label for resource in program()}
+    assert stack == OBJECTS | DYNAMIC_RESOURCES | {"Cluster sessions", "Provider sessions-kubernetes"}
 
 
-def test_with_persistence_each_pod_has_a_claim() -> None:
-    seen = program(ClusterArgs(persistence=Persistence(size="1Gi", storage_class_name="fast")))
-    assert {resource.label for resource in seen.of("PersistentVolumeClaim")} == CLAIMS
-    for claim in seen.of("PersistentVolumeClaim"):
+def test_persistence_creates_one_pvc_per_pod() -> None:
+    stack = program(ClusterArgs(persistence=Persistence(size="1Gi", storage_class_name="fast")))
+    assert {resource.label for resource in stack.of("PersistentVolumeClaim")} == CLAIMS
+    for claim in stack.of("PersistentVolumeClaim"):
         assert claim.inputs["spec"] == {
             "accessModes": ["ReadWriteOnce"],
             "resources": {"requests": {"storage": "1Gi"}},
@@ -73,14 +73,14 @@ def test_with_persistence_each_pod_has_a_claim() -> None:
 
 
 @pytest.mark.parametrize(("policy", "kept"), [("Retain", True), ("Delete", None)])
-def test_reclaim_policy(policy: Any, kept: bool | None) -> None:  # noqa: FBT001
-    """Where claims aren't retained, the program may still retain the whole component: they say nothing against it."""
-    seen = program(ClusterArgs(persistence=Persistence(size="1Gi", reclaim_policy=policy)))
-    assert {claim.retain_on_delete for claim in seen.of("PersistentVolumeClaim")} == {kept}
-    assert not any(resource.retain_on_delete for resource in seen if resource.kind != "PersistentVolumeClaim")
+def test_reclaim_policy_sets_retain_on_delete(policy: Any, kept: bool | None) -> None:  # noqa: FBT001
+    """With `Delete`, the option stays unset, so that PVCs inherit `retain_on_delete` from the component."""
+    stack = program(ClusterArgs(persistence=Persistence(size="1Gi", reclaim_policy=policy)))
+    assert {claim.retain_on_delete for claim in stack.of("PersistentVolumeClaim")} == {kept}
+    assert not any(resource.retain_on_delete for resource in stack if resource.kind != "PersistentVolumeClaim")
 
 
-def test_a_paused_one_asks_for_no_pod_and_keeps_everything_else() -> None:
+def test_pause_scales_to_zero_and_keeps_all_resources() -> None:
     volumes = Persistence(size="1Gi")
     running, paused = program(ClusterArgs(persistence=volumes)), program(ClusterArgs(persistence=volumes, paused=True))
     assert {resource.label for resource in paused} == {resource.label for resource in running}
@@ -88,7 +88,7 @@ def test_a_paused_one_asks_for_no_pod_and_keeps_everything_else() -> None:
         label = f"StatefulSet sessions-s{shard}"
         before, after = running[label].inputs["spec"], paused[label].inputs["spec"]
         assert (before["replicas"], after["replicas"]) == (2, 0)
-        assert {**before, "replicas": 0} == after, "above all, no Pod counts as outdated"
+        assert {**before, "replicas": 0} == after, "the Pod template must not change"
     assert paused["Preflight sessions"].inputs["paused"] is True
     assert paused["SlotAssignment sessions"].inputs["paused"] is True
     assert running["SlotAssignment sessions"].inputs["paused"] is False
@@ -101,19 +101,19 @@ def test_a_paused_one_asks_for_no_pod_and_keeps_everything_else() -> None:
     }
 
 
-def test_servers_are_told_to_rest_before_the_statefulsets_are_scaled() -> None:
-    seen = program(ClusterArgs(persistence=Persistence(size="1Gi"), paused=True))
-    # `Preflight` brings servers to rest, and agents would set back what the file doesn't say too.
-    assert {"Preflight sessions", "ConfigMap sessions-config"} <= seen.below("StatefulSet sessions-s0")
-    told = seen["Preflight sessions"].inputs["settings"]
-    assert (told["cluster-replica-no-failover"], told["shutdown-on-sigterm"]) == ("yes", "default")
-    live = seen["ConfigMap sessions-config"].inputs["data"]["live.conf"]
+def test_pause_settings_are_applied_before_scale_down() -> None:
+    stack = program(ClusterArgs(persistence=Persistence(size="1Gi"), paused=True))
+    # `Preflight` applies the settings live. The ConfigMap needs them too, or the agents would revert them.
+    assert {"Preflight sessions", "ConfigMap sessions-config"} <= stack.below("StatefulSet sessions-s0")
+    settings = stack["Preflight sessions"].inputs["settings"]
+    assert (settings["cluster-replica-no-failover"], settings["shutdown-on-sigterm"]) == ("yes", "default")
+    live = stack["ConfigMap sessions-config"].inputs["data"]["live.conf"]
     assert 'cluster-replica-no-failover "yes"\n' in live
     assert 'shutdown-on-sigterm "default"\n' in live
 
 
 @pytest.mark.parametrize("version", ["9.1", "8.1"])
-def test_without_a_log_what_is_in_memory_is_saved_before_a_pause(version: str) -> None:
+def test_pause_without_aof_saves_rdb_on_shutdown(version: str) -> None:
     args = ClusterArgs(
         version=version, persistence=Persistence(size="1Gi"), config={"appendonly": False, "save": ""}, paused=True
     )
@@ -121,43 +121,43 @@ def test_without_a_log_what_is_in_memory_is_saved_before_a_pause(version: str) -
 
 
 @pytest.mark.parametrize(
-    ("config", "keeps"),
+    ("config", "persistent"),
     [({}, True), ({"appendonly": False, "save": "3600 1"}, True), ({"appendonly": False}, False)],
-    ids=["log", "snapshots", "neither"],
+    ids=["AOF", "RDB", "neither"],
 )
-def test_a_volume_that_nothing_is_written_to_keeps_no_data(config: dict[str, Any], *, keeps: bool) -> None:
-    """So a roll that replaces the only member of a shard asks for consent."""
-    seen = program(ClusterArgs(persistence=Persistence(size="1Gi"), config=config, replicas=0))
-    assert seen["SlotAssignment sessions"].inputs["persistent"] is keeps
-    assert seen["Preflight sessions"].inputs["persistent"] is keeps
+def test_volume_counts_as_persistent_only_with_aof_or_rdb(config: dict[str, Any], *, persistent: bool) -> None:
+    """Without either, a rollout that replaces the only member of a shard requires consent."""
+    stack = program(ClusterArgs(persistence=Persistence(size="1Gi"), config=config, replicas=0))
+    assert stack["SlotAssignment sessions"].inputs["persistent"] is persistent
+    assert stack["Preflight sessions"].inputs["persistent"] is persistent
 
 
-@pytest.mark.parametrize("own", [False, True], ids=["our provider", "a provider of the program's own"])
-def test_what_others_wrote_into_its_objects_is_put_back(own: bool) -> None:  # noqa: FBT001
-    # Without it server-side apply refuses each field that kubectl has written: "field conflict detected".
+@pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
+def test_objects_use_patch_force_to_revert_drift(custom_provider: bool) -> None:  # noqa: FBT001
+    # Without it, server-side apply fails with a field conflict on each field that kubectl has written.
     def run() -> None:
-        opts = pulumi.ResourceOptions(provider=kubernetes.Provider("mine")) if own else None
+        opts = pulumi.ResourceOptions(provider=kubernetes.Provider("mine")) if custom_provider else None
         ValkeyCluster("sessions", ClusterArgs(persistence=Persistence(size="1Gi")), opts)
 
     objects = [one for one in record(run) if one.type.startswith("kubernetes:")]
     assert {one.kind for one in objects} >= {"StatefulSet", "PodDisruptionBudget", "ConfigMap", "Role", "Service"}
     for one in objects:
         assert one.inputs["metadata"]["annotations"]["pulumi.com/patchForce"] == "true", one.label
-        # Not within: it would replace Pods, and says nothing there.
+        # In a Pod template, the annotation would have no effect except to replace Pods.
         assert "patchForce" not in str(one.inputs.get("spec")), one.label
 
 
-def test_everything_belongs_to_the_component() -> None:
-    seen = program()
-    assert seen["Cluster sessions"].type == "valkey:index:Cluster"
-    below = {resource.label for resource in seen if resource.parent == "Cluster sessions"}
-    assert below == OBJECTS | OURS | {"Provider sessions-kubernetes"}
+def test_all_resources_are_children_of_component() -> None:
+    stack = program()
+    assert stack["Cluster sessions"].type == "valkey:index:Cluster"
+    children = {resource.label for resource in stack if resource.parent == "Cluster sessions"}
+    assert children == OBJECTS | DYNAMIC_RESOURCES | {"Provider sessions-kubernetes"}
 
 
-def test_names_are_literal_and_every_object_says_whose_it_is() -> None:
-    seen = program(ClusterArgs(persistence=Persistence(size="1Gi"), namespace="data"))
+def test_objects_have_fixed_names_owner_and_labels() -> None:
+    stack = program(ClusterArgs(persistence=Persistence(size="1Gi"), namespace="data"))
     for label in OBJECTS | CLAIMS:
-        metadata = seen[label].inputs["metadata"]
+        metadata = stack[label].inputs["metadata"]
         assert metadata["name"] == label.split(" ")[1]
         assert metadata["namespace"] == "data"
         assert metadata["annotations"]["valkeyctl/owner"] == "acme/valkey/dev/sessions"
@@ -170,34 +170,34 @@ def test_names_are_literal_and_every_object_says_whose_it_is() -> None:
         assert ("valkeyctl/shard" in labels) == ("-s" in label.removeprefix("Service sessions"))
 
 
-def test_prepare_looks_at_everything_that_is_written() -> None:
-    seen = program(ClusterArgs(persistence=Persistence(size="1Gi")))
-    told = {f"{entry['kind']} {entry['name']}" for entry in seen["Preflight sessions"].inputs["objects"]}
-    assert told == OBJECTS | CLAIMS | {"Secret sessions-auth", "ConfigMap sessions-agent"}
-    for entry in seen["Preflight sessions"].inputs["objects"]:
-        written = [r for r in seen if r.label == f"{entry['kind']} {entry['name']}"]
+def test_preflight_lists_every_written_object() -> None:
+    stack = program(ClusterArgs(persistence=Persistence(size="1Gi")))
+    listed = {f"{entry['kind']} {entry['name']}" for entry in stack["Preflight sessions"].inputs["objects"]}
+    assert listed == OBJECTS | CLAIMS | {"Secret sessions-auth", "ConfigMap sessions-agent"}
+    for entry in stack["Preflight sessions"].inputs["objects"]:
+        written = [r for r in stack if r.label == f"{entry['kind']} {entry['name']}"]
         assert all(resource.inputs["apiVersion"] == entry["apiVersion"] for resource in written)
 
 
-def test_a_secret_of_ones_own_is_not_ours_to_write() -> None:
-    seen = program(ClusterArgs(auth=Auth(password_secret=SecretKey(name="mine", key="word"))))
-    assert seen.of("Password") == []
-    assert not [entry for entry in seen["Preflight sessions"].inputs["objects"] if entry["kind"] == "Secret"]
+def test_user_secret_is_referenced_but_not_managed() -> None:
+    stack = program(ClusterArgs(auth=Auth(password_secret=SecretKey(name="mine", key="word"))))
+    assert stack.of("Password") == []
+    assert not [entry for entry in stack["Preflight sessions"].inputs["objects"] if entry["kind"] == "Secret"]
     credentials = {"secretName": "mine", "key": "word"}
     for label in ("SlotAssignment sessions", "ShardGuard sessions-s1"):
-        found = seen[label].inputs["credentials"]
+        found = stack[label].inputs["credentials"]
         assert {key: found[key] for key in credentials} == credentials
-    assert seen.outputs["secretName"] == "mine"
-    assert seen.outputs["secretKey"] == "word"
+    assert stack.outputs["secretName"] == "mine"
+    assert stack.outputs["secretKey"] == "word"
 
 
-def test_nothing_is_written_before_prepare() -> None:
-    seen = program(ClusterArgs(persistence=Persistence(size="1Gi")))
-    for label in (OBJECTS | CLAIMS | OURS) - {"Preflight sessions"}:
-        assert "Preflight sessions" in seen.below(label), label
+def test_every_resource_depends_on_preflight() -> None:
+    stack = program(ClusterArgs(persistence=Persistence(size="1Gi")))
+    for label in (OBJECTS | CLAIMS | DYNAMIC_RESOURCES) - {"Preflight sessions"}:
+        assert "Preflight sessions" in stack.below(label), label
 
 
-def test_what_the_program_waits_for_prepare_waits_for() -> None:
+def test_preflight_inherits_depends_on_of_component() -> None:
     def opts() -> pulumi.ResourceOptions:
         first = Namespace("data", connection=Connection(), namespace="data", owner="acme/valkey/dev")
         return pulumi.ResourceOptions(depends_on=[first])
@@ -205,24 +205,24 @@ def test_what_the_program_waits_for_prepare_waits_for() -> None:
     assert program(opts=opts)["Preflight sessions"].depends_on == {"Namespace data"}
 
 
-def test_pods_come_last_but_for_guards_and_topology() -> None:
-    seen = program(ClusterArgs(persistence=Persistence(size="1Gi")))
+def test_statefulsets_precede_only_guards_and_slot_assignment() -> None:
+    stack = program(ClusterArgs(persistence=Persistence(size="1Gi")))
     before = OBJECTS - {f"StatefulSet sessions-s{n}" for n in range(3)}
     before |= {"Password sessions-auth", "AgentCode sessions-agent"}
     for shard in range(3):
         name = f"sessions-s{shard}"
         claims = {f"PersistentVolumeClaim data-{name}-{ordinal}" for ordinal in range(2)}
-        assert seen[f"StatefulSet {name}"].depends_on >= before | claims
-        assert seen[f"ShardGuard {name}"].depends_on >= {f"StatefulSet {name}"}
-        assert seen["SlotAssignment sessions"].depends_on >= {f"StatefulSet {name}", f"ShardGuard {name}"}
+        assert stack[f"StatefulSet {name}"].depends_on >= before | claims
+        assert stack[f"ShardGuard {name}"].depends_on >= {f"StatefulSet {name}"}
+        assert stack["SlotAssignment sessions"].depends_on >= {f"StatefulSet {name}", f"ShardGuard {name}"}
 
 
-def test_shards_do_not_wait_for_one_another() -> None:
-    seen = program()
-    assert not {label for label in seen.below("StatefulSet sessions-s2") if label.startswith("StatefulSet")}
+def test_shards_do_not_depend_on_each_other() -> None:
+    stack = program()
+    assert not {label for label in stack.below("StatefulSet sessions-s2") if label.startswith("StatefulSet")}
 
 
-def test_topology_is_told_what_is_declared() -> None:
+def test_slot_assignment_receives_spec() -> None:
     slots = {0: "0-99", 1: "100-199", 2: "200-16383"}
     inputs = program(ClusterArgs(replicas=2, slots=slots, timeout_s=77, namespace="data"))[
         "SlotAssignment sessions"
@@ -236,13 +236,13 @@ def test_topology_is_told_what_is_declared() -> None:
     assert inputs["owner"] == "acme/valkey/dev/sessions"
 
 
-def test_topology_is_told_how_slots_are_moved() -> None:
-    declared = {"maxParallel": 2, "method": "keys", "pipeline": 50}
-    inputs = program(ClusterArgs.model_validate({"migration": declared}))["SlotAssignment sessions"].inputs
+def test_slot_assignment_receives_migration_options() -> None:
+    migration = {"maxParallel": 2, "method": "keys", "pipeline": 50}
+    inputs = program(ClusterArgs.model_validate({"migration": migration}))["SlotAssignment sessions"].inputs
     assert inputs["migration"] == {"max_parallel": 2, "method": "keys", "pipeline": 50}
 
 
-def test_topology_is_told_which_settings_are_live_and_which_restart_servers() -> None:
+def test_slot_assignment_receives_live_and_restart_settings() -> None:
     config = {"maxmemory-policy": "allkeys-lru", "tcp-backlog": "100"}
     settings = program(ClusterArgs(config=config))["SlotAssignment sessions"].inputs["settings"]
     assert settings["live"]["maxmemory-policy"] == "allkeys-lru"
@@ -259,20 +259,20 @@ def test_topology_is_told_which_settings_are_live_and_which_restart_servers() ->
         ({"spreadPrimaries": True, "preferOrdinalZero": True}, None, True, True),
     ],
 )
-def test_topology_is_told_where_roles_are_to_be(
+def test_slot_assignment_receives_primary_placement(
     roles: dict[str, Any],
     ordinals: dict[str, int] | None,
     spread: bool,  # noqa: FBT001
     zero: bool,  # noqa: FBT001
 ) -> None:
     inputs = program(ClusterArgs.model_validate(roles))["SlotAssignment sessions"].inputs
-    told = [inputs.get(key) for key in ("primary_ordinals", "spread_primaries", "prefer_ordinal_zero")]
-    assert told == [ordinals, spread, zero]
+    actual = [inputs.get(key) for key in ("primary_ordinals", "spread_primaries", "prefer_ordinal_zero")]
+    assert actual == [ordinals, spread, zero]
 
 
-@pytest.mark.parametrize(("config", "told"), [({}, 5000), ({"cluster-node-timeout": "9000"}, 9000)])
-def test_topology_is_told_the_node_timeout_that_is_in_effect(config: dict[str, Any], told: int) -> None:
-    assert program(ClusterArgs(config=config))["SlotAssignment sessions"].inputs["node_timeout_ms"] == told
+@pytest.mark.parametrize(("config", "expected"), [({}, 5000), ({"cluster-node-timeout": "9000"}, 9000)])
+def test_slot_assignment_receives_effective_node_timeout(config: dict[str, Any], expected: int) -> None:
+    assert program(ClusterArgs(config=config))["SlotAssignment sessions"].inputs["node_timeout_ms"] == expected
 
 
 @pytest.mark.parametrize(
@@ -296,7 +296,7 @@ def test_workload_revision_follows_the_pod_templates(change: dict[str, Any], dif
     assert (revisions[0] != revisions[1]) == differs
 
 
-def test_outputs() -> None:
+def test_cluster_exports_expected_outputs() -> None:
     outputs = program().outputs
     assert set(outputs) == {
         "namespace",
@@ -317,19 +317,19 @@ def test_outputs() -> None:
 
 
 @pytest.mark.parametrize("name", ["Sessions", "a" * 48, "x_y"])
-def test_a_name_that_can_t_be_one_ends_the_program_with_a_word(name: str) -> None:
+def test_invalid_instance_name_is_refused(name: str) -> None:
     with pytest.raises(pulumi.RunError, match=r"invalid Valkey instance name .*: an instance name"):
         record(lambda: dict(ValkeyCluster(name).summary))
 
 
-def test_a_secret_with_the_name_of_the_generated_one_is_refused() -> None:
+def test_secret_with_reserved_name_is_refused() -> None:
     args = ClusterArgs(auth=Auth(password_secret=SecretKey(name="sessions-auth")))
     with pytest.raises(pulumi.RunError, match="sessions-auth is reserved for a generated Secret"):
         program(args)
 
 
 @pytest.mark.parametrize(
-    ("own", "warned"),
+    ("args", "warned"),
     [
         ({}, False),
         ({"resources": Resources(requests=Amounts(cpu="500m"))}, True),
@@ -337,97 +337,101 @@ def test_a_secret_with_the_name_of_the_generated_one_is_refused() -> None:
         ({"resources": Resources(limits=Amounts(memory="1Gi"))}, False),
     ],
 )
-def test_servers_without_a_bound_on_their_memory_are_warned_of(
-    own: dict[str, Any],
+def test_unbounded_memory_logs_warning(
+    args: dict[str, Any],
     warned: bool,  # noqa: FBT001
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    said: list[str] = []
-    monkeypatch.setattr("pulumi.log.warn", lambda text, *_: said.append(text))
-    program(ClusterArgs(**own))
-    assert [text.partition(":")[0] for text in said] == ["instance sessions"] * warned
+    warnings: list[str] = []
+    monkeypatch.setattr("pulumi.log.warn", lambda text, *_: warnings.append(text))
+    program(ClusterArgs(**args))
+    assert [text.partition(":")[0] for text in warnings] == ["instance sessions"] * warned
 
 
-def test_a_parent_of_the_programs_wins() -> None:
+def test_component_accepts_custom_parent() -> None:
     class Platform(pulumi.ComponentResource):
         def __init__(self) -> None:
             super().__init__("acme:index:Platform", "platform")
 
-    seen = program(opts=lambda: pulumi.ResourceOptions(parent=Platform()))
-    assert seen["Cluster sessions"].parent == "Platform platform"
-    assert {resource.parent for resource in seen if resource.label in OBJECTS | OURS} == {"Cluster sessions"}
+    stack = program(opts=lambda: pulumi.ResourceOptions(parent=Platform()))
+    assert stack["Cluster sessions"].parent == "Platform platform"
+    assert {resource.parent for resource in stack if resource.label in OBJECTS | DYNAMIC_RESOURCES} == {
+        "Cluster sessions"
+    }
 
 
-def test_our_own_provider(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_managed_provider_uses_connection_and_ignores_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KUBECONFIG", "/somewhere/else")
     monkeypatch.setenv("PULUMI_K8S_DELETE_UNREACHABLE", "true")
-    seen = program(ClusterArgs(connection=Connection(context="prod", kubeconfig="apiVersion: v1\n")))
-    ours = seen["Provider sessions-kubernetes"]
-    assert ours.inputs["context"] == "prod"
-    assert ours.inputs["kubeconfig"] == "apiVersion: v1\n"
-    assert "kubeconfig" in ours.secret
-    assert ours.inputs["enableConfigMapMutable"] == "true"
-    assert ours.inputs["enableSecretMutable"] == "true"
-    assert ours.inputs["deleteUnreachable"] == "false"
-    assert ours.inputs["clusterIdentifier"]
-    assert {seen[label].provider for label in OBJECTS} == {ours.label}
-    assert {seen[label].inputs["context"] for label in OURS} == {"prod"}
-    assert all("kubeconfig" in seen[label].secret for label in OURS)
+    stack = program(ClusterArgs(connection=Connection(context="prod", kubeconfig="apiVersion: v1\n")))
+    managed = stack["Provider sessions-kubernetes"]
+    assert managed.inputs["context"] == "prod"
+    assert managed.inputs["kubeconfig"] == "apiVersion: v1\n"
+    assert "kubeconfig" in managed.secret
+    assert managed.inputs["enableConfigMapMutable"] == "true"
+    assert managed.inputs["enableSecretMutable"] == "true"
+    assert managed.inputs["deleteUnreachable"] == "false"
+    assert managed.inputs["clusterIdentifier"]
+    assert {stack[label].provider for label in OBJECTS} == {managed.label}
+    assert {stack[label].inputs["context"] for label in DYNAMIC_RESOURCES} == {"prod"}
+    assert all("kubeconfig" in stack[label].secret for label in DYNAMIC_RESOURCES)
 
 
-def test_a_create_takes_up_an_object_that_is_there() -> None:
-    """Retained claims, and what a killed `up` has made: since 4.29 a provider does so only where it is told to."""
+def test_kubernetes_provider_adopts_existing_objects_on_create() -> None:
+    """Retained PVCs rely on this. From pulumi-kubernetes 4.29, it requires `upsert_existing_objects`."""
     assert "upsert_existing_objects" not in inspect.signature(kubernetes.ProviderArgs).parameters
 
 
-def test_the_ambient_kubeconfig_leaves_no_trace_of_this_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ambient_kubeconfig_path_is_not_stored_in_inputs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KUBECONFIG", "/somewhere/else")
-    seen = program()
-    assert seen["Provider sessions-kubernetes"].inputs["kubeconfig"] == ""
-    assert "/somewhere/else" not in str([resource.inputs for resource in seen])
+    stack = program()
+    assert stack["Provider sessions-kubernetes"].inputs["kubeconfig"] == ""
+    assert "/somewhere/else" not in str([resource.inputs for resource in stack])
 
 
-def test_a_provider_of_ours_is_shared() -> None:
+def test_managed_provider_can_be_shared() -> None:
     def opts() -> pulumi.ResourceOptions:
         return pulumi.ResourceOptions(providers=[ManagedProvider("shared", Connection(context="prod"))])
 
-    seen = program(ClusterArgs(connection=Connection(context="prod")), opts)
-    assert [provider.name for provider in seen.of("Provider")] == ["shared"]
-    assert {seen[label].provider for label in OBJECTS} == {"Provider shared"}
+    stack = program(ClusterArgs(connection=Connection(context="prod")), opts)
+    assert [provider.name for provider in stack.of("Provider")] == ["shared"]
+    assert {stack[label].provider for label in OBJECTS} == {"Provider shared"}
 
 
-def test_a_provider_of_ours_tells_the_way_to_the_pods() -> None:
+def test_managed_provider_supplies_context_and_transport() -> None:
     def opts() -> pulumi.ResourceOptions:
         return pulumi.ResourceOptions(
             provider=ManagedProvider("shared", Connection(context="prod", transport="direct"))
         )
 
-    seen = program(None, opts)
-    assert {(seen[label].inputs["context"], seen[label].inputs["transport"]) for label in OURS} == {("prod", "direct")}
+    stack = program(None, opts)
+    assert {(stack[label].inputs["context"], stack[label].inputs["transport"]) for label in DYNAMIC_RESOURCES} == {
+        ("prod", "direct")
+    }
 
 
-def test_the_stack_config_leads_where_it_leads_all_else(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kubernetes_stack_config_is_default_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     config = {"kubernetes:context": "prod", "kubernetes:kubeconfig": "apiVersion: v1\n"}
     monkeypatch.setenv("PULUMI_CONFIG", json.dumps(config))
-    seen = program()
-    for label in {"Provider sessions-kubernetes", *OURS}:
-        assert seen[label].inputs["context"] == "prod"
-        assert seen[label].inputs["kubeconfig"] == "apiVersion: v1\n"
-        assert "kubeconfig" in seen[label].secret
-    # A connection of the program's own says more.
-    seen = program(ClusterArgs(connection=Connection(context="other")))
-    assert {seen[label].inputs["context"] for label in OURS} == {"other"}
-    assert not any(seen[label].inputs.get("kubeconfig") for label in OURS)
+    stack = program()
+    for label in {"Provider sessions-kubernetes", *DYNAMIC_RESOURCES}:
+        assert stack[label].inputs["context"] == "prod"
+        assert stack[label].inputs["kubeconfig"] == "apiVersion: v1\n"
+        assert "kubeconfig" in stack[label].secret
+    # An explicit connection overrides the stack config.
+    stack = program(ClusterArgs(connection=Connection(context="other")))
+    assert {stack[label].inputs["context"] for label in DYNAMIC_RESOURCES} == {"other"}
+    assert not any(stack[label].inputs.get("kubeconfig") for label in DYNAMIC_RESOURCES)
 
 
 @pytest.mark.parametrize("key", ["cluster", "renderYamlToDirectory"])
-def test_a_stack_config_that_leads_elsewhere_is_refused(key: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsupported_kubernetes_stack_config_is_refused(key: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PULUMI_CONFIG", json.dumps({f"kubernetes:{key}": "there"}))
     with pytest.raises(pulumi.RunError, match=key):
         program()
 
 
-def test_a_provider_that_leads_elsewhere_is_refused() -> None:
+def test_provider_with_cluster_override_requires_connection() -> None:
     def opts() -> pulumi.ResourceOptions:
         return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", cluster="other"))
 
@@ -444,21 +448,25 @@ def test_a_provider_without_server_side_apply_is_refused() -> None:
         program(None, opts)
 
 
-def test_prepare_sees_whether_the_programs_provider_is_replaced() -> None:
+def test_preflight_receives_provider_id_and_cluster_identifier() -> None:
     def opts(**more: str) -> pulumi.ResourceOptions:
         return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", context="prod", **more))
 
-    mine = program(None, opts)["Preflight sessions"].inputs
-    assert (mine["provider_id"], mine.get("cluster_identifier")) == ("mine-id", None)
+    custom = program(None, opts)["Preflight sessions"].inputs
+    assert (custom["provider_id"], custom.get("cluster_identifier")) == ("mine-id", None)
     named = program(None, lambda: opts(cluster_identifier="prod"))["Preflight sessions"].inputs
     assert named["cluster_identifier"] == "prod"
-    ours = program()["Preflight sessions"].inputs
-    assert (ours.get("provider_id"), ours["cluster_identifier"]) == (None, "valkey")
+    managed = program()["Preflight sessions"].inputs
+    assert (managed.get("provider_id"), managed["cluster_identifier"]) == (None, "valkey")
 
 
 @pytest.mark.parametrize("preview", [False, True])
-@pytest.mark.parametrize("way", ["provider", "providers", "parent"])
-def test_a_provider_of_the_programs_own(way: str, preview: bool, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: FBT001
+@pytest.mark.parametrize("option", ["provider", "providers", "parent"])
+def test_custom_provider_is_used_for_all_but_config_map(
+    option: str,
+    preview: bool,  # noqa: FBT001
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.delenv("KUBECONFIG", raising=False)
 
     class Platform(pulumi.ComponentResource):
@@ -466,43 +474,43 @@ def test_a_provider_of_the_programs_own(way: str, preview: bool, monkeypatch: py
             super().__init__("acme:index:Platform", "platform", None, pulumi.ResourceOptions(providers=[provider]))
 
     def opts() -> pulumi.ResourceOptions:
-        mine = kubernetes.Provider("mine", context="prod", enable_server_side_apply=True)
-        if way == "parent":
-            return pulumi.ResourceOptions(parent=Platform(mine))
-        return pulumi.ResourceOptions(**{way: mine if way == "provider" else [mine]})
+        custom = kubernetes.Provider("mine", context="prod", enable_server_side_apply=True)
+        if option == "parent":
+            return pulumi.ResourceOptions(parent=Platform(custom))
+        return pulumi.ResourceOptions(**{option: custom if option == "provider" else [custom]})
 
-    seen = program(None, opts, preview=preview)
+    stack = program(None, opts, preview=preview)
     files = "ConfigMap sessions-config"
-    assert {seen[label].provider for label in OBJECTS - {files}} == {"Provider mine"}
-    # By default it would replace a ConfigMap whose data changed.
-    twin = seen[seen[files].provider]
-    assert twin.inputs["enableConfigMapMutable"] == "true"
-    assert twin.inputs["enableServerSideApply"] == "true"
-    assert twin.inputs["context"] == "prod"
-    # What was not given is not known to the program in a preview, and must not make anything unknown.
+    assert {stack[label].provider for label in OBJECTS - {files}} == {"Provider mine"}
+    # By default, a provider replaces a ConfigMap whose data has changed.
+    config_map_provider = stack[stack[files].provider]
+    assert config_map_provider.inputs["enableConfigMapMutable"] == "true"
+    assert config_map_provider.inputs["enableServerSideApply"] == "true"
+    assert config_map_provider.inputs["context"] == "prod"
+    # Omitted arguments are unknown in a preview, and must not make other inputs unknown.
     for argument in ("cluster", "namespace", "kubeconfig"):
-        assert argument not in twin.inputs
-    for label in OURS:
-        assert seen[label].inputs["context"] == "prod"
-        assert seen[label].inputs.get("kubeconfig") is None
+        assert argument not in config_map_provider.inputs
+    for label in DYNAMIC_RESOURCES:
+        assert stack[label].inputs["context"] == "prod"
+        assert stack[label].inputs.get("kubeconfig") is None
 
 
-def test_a_kubeconfig_that_is_known_only_later_stays_unknown_in_preview() -> None:
+def test_unknown_kubeconfig_stays_unknown_in_preview() -> None:
     def opts() -> pulumi.ResourceOptions:
         later: pulumi.Output[Any] = pulumi.Output.from_input(pulumi.UNKNOWN)
         return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", kubeconfig=later))
 
-    seen = program(None, opts, preview=True)
+    stack = program(None, opts, preview=True)
     unknown = pulumi.runtime.rpc.UNKNOWN
-    assert seen["Provider sessions-kubernetes"].inputs["kubeconfig"] == unknown
-    assert seen["SlotAssignment sessions"].inputs["kubeconfig"] == unknown
+    assert stack["Provider sessions-kubernetes"].inputs["kubeconfig"] == unknown
+    assert stack["SlotAssignment sessions"].inputs["kubeconfig"] == unknown
 
 
-def test_a_connection_says_more_than_the_provider() -> None:
+def test_explicit_connection_overrides_provider() -> None:
     def opts() -> pulumi.ResourceOptions:
         return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", context="outside"))
 
-    seen = program(ClusterArgs(connection=Connection(context="inside", transport="direct")), opts)
-    assert {seen[label].inputs["context"] for label in OURS} == {"inside"}
-    assert {seen[label].inputs["transport"] for label in OURS} == {"direct"}
-    assert seen["Service sessions"].provider == "Provider mine"
+    stack = program(ClusterArgs(connection=Connection(context="inside", transport="direct")), opts)
+    assert {stack[label].inputs["context"] for label in DYNAMIC_RESOURCES} == {"inside"}
+    assert {stack[label].inputs["transport"] for label in DYNAMIC_RESOURCES} == {"direct"}
+    assert stack["Service sessions"].provider == "Provider mine"

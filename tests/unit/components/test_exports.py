@@ -1,4 +1,4 @@
-"""What a program of one's own needs to write down its arguments, it can import."""
+"""Tests that `components` exports every model that its argument types use."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import components
 
 
 def models_in(kind: Any) -> Iterator[type[BaseModel]]:
-    """The models that a type is made of, and theirs."""
+    """Yield the models that a type contains, recursively."""
     if isinstance(kind, type) and issubclass(kind, BaseModel):
         yield kind
         for field in kind.model_fields.values():
@@ -22,7 +22,7 @@ def models_in(kind: Any) -> Iterator[type[BaseModel]]:
 
 
 @pytest.mark.parametrize("name", [name for name in components.__all__ if name.endswith("Args")])
-def test_all_parts_of_an_argument_are_exported(name: str) -> None:
+def test_nested_argument_models_are_exported(name: str) -> None:
     for model in models_in(getattr(components, name)):
         assert getattr(components, model.__name__, None) is model, model
         assert model.__name__ in components.__all__

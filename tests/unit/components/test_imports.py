@@ -1,11 +1,11 @@
-"""What a program pays for at each preview before it has declared anything."""
+"""Tests of the import cost of `components`, which every preview pays."""
 
 import subprocess
 import sys
 
 
-def test_declaring_needs_no_client() -> None:
-    """Who speaks to Valkey and to the API server are the providers, in a process of their own."""
+def test_components_do_not_import_client_libraries() -> None:
+    """Only the providers, which run in a separate process, connect to Valkey and the API server."""
     script = "import sys, components; print(sorted({'valkey', 'urllib3', 'websocket'} & set(sys.modules)))"
-    told = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    assert told.stdout == "[]\n"
+    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert result.stdout == "[]\n"

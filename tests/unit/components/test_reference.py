@@ -1,4 +1,4 @@
-"""The reference is in step with the models that it is written from."""
+"""Tests that the reference documentation matches the models and the RBAC rules."""
 
 import importlib.util
 import json
@@ -23,17 +23,17 @@ def generator() -> ModuleType:
     return module
 
 
-def test_page_is_what_would_be_written() -> None:
+def test_reference_page_is_up_to_date() -> None:
     text = (REFERENCE / "stack-config.md").read_text()
     assert generator().page(text) == text
 
 
-def test_every_part_is_on_the_page() -> None:
+def test_reference_page_has_every_generated_section() -> None:
     text = (REFERENCE / "stack-config.md").read_text()
     assert sorted(re.findall(r"<!-- begin ([a-z-]+) -->", text)) == sorted(generator().PARTS)
 
 
-def test_its_example_is_accepted() -> None:
+def test_reference_example_is_valid() -> None:
     text = (REFERENCE / "stack-config.md").read_text()
     example = re.search(r"```yaml\n(.*?)```", text, re.DOTALL)
     assert example is not None
@@ -43,8 +43,8 @@ def test_its_example_is_accepted() -> None:
     assert settings is not None
 
 
-def test_the_deployer_is_told_every_right_that_agents_are_granted() -> None:
-    """Kubernetes lets nobody grant what they don't have."""
+def test_deployer_permissions_cover_all_agent_rules() -> None:
+    """Kubernetes RBAC lets a user grant only permissions that the user has."""
     page = (REFERENCE.parent / "how-to" / "grant-permissions.md").read_text()
     section = " ".join(page.partition("## Permissions of the deployer")[2].partition("\n## ")[0].split())
     named = {"config_map": "c", "secret": "s"}
@@ -56,5 +56,5 @@ def test_the_deployer_is_told_every_right_that_agents_are_granted() -> None:
         (group,), (resource,) = rule["apiGroups"], rule["resources"]
         assert f"`{resource}{f'.{group}' if group else ''}`" in section, rule
     watched = {rule["resources"][0] for rule in granted if "watch" in rule["verbs"]}
-    told = section.partition("must therefore keep `watch` on")[2]
-    assert {one for one in watched if f"`{one}`" not in told} == set()
+    documented = section.partition("must therefore keep `watch` on")[2]
+    assert {one for one in watched if f"`{one}`" not in documented} == set()

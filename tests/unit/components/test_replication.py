@@ -1,4 +1,4 @@
-"""What a ValkeyReplica and a ValkeyFailover register, and how their Sentinels come with them or are shared."""
+"""Tests of the resources that `ValkeyReplica`, `ValkeyFailover` and `ValkeySentinel` register."""
 
 import re
 from typing import Any
@@ -39,12 +39,17 @@ OBJECTS = {
     "RoleBinding sessions-agent",
     "StatefulSet sessions-s0",
 }
-OURS = {"Preflight sessions", "Password sessions-auth", "AgentCode sessions-agent", "PrimaryAssignment sessions"}
+DYNAMIC_RESOURCES = {
+    "Preflight sessions",
+    "Password sessions-auth",
+    "AgentCode sessions-agent",
+    "PrimaryAssignment sessions",
+}
 SENTINELS = {
     f"{kind} sessions-sentinel"
     for kind in ("ConfigMap", "Service", "PodDisruptionBudget", "NetworkPolicy", "StatefulSet")
 }
-OURS_OF_SENTINELS = {
+SENTINEL_DYNAMIC_RESOURCES = {
     "Password sessions-sentinel",
     "Password sessions-sentinel-operator",
     "SentinelMonitor sessions-sentinel",
@@ -59,96 +64,99 @@ def failover(**args: Any) -> Program:
     return record(lambda: dict(ValkeyFailover("sessions", FailoverArgs(**args)).summary))
 
 
-def environment(seen: Program, container: str, kind: str = "initContainers") -> dict[str, str]:
-    pod = seen["StatefulSet sessions-s0"].inputs["spec"]["template"]["spec"]
+def environment(stack: Program, container: str, kind: str = "initContainers") -> dict[str, str]:
+    pod = stack["StatefulSet sessions-s0"].inputs["spec"]["template"]["spec"]
     found = next(one for one in pod[kind] if one["name"] == container)
     return {one["name"]: one.get("value", "") for one in found["env"]}
 
 
-def test_what_a_replica_is_made_of() -> None:
-    seen = replica()
-    assert {one.label for one in seen} == OBJECTS | OURS | {"Replica sessions", "Provider sessions-kubernetes"}
-    assert {one.parent for one in seen if one.label != "Replica sessions"} == {"Replica sessions"}
+def test_replica_registers_expected_resources() -> None:
+    stack = replica()
+    assert {one.label for one in stack} == OBJECTS | DYNAMIC_RESOURCES | {
+        "Replica sessions",
+        "Provider sessions-kubernetes",
+    }
+    assert {one.parent for one in stack if one.label != "Replica sessions"} == {"Replica sessions"}
 
 
-def test_what_a_failover_is_made_of() -> None:
-    seen = failover()
+def test_failover_registers_expected_resources() -> None:
+    stack = failover()
     own = {"Failover sessions", "Sentinel sessions", "Provider sessions-kubernetes"}
-    assert {one.label for one in seen} == OBJECTS | OURS | SENTINELS | OURS_OF_SENTINELS | own
-    below = {one.label for one in seen if one.parent == "Sentinel sessions"}
-    assert below == SENTINELS | OURS_OF_SENTINELS
-    assert seen["Sentinel sessions"].parent == "Failover sessions"
+    assert {one.label for one in stack} == OBJECTS | DYNAMIC_RESOURCES | SENTINELS | SENTINEL_DYNAMIC_RESOURCES | own
+    children = {one.label for one in stack if one.parent == "Sentinel sessions"}
+    assert children == SENTINELS | SENTINEL_DYNAMIC_RESOURCES
+    assert stack["Sentinel sessions"].parent == "Failover sessions"
 
 
 @pytest.mark.parametrize("program", [replica, failover])
-def test_prepare_looks_at_everything_that_is_written(program: Any) -> None:
-    seen = program(persistence=Persistence(size="1Gi"))
-    told = {f"{entry['kind']} {entry['name']}" for entry in seen["Preflight sessions"].inputs["objects"]}
-    written = {one.label for one in seen if one.type.startswith("kubernetes:")}
+def test_preflight_lists_and_precedes_every_written_object(program: Any) -> None:
+    stack = program(persistence=Persistence(size="1Gi"))
+    listed = {f"{entry['kind']} {entry['name']}" for entry in stack["Preflight sessions"].inputs["objects"]}
+    written = {one.label for one in stack if one.type.startswith("kubernetes:")}
     secrets = {"Secret sessions-auth"} | ({"Secret sessions-sentinel"} if program is failover else set())
-    assert told == written | secrets | {"ConfigMap sessions-agent"}
-    for one in seen:
+    assert listed == written | secrets | {"ConfigMap sessions-agent"}
+    for one in stack:
         if one.type.startswith("kubernetes:"):
-            assert "Preflight sessions" in seen.below(one.label), one.label
+            assert "Preflight sessions" in stack.below(one.label), one.label
             assert one.inputs["metadata"]["annotations"]["valkeyctl/owner"] == "acme/valkey/dev/sessions"
             assert one.inputs["metadata"]["annotations"]["pulumi.com/patchForce"] == "true"
 
 
 @pytest.mark.parametrize("role", ["rw", "ro"])
-def test_services_of_roles_select_nobody(role: str) -> None:
+def test_rw_and_ro_services_have_no_selector(role: str) -> None:
     spec = replica()[f"Service sessions-{role}"].inputs["spec"]
     assert "selector" not in spec
     assert spec["ports"] == [{"name": "valkey", "port": 6379, "targetPort": 6379, "protocol": "TCP"}]
 
 
-@pytest.mark.parametrize("made", [ValkeyReplica, ValkeyFailover])
-def test_what_a_stack_exports(made: Any) -> None:
-    told = record(lambda: dict(made("sessions").summary)).outputs
+@pytest.mark.parametrize("component", [ValkeyReplica, ValkeyFailover])
+def test_group_exports_expected_outputs(component: Any) -> None:
+    outputs = record(lambda: dict(component("sessions").summary)).outputs
     known = {"namespace": "valkey", "phase": "Ready", "secretName": "sessions-auth", "secretKey": "password"}
-    assert told.items() >= {**known, "primary": "sessions-s0-0", "serverVersion": "9.1.2"}.items()
-    assert ("sentinelSecretName" in told) == (made is ValkeyFailover)
+    assert outputs.items() >= {**known, "primary": "sessions-s0-0", "serverVersion": "9.1.2"}.items()
+    assert ("sentinelSecretName" in outputs) == (component is ValkeyFailover)
 
 
-@pytest.mark.parametrize("made", [ValkeyReplica, ValkeyFailover])
-def test_a_preview_knows_all_that_is_declared(made: Any) -> None:
-    seen, real = (record(lambda: dict(made("sessions").summary), preview=way) for way in (True, False))
+@pytest.mark.parametrize("component", [ValkeyReplica, ValkeyFailover])
+def test_preview_has_same_inputs_as_update(component: Any) -> None:
+    stack, real = (record(lambda: dict(component("sessions").summary), preview=preview) for preview in (True, False))
     for one in real:
-        assert seen[one.label].inputs == one.inputs
+        assert stack[one.label].inputs == one.inputs
 
 
-def test_no_cluster_bus_anywhere() -> None:
-    seen = failover()
-    assert "16379" not in str([one.inputs for one in seen])
-    files = seen["ConfigMap sessions-config"].inputs["data"]
+def test_cluster_bus_and_cluster_settings_are_absent() -> None:
+    stack = failover()
+    assert "16379" not in str([one.inputs for one in stack])
+    files = stack["ConfigMap sessions-config"].inputs["data"]
     assert 'cluster-enabled "no"\n' in files["valkey.conf"]
     assert re.findall(r"^cluster-\S+", files["valkey.conf"] + files["live.conf"], re.MULTILINE) == ["cluster-enabled"]
     assert "cluster-" not in files["defaults.json"]
 
 
-def test_the_order() -> None:
-    seen = failover(persistence=Persistence(size="1Gi"))
-    workload, dataset = seen["StatefulSet sessions-s0"], seen["PrimaryAssignment sessions"]
+def test_resources_are_created_in_dependency_order() -> None:
+    stack = failover(persistence=Persistence(size="1Gi"))
+    workload, assignment = stack["StatefulSet sessions-s0"], stack["PrimaryAssignment sessions"]
     claims = {f"PersistentVolumeClaim data-sessions-s0-{ordinal}" for ordinal in range(3)}
     assert workload.depends_on >= (OBJECTS - {"StatefulSet sessions-s0"}) | claims | {"AgentCode sessions-agent"}
-    # Servers and Sentinels start at the same time; what makes them one waits for both.
+    # Servers and Sentinels start in parallel; `PrimaryAssignment` waits for both.
     assert "StatefulSet sessions-sentinel" in workload.depends_on
-    assert "SentinelMonitor sessions-sentinel" not in seen.below("StatefulSet sessions-s0")
-    assert dataset.depends_on >= {"StatefulSet sessions-s0", "SentinelMonitor sessions-sentinel"}
+    assert "SentinelMonitor sessions-sentinel" not in stack.below("StatefulSet sessions-s0")
+    assert assignment.depends_on >= {"StatefulSet sessions-s0", "SentinelMonitor sessions-sentinel"}
     before = SENTINELS - {"StatefulSet sessions-sentinel"} | {"Password sessions-sentinel-operator"}
-    assert seen["StatefulSet sessions-sentinel"].depends_on >= before
-    assert "Password sessions-sentinel" in seen.below("Password sessions-sentinel-operator")
+    assert stack["StatefulSet sessions-sentinel"].depends_on >= before
+    assert "Password sessions-sentinel" in stack.below("Password sessions-sentinel-operator")
 
 
-def test_what_the_dataset_is_told() -> None:
-    told = failover(
+def test_primary_assignment_receives_spec_and_sentinel_settings() -> None:
+    inputs = failover(
         replicas=1,
         primary=1,
         sentinel=Sentinel(replicas=5, quorum=4, down_after_ms=2000, failover_timeout_ms=9000, parallel_syncs=2),
         namespace="data",
     )["PrimaryAssignment sessions"].inputs
-    assert (told["architecture"], told["replicas"], told["primary_ordinal"]) == ("failover", 1, 1)
-    assert "automatic_failover_s" not in told
-    sentinel = told["sentinel"]
+    assert (inputs["architecture"], inputs["replicas"], inputs["primary_ordinal"]) == ("failover", 1, 1)
+    assert "automatic_failover_s" not in inputs
+    sentinel = inputs["sentinel"]
     assert sentinel["name"] == "data.sessions"
     assert sentinel["set"] == "sessions-sentinel"
     assert sentinel["hosts"] == [f"sessions-sentinel-{n}.sessions-sentinel.data.svc:26379" for n in range(5)]
@@ -161,7 +169,7 @@ def test_what_the_dataset_is_told() -> None:
     assert all(re.fullmatch("[0-9a-f]{40}", one) for one in sentinel["ids"].values())
 
 
-def test_a_namespace_that_is_known_later() -> None:
+def test_namespace_output_is_resolved_in_sentinel_names() -> None:
     def run() -> dict[str, pulumi.Output[Any]]:
         return dict(ValkeyFailover("sessions", FailoverArgs(namespace=pulumi.Output.from_input("later"))).summary)
 
@@ -171,31 +179,33 @@ def test_a_namespace_that_is_known_later() -> None:
 
 
 @pytest.mark.parametrize(("handover", "to"), [({"to": 1, "token": "today"}, "1"), ({"token": "today"}, "any")])
-def test_handover_is_told_as_text(handover: dict[str, Any], to: str) -> None:
-    told = replica(handover=Handover(**handover))["PrimaryAssignment sessions"].inputs
-    assert told["handover"] == {"to": to, "token": "today"}
+def test_switchover_target_is_passed_as_string(handover: dict[str, Any], to: str) -> None:
+    inputs = replica(handover=Handover(**handover))["PrimaryAssignment sessions"].inputs
+    assert inputs["handover"] == {"to": to, "token": "today"}
 
 
 @pytest.mark.parametrize(
-    ("args", "lease_s", "told"),
+    ("args", "lease_s", "expected"),
     [
         ({}, "10", 10),
         ({"automatic_failover": AutomaticFailover(lease_duration_s=20)}, "20", 20),
         ({"automatic_failover": False}, None, None),
-        # A single member too: the first replica must not replace the one Pod that has the data.
+        # Also set for a single member, so that adding a replica does not replace the only Pod with data.
         ({"replicas": 0}, "10", 10),
     ],
 )
-def test_automatic_failover(args: dict[str, Any], lease_s: str | None, told: int | None) -> None:
-    seen = replica(**args)
+def test_lease_duration_reaches_containers_and_primary_assignment(
+    args: dict[str, Any], lease_s: str | None, expected: int | None
+) -> None:
+    stack = replica(**args)
     for container, kind in (("agent", "initContainers"), ("server", "containers")):
-        assert environment(seen, container, kind)["VALKEY_ARCHITECTURE"] == "replica"
-        assert environment(seen, container, kind).get("VALKEY_AUTOMATIC_FAILOVER") == lease_s
-    assert seen["PrimaryAssignment sessions"].inputs.get("automatic_failover_s") == told
+        assert environment(stack, container, kind)["VALKEY_ARCHITECTURE"] == "replica"
+        assert environment(stack, container, kind).get("VALKEY_AUTOMATIC_FAILOVER") == lease_s
+    assert stack["PrimaryAssignment sessions"].inputs.get("automatic_failover_s") == expected
 
 
 @pytest.mark.parametrize(
-    ("args", "least", "lag_s"),
+    ("args", "min_replicas", "lag_s"),
     [
         ({}, 0, 5),
         ({"replicas": 2}, 1, 5),
@@ -206,64 +216,64 @@ def test_automatic_failover(args: dict[str, Any], lease_s: str | None, told: int
         ({"replicas": 1, "min_replicas_to_write": 1}, 1, 5),
     ],
 )
-def test_a_primary_that_is_cut_off_refuses_writes_where_one_replica_can_be_missed(
-    args: dict[str, Any], least: int, lag_s: int
+def test_min_replicas_defaults_follow_replicas_and_lease_duration(
+    args: dict[str, Any], min_replicas: int, lag_s: int
 ) -> None:
     live = replica(**args)["ConfigMap sessions-config"].inputs["data"]["live.conf"]
-    assert f'min-replicas-to-write "{least}"\n' in live
+    assert f'min-replicas-to-write "{min_replicas}"\n' in live
     assert f'min-replicas-max-lag "{lag_s}"\n' in live
 
 
-def test_agents_are_told_of_the_sentinels_that_are_always_there() -> None:
+def test_agent_environment_lists_only_first_three_sentinels() -> None:
     three, five = failover(), failover(sentinel=Sentinel(replicas=5))
-    told = environment(three, "agent")
-    assert told == environment(five, "agent")
-    assert told["VALKEY_SENTINELS"].split(",") == [
+    env = environment(three, "agent")
+    assert env == environment(five, "agent")
+    assert env["VALKEY_SENTINELS"].split(",") == [
         f"sessions-sentinel-{n}.sessions-sentinel.$(POD_NAMESPACE).svc:26379" for n in range(3)
     ]
-    assert told["VALKEY_SENTINEL_NAME"] == "$(POD_NAMESPACE).sessions"
+    assert env["VALKEY_SENTINEL_NAME"] == "$(POD_NAMESPACE).sessions"
     pod = three["StatefulSet sessions-s0"].inputs["spec"]["template"]["spec"]
     secret = next(volume["secret"] for volume in pod["volumes"] if volume["name"] == "sentinel")
     assert (secret["secretName"], secret["items"]) == ("sessions-sentinel", [{"key": "operator", "path": "password"}])
     (agent,) = pod["initContainers"]
     mounts = {mount["name"]: mount["mountPath"] for mount in agent["volumeMounts"]}
-    assert mounts["sentinel"] == "/etc/valkey-sentinel", "where the agent looks for it"
+    assert mounts["sentinel"] == "/etc/valkey-sentinel", "the agent reads the password from this path"
     assert "sentinel" not in [mount["name"] for mount in pod["containers"][0]["volumeMounts"]]
 
 
-def test_where_agents_fail_over_a_watchdog_starts_the_server_and_may_end_it() -> None:
+def test_watchdog_starts_server_only_with_lease_failover() -> None:
     for program, script in ((replica, "watchdog.sh"), (failover, "start.sh")):
-        seen = program()
-        pod = seen["StatefulSet sessions-s0"].inputs["spec"]["template"]
+        stack = program()
+        pod = stack["StatefulSet sessions-s0"].inputs["spec"]["template"]
         assert pod["spec"]["containers"][0]["command"] == ["sh", f"/etc/valkey/{script}"]
-        # Also the other's: while the architecture changes, Pods of the former template may have to start once more.
-        assert {"watchdog.sh", "start.sh"} <= seen["ConfigMap sessions-config"].inputs["data"].keys()
+        # Both scripts are present, because outdated Pods may restart during an architecture change.
+        assert {"watchdog.sh", "start.sh"} <= stack["ConfigMap sessions-config"].inputs["data"].keys()
     files = replica()["ConfigMap sessions-config"].inputs["data"]
-    assert start_hash(files) != start_hash({**files, "watchdog.sh": "another"}), "a new one takes a start"
+    assert start_hash(files) != start_hash({**files, "watchdog.sh": "another"}), "a new script requires a restart"
 
 
 @pytest.mark.parametrize("version", ["9.1", "8.1"])
-def test_every_server_hands_over_before_it_stops(version: str) -> None:
+def test_pre_stop_hook_requests_switchover_in_every_version(version: str) -> None:
     server = replica(version=version)["StatefulSet sessions-s0"].inputs["spec"]["template"]["spec"]["containers"][0]
     assert server["lifecycle"]["preStop"]["exec"]["command"] == ["sh", "/etc/valkey/prestop.sh"]
 
 
 @pytest.mark.parametrize(
-    ("config", "how"), [({}, "default"), ({"appendonly": False}, "save"), ({"appendonly": True}, "default")]
+    ("config", "shutdown_mode"), [({}, "default"), ({"appendonly": False}, "save"), ({"appendonly": True}, "default")]
 )
-def test_how_a_server_stops_that_is_to_rest(config: dict[str, Any], how: str) -> None:
-    seen = replica(paused=True, persistence=Persistence(size="1Gi"), config=config)
-    assert seen["Preflight sessions"].inputs["settings"]["shutdown-on-sigterm"] == how
-    assert seen["StatefulSet sessions-s0"].inputs["spec"]["replicas"] == 0
+def test_pause_saves_rdb_on_shutdown_only_without_aof(config: dict[str, Any], shutdown_mode: str) -> None:
+    stack = replica(paused=True, persistence=Persistence(size="1Gi"), config=config)
+    assert stack["Preflight sessions"].inputs["settings"]["shutdown-on-sigterm"] == shutdown_mode
+    assert stack["StatefulSet sessions-s0"].inputs["spec"]["replicas"] == 0
 
 
-def test_sentinels_rest_with_their_instance() -> None:
-    seen = failover(paused=True, persistence=Persistence(size="1Gi"))
-    assert seen["StatefulSet sessions-sentinel"].inputs["spec"]["replicas"] == 0
-    assert seen["SentinelMonitor sessions-sentinel"].inputs["paused"] is True
+def test_sentinels_are_paused_with_their_instance() -> None:
+    stack = failover(paused=True, persistence=Persistence(size="1Gi"))
+    assert stack["StatefulSet sessions-sentinel"].inputs["spec"]["replicas"] == 0
+    assert stack["SentinelMonitor sessions-sentinel"].inputs["paused"] is True
 
 
-def test_sentinels_have_small_volumes_where_servers_have_volumes() -> None:
+def test_sentinels_get_small_pvcs_if_servers_are_persistent() -> None:
     claims = {one.name: one for one in failover(persistence=Persistence(size="9Gi")).of("PersistentVolumeClaim")}
     own = {name: one for name, one in claims.items() if "sentinel" in name}
     assert set(own) == {f"data-sessions-sentinel-{n}" for n in range(3)}
@@ -272,25 +282,28 @@ def test_sentinels_have_small_volumes_where_servers_have_volumes() -> None:
     assert not [one for one in without.of("PersistentVolumeClaim") if "sentinel" in one.name]
 
 
-def test_sentinels_that_are_there_are_referred_to_and_not_made() -> None:
-    seen = failover(sentinel=Sentinel(reference=SentinelReference(name="shared", replicas=5), quorum=3))
-    assert {one.label for one in seen} == OBJECTS | OURS | {"Failover sessions", "Provider sessions-kubernetes"}
-    sentinel = seen["PrimaryAssignment sessions"].inputs["sentinel"]
+def test_referenced_sentinels_are_not_created() -> None:
+    stack = failover(sentinel=Sentinel(reference=SentinelReference(name="shared", replicas=5), quorum=3))
+    assert {one.label for one in stack} == OBJECTS | DYNAMIC_RESOURCES | {
+        "Failover sessions",
+        "Provider sessions-kubernetes",
+    }
+    sentinel = stack["PrimaryAssignment sessions"].inputs["sentinel"]
     assert (sentinel["set"], sentinel["replicas"], sentinel["own"]) == ("shared-sentinel", 5, False)
     assert sentinel["credentials"]["secretName"] == "shared-sentinel"
     assert sentinel["name"] == "valkey.sessions"
-    assert "shared-sentinel-2.shared-sentinel." in environment(seen, "agent")["VALKEY_SENTINELS"]
+    assert "shared-sentinel-2.shared-sentinel." in environment(stack, "agent")["VALKEY_SENTINELS"]
 
 
-def test_its_sentinels_have_as_much_time_as_it_has() -> None:
+def test_sentinels_inherit_instance_timeout() -> None:
     assert failover(timeout_s=1800)["SentinelMonitor sessions-sentinel"].inputs["timeout_s"] == 1800
 
 
-def test_pods_stay_outside_of_service_meshes() -> None:
-    """Members speak to each other at ports that no Service names, which a mesh takes for strangers'."""
-    seen = failover()
+def test_pods_opt_out_of_service_meshes() -> None:
+    """Members connect to each other on ports that no Service lists, which a mesh treats as unknown traffic."""
+    stack = failover()
     for name in ("sessions-s0", "sessions-sentinel"):
-        spec = seen[f"StatefulSet {name}"].inputs["spec"]
+        spec = stack[f"StatefulSet {name}"].inputs["spec"]
         template = spec["template"]["metadata"]
         assert template["labels"]["sidecar.istio.io/inject"] == "false"
         assert template["labels"]["istio.io/dataplane-mode"] == "none"
@@ -298,22 +311,22 @@ def test_pods_stay_outside_of_service_meshes() -> None:
         assert "sidecar.istio.io/inject" not in spec["selector"]["matchLabels"]
 
 
-def test_its_certificate_need_not_speak_for_sentinels_of_others() -> None:
+def test_certificate_need_not_cover_referenced_sentinels() -> None:
     def services(sentinel: Sentinel) -> list[str]:
-        seen = failover(sentinel=sentinel, tls=Tls(secret_name="certificates"))  # noqa: S106 - a name
-        return seen["Preflight sessions"].inputs["tls"]["services"]
+        stack = failover(sentinel=sentinel, tls=Tls(secret_name="certificates"))  # noqa: S106 - a name
+        return stack["Preflight sessions"].inputs["tls"]["services"]
 
     assert "sessions-sentinel" in services(Sentinel())
     assert not [name for name in services(Sentinel(reference=SentinelReference(name="shared"))) if "shared" in name]
 
 
-def test_a_quorum_that_no_set_of_that_size_reaches_is_refused() -> None:
+def test_quorum_above_sentinel_count_is_refused() -> None:
     shared = SentinelReference(name="shared")
     with pytest.raises(pulumi.RunError, match=r"sessions: sentinel\.quorum = 4: .* Sentinels, 3"):
         ValkeyFailover("sessions", FailoverArgs(sentinel=Sentinel(reference=shared, quorum=4)))
 
 
-def test_who_refers_to_sentinels_of_another_instance_comes_after_them() -> None:
+def test_instance_depends_on_sentinels_that_it_references() -> None:
     instances = {
         "carts": FailoverArgs(sentinel=Sentinel(reference=SentinelReference(name="orders"))),
         "cache": ReplicaArgs(),
@@ -322,66 +335,68 @@ def test_who_refers_to_sentinels_of_another_instance_comes_after_them() -> None:
     }
 
     def run() -> None:
-        made = create_instances(instances, lambda _name: pulumi.ResourceOptions())
-        assert list(made) == list(instances)
+        created = create_instances(instances, lambda _name: pulumi.ResourceOptions())
+        assert list(created) == list(instances)
 
-    seen = record(run)
-    assert "SentinelMonitor orders-sentinel" in seen.below("Preflight carts")
-    assert "PrimaryAssignment orders" not in seen.below("Preflight carts"), "it needn't wait for the data"
+    stack = record(run)
+    assert "SentinelMonitor orders-sentinel" in stack.below("Preflight carts")
+    assert "PrimaryAssignment orders" not in stack.below("Preflight carts"), "only the Sentinels are needed"
     for name in ("cache", "orders", "others"):
-        assert not [label for label in seen.below(f"Preflight {name}") if "sentinel" in label]
+        assert not [label for label in stack.below(f"Preflight {name}") if "sentinel" in label]
 
 
-def test_a_set_of_sentinels_by_itself() -> None:
+def test_standalone_sentinel_set_registers_expected_resources() -> None:
     def run() -> dict[str, pulumi.Output[Any]]:
         return dict(ValkeySentinel("shared", SentinelArgs(replicas=5, version="8.1", namespace="data")).summary)
 
-    seen = record(run)
-    assert seen.outputs == {
+    stack = record(run)
+    assert stack.outputs == {
         "namespace": "data",
         "service": "shared-sentinel",
         "port": 26379,
         "secretName": "shared-sentinel",
         "secretKey": "password",
     }
-    workload = seen["StatefulSet shared-sentinel"].inputs["spec"]
+    workload = stack["StatefulSet shared-sentinel"].inputs["spec"]
     assert workload["replicas"] == 5
     assert workload["template"]["spec"]["containers"][0]["image"] == "valkey/valkey:8.1.8"
-    told = {f"{entry['kind']} {entry['name']}" for entry in seen["Preflight shared-sentinel"].inputs["objects"]}
-    written = {one.label for one in seen if one.type.startswith("kubernetes:")}
-    assert told == written | {"Secret shared-sentinel"}
-    assert all("Preflight shared-sentinel" in seen.below(label) for label in written)
+    listed = {f"{entry['kind']} {entry['name']}" for entry in stack["Preflight shared-sentinel"].inputs["objects"]}
+    written = {one.label for one in stack if one.type.startswith("kubernetes:")}
+    assert listed == written | {"Secret shared-sentinel"}
+    assert all("Preflight shared-sentinel" in stack.below(label) for label in written)
 
 
 @pytest.mark.parametrize(("image", "warned"), [("valkey/valkey:9.1.0-alpine", True), ("valkey/valkey:9.1.2", False)])
-def test_sentinels_that_may_crash_are_named(image: str, *, warned: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    told: list[str] = []
-    monkeypatch.setattr(pulumi.log, "warn", lambda text, _resource: told.append(text))
+def test_sentinel_version_with_known_crash_logs_warning(
+    image: str, *, warned: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    warnings: list[str] = []
+    monkeypatch.setattr(pulumi.log, "warn", lambda text, _resource: warnings.append(text))
     failover(image=image)
-    assert bool(told) == warned
-    assert all("9.1.0 may crash" in text for text in told)
+    assert bool(warnings) == warned
+    assert all("9.1.0 may crash" in text for text in warnings)
 
 
-def test_sentinel_pods_are_nobodys_servers() -> None:
-    seen = failover()
-    spec = seen["StatefulSet sessions-sentinel"].inputs["spec"]
+def test_server_and_sentinel_selectors_do_not_overlap() -> None:
+    stack = failover()
+    spec = stack["StatefulSet sessions-sentinel"].inputs["spec"]
     labels = spec["template"]["metadata"]["labels"]
     assert labels.items() >= spec["selector"]["matchLabels"].items()
     for label in ("Service sessions", "Service sessions-headless", "PodDisruptionBudget sessions"):
-        selector = seen[label].inputs["spec"]["selector"]
+        selector = stack[label].inputs["spec"]["selector"]
         assert not labels.items() >= selector.get("matchLabels", selector).items()
     for label in SENTINELS - {"ConfigMap sessions-sentinel", "StatefulSet sessions-sentinel"}:
-        told = seen[label].inputs["spec"]
-        selector = told.get("selector") or told["podSelector"]
+        object_spec = stack[label].inputs["spec"]
+        selector = object_spec.get("selector") or object_spec["podSelector"]
         assert selector.get("matchLabels", selector) == spec["selector"]["matchLabels"]
 
 
-def test_sentinel_pods_meet_the_restricted_standard_and_keep_apart() -> None:
+def test_sentinel_pods_are_restricted_and_spread() -> None:
     pod = failover()["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
     assert pod["automountServiceAccountToken"] is False
     assert pod["securityContext"]["runAsNonRoot"] is True
-    (container,), (beside,) = pod["containers"], pod["initContainers"]
-    for one in (container, beside):
+    (container,), (sidecar,) = pod["containers"], pod["initContainers"]
+    for one in (container, sidecar):
         assert one["securityContext"] == {
             "allowPrivilegeEscalation": False,
             "readOnlyRootFilesystem": True,
@@ -397,32 +412,32 @@ def test_sentinel_pods_meet_the_restricted_standard_and_keep_apart() -> None:
 
 
 @pytest.mark.parametrize("cpu", [None, "200m"])
-def test_all_containers_of_a_sentinels_pod_have_a_cpu_limit_or_none(cpu: str | None) -> None:
+def test_sentinel_cpu_limit_applies_to_all_containers_or_none(cpu: str | None) -> None:
     resources = SentinelResources(limits=Amounts(cpu=cpu, memory="64Mi"))
-    seen = failover(sentinel=Sentinel(resources=resources))
-    pod = seen["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
+    stack = failover(sentinel=Sentinel(resources=resources))
+    pod = stack["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
     limited = {"cpu" in one["resources"]["limits"] for one in [*pod["containers"], *pod["initContainers"]]}
     assert limited == {cpu is not None}
 
 
-def test_a_sentinel_has_its_names_from_beside_it() -> None:
-    """The kubelet would make a folder of a file that isn't there: a hook is done before the next container starts."""
+def test_sidecar_writes_hosts_file_before_sentinel_starts() -> None:
+    """The kubelet mounts a missing `subPath` as a directory, so the postStart hook must create the file first."""
     pod = failover()["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
-    (container,), (beside,) = pod["containers"], pod["initContainers"]
-    assert beside["restartPolicy"] == "Always"
-    assert beside["lifecycle"]["postStart"]["exec"]["command"] == [*beside["command"], "init"]
+    (container,), (sidecar,) = pod["containers"], pod["initContainers"]
+    assert sidecar["restartPolicy"] == "Always"
+    assert sidecar["lifecycle"]["postStart"]["exec"]["command"] == [*sidecar["command"], "init"]
     (hosts,) = (mount for mount in container["volumeMounts"] if mount["mountPath"] == "/etc/hosts")
-    (written,) = (mount for mount in beside["volumeMounts"] if mount["name"] == hosts["name"])
+    (written,) = (mount for mount in sidecar["volumeMounts"] if mount["name"] == hosts["name"])
     assert (hosts["subPath"], written["mountPath"]) == ("hosts", "/run/names")
 
 
 @pytest.mark.parametrize("name", ["a" * 44, "Sessions"])
-def test_names_that_cannot_be(name: str) -> None:
+def test_invalid_failover_name_is_refused(name: str) -> None:
     with pytest.raises(pulumi.RunError, match="name"):
         record(lambda: dict(ValkeyFailover(name).summary))
 
 
-def test_a_long_name_with_sentinels_of_others() -> None:
+def test_longer_name_is_allowed_with_referenced_sentinels() -> None:
     settings = Sentinel(reference=SentinelReference(name="shared"))
-    seen = record(lambda: dict(ValkeyFailover("a" * 47, FailoverArgs(sentinel=settings)).summary))
-    assert seen.of("PrimaryAssignment")[0].name == "a" * 47
+    stack = record(lambda: dict(ValkeyFailover("a" * 47, FailoverArgs(sentinel=settings)).summary))
+    assert stack.of("PrimaryAssignment")[0].name == "a" * 47

@@ -1,4 +1,4 @@
-"""A Sentinel starts anew with a renewed certificate, but not before it would reach whom it monitors."""
+"""Tests of `sentinel_tls.sh`, which restarts a Sentinel after a certificate renewal."""
 
 import subprocess
 import time
@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 SCRIPT = Path(__file__).parents[3] / "components" / "scripts" / "sentinel_tls.sh"
-#: In which each ordinal has its turn once.
-ROUND_S = 5.0
+#: The period in which each ordinal gets one restart window.
+PERIOD_S = 5.0
 
 
 class Pod:
-    """What stands for the Sentinel notes each start; what stands for the client tool says `answer`."""
+    """Runs the script with a fake Sentinel that logs each start and a fake CLI that prints `answer`."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.answer, self.starts = folder, folder / "answer", folder / "starts"
@@ -55,23 +55,23 @@ class Pod:
 
 @pytest.fixture
 def pod(tmp_path: Path) -> Iterator[Pod]:
-    made = Pod(tmp_path)
-    yield made
-    made.process.kill()
-    made.process.wait()
+    started = Pod(tmp_path)
+    yield started
+    started.process.kill()
+    started.process.wait()
 
 
-def test_it_waits_until_the_primary_proves_itself_to_the_renewed_files(pod: Pod) -> None:
+def test_restart_waits_until_renewed_ca_verifies_primary(pod: Pod) -> None:
     assert pod.started(1, 10)
     pod.answer.write_text("Could not negotiate a TLS connection: certificate verify failed")
     pod.renew("second")
-    assert not pod.started(2, 1.2 * ROUND_S)
+    assert not pod.started(2, 1.2 * PERIOD_S)
     pod.answer.write_text("(error) NOAUTH Authentication required.")
-    assert pod.started(2, 3 * ROUND_S)
-    assert not pod.started(3, 1.2 * ROUND_S)
+    assert pod.started(2, 3 * PERIOD_S)
+    assert not pod.started(3, 1.2 * PERIOD_S)
 
 
-def test_it_ends_with_the_sentinel_when_it_is_asked_to(pod: Pod) -> None:
+def test_script_exits_on_sigterm(pod: Pod) -> None:
     assert pod.started(1, 10)
     pod.process.terminate()
     assert pod.process.wait(timeout=5) == 128 + 15

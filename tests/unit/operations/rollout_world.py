@@ -22,28 +22,28 @@ from valkeyctl.operations.rollout_plan import (
     plan_rollout,
 )
 
-MOST_STEPS = 200
+MAX_STEPS = 200
 
 
-def spec_of(shards: int, replicas: int, **facts: object) -> Spec:
-    return replace(Spec("t", shards, replicas, planned_layout(shards), formed=True), **facts)  # type: ignore[arg-type]
+def spec_of(shards: int, replicas: int, **fields: object) -> Spec:
+    return replace(Spec("t", shards, replicas, planned_layout(shards), formed=True), **fields)  # type: ignore[arg-type]
 
 
 @dataclass
-class Scene:
+class Rollout:
     """A cluster in a rolling update. By default, it matches its spec except that all Pods are outdated."""
 
     spec: Spec
     world: World
     pods: dict[Member, RolloutPod]
-    terms: RolloutOptions = field(default_factory=RolloutOptions)
+    options: RolloutOptions = field(default_factory=RolloutOptions)
     replaced: list[Member] = field(default_factory=list[Member])
     moved: list[Member] = field(default_factory=list[Member])
 
     def next(self) -> RolloutStep:
-        return plan_rollout(ObservedCluster(self.spec, self.world.view()), self.pods, self.terms)
+        return plan_rollout(ObservedCluster(self.spec, self.world.view()), self.pods, self.options)
 
-    def declare(self, spec: Spec, version: str) -> None:
+    def set_spec(self, spec: Spec, version: str) -> None:
         """Change the shards and the version at once. New members start with the new version."""
         self.world.version = version
         self.world.change_spec(replace(spec, primaries={}, persistent=False))
@@ -55,9 +55,9 @@ class Scene:
         view, outdated = self.world.view(), any(pod.outdated for pod in self.pods.values())
         return plan(replace(defer_migration_until_upgraded(self.spec, view, outdated=outdated), primaries={}), view)
 
-    def heal(self) -> None:
+    def reconcile(self) -> None:
         """Simulate a reconcile: apply the plan until it has no more steps."""
-        for _ in range(MOST_STEPS):
+        for _ in range(MAX_STEPS):
             next_plan = self.plan()
             if not isinstance(next_plan, Steps) or not next_plan.actions:
                 break
@@ -69,7 +69,7 @@ class Scene:
     def take(self, step: RolloutStep) -> None:
         """Apply one rollout step, check that it is safe, and reconcile."""
         if isinstance(step, Replace):
-            self.judge(step)
+            self.check_safety(step)
             for member in step.members:
                 self.replaced.append(member)
                 self.pods[member] = RolloutPod(member)
@@ -86,33 +86,33 @@ class Scene:
             for shard, ordinal in step.primaries.items():
                 assert self.world.primary_of(shard) == Member(shard, ordinal)
                 self.moved.append(Member(shard, ordinal))
-        self.heal()
+        self.reconcile()
 
-    def judge(self, step: Replace) -> None:
+    def check_safety(self, step: Replace) -> None:
         """Raise `Unsafe` if the step replaces a primary that has replicas, a last copy, or too many Pods at once."""
         running = [member for member in step.members if self.pods[member].running]
         shards = {member.shard for member in running}
-        if len(shards) != len(running) or len(shards) > self.terms.parallel_shards:
+        if len(shards) != len(running) or len(shards) > self.options.parallel_shards:
             raise Unsafe(f"{len(running)} running Pods of {len(shards)} shards at once")
         owners = [member for member in running if self.world.at(member).slots]
         if owners and self.spec.replicas:
-            raise Unsafe("a primary is replaced before it handed over")
+            raise Unsafe("a primary is replaced before its switchover")
         if len(owners) > 1:
-            raise Unsafe("two of the majority")
+            raise Unsafe("two voting primaries are replaced at once")
         if owners and not (self.spec.persistent or self.spec.accept_data_loss):
-            raise Unsafe("a last copy")
+            raise Unsafe("the only copy of the data is replaced")
 
-    def roll(self) -> list[RolloutStep]:
+    def run(self) -> list[RolloutStep]:
         """Run the rolling update to completion, and return its steps."""
         taken: list[RolloutStep] = []
         while not isinstance(step := self.next(), Finished):
             taken.append(step)
-            assert len(taken) < MOST_STEPS, taken[-3:]
+            assert len(taken) < MAX_STEPS, taken[-3:]
             self.take(step)
         return taken
 
 
-def scene(spec: Spec, *, parallel: int = 1, outdated: bool = True, version: str = "9.1.2") -> Scene:
+def simulate_rollout(spec: Spec, *, parallel: int = 1, outdated: bool = True, version: str = "9.1.2") -> Rollout:
     world = formed(replace(spec, primaries={}, persistent=False), version=version)
     pods = {member: RolloutPod(member, outdated=outdated) for member in spec.members}
-    return Scene(spec, world, pods, RolloutOptions(parallel))
+    return Rollout(spec, world, pods, RolloutOptions(parallel))

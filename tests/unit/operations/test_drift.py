@@ -1,4 +1,4 @@
-"""What a person is told of data that is lost."""
+"""Tests of how data loss is detected in a plan and reported at preview."""
 
 from __future__ import annotations
 
@@ -7,30 +7,30 @@ import pytest
 from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Steps
 from valkeyctl.operations.topology.base import Observation, PartialPlan, data_loss_blocker
 
-GONE, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: true`."), Blocked("a stranger", "")
+DATA_LOSS, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: true`."), Blocked("a foreign node", "")
 
 
 @pytest.mark.parametrize(
-    ("alone", "consenting", "expected"),
+    ("without_consent", "with_consent", "expected"),
     [
-        (GONE, Done(), GONE),
-        (Steps((), (), GONE), Steps(()), GONE),
+        (DATA_LOSS, Done(), DATA_LOSS),
+        (Steps((), (), DATA_LOSS), Steps(()), DATA_LOSS),
         (OTHER, OTHER, None),
         (Done(), Done(), None),
     ],
 )
-def test_at_stake_is_what_only_consent_gets_past(
-    alone: Done | Blocked | PartialPlan, consenting: Done | Blocked | PartialPlan, expected: Blocked | None
+def test_blocker_is_data_loss_only_if_consent_removes_it(
+    without_consent: Done | Blocked | PartialPlan, with_consent: Done | Blocked | PartialPlan, expected: Blocked | None
 ) -> None:
-    assert data_loss_blocker(lambda consent: consenting if consent else alone) == expected
+    assert data_loss_blocker(lambda consent: with_consent if consent else without_consent) == expected
 
 
-def test_a_preview_tells_the_loss_once() -> None:
-    seen = Observation(
+def test_preview_reports_data_loss_once() -> None:
+    observation = Observation(
         up_to_date=False,
-        todo=(PlanLine("any text", blocked=GONE), PlanLine(GONE.reason), PlanLine("other", blocked=OTHER)),
-        data_loss=GONE,
+        todo=(PlanLine("any text", blocked=DATA_LOSS), PlanLine(DATA_LOSS.reason), PlanLine("other", blocked=OTHER)),
+        data_loss=DATA_LOSS,
     )
-    assert seen.steps == (GONE.reason, "other")
-    assert GONE.reason in seen.describe_data_loss(allowed=True)
-    assert GONE.remedy in seen.describe_data_loss(allowed=False)
+    assert observation.steps == (DATA_LOSS.reason, "other")
+    assert DATA_LOSS.reason in observation.describe_data_loss(allowed=True)
+    assert DATA_LOSS.remedy in observation.describe_data_loss(allowed=False)

@@ -1,4 +1,4 @@
-"""What is waited for before members go or stop."""
+"""Tests of the conditions that a replication group waits for before a pause or a scale-in."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ from valkeyctl.operations.scale_in import plan_group_scale_in
 
 
 def behind(view: ReplicationView, by_bytes: int) -> ReplicationView:
-    """The same view with B so many bytes behind."""
+    """Return the view with member B lagging by `by_bytes`."""
     node = view.nodes[B]
     return change(view, B, history=replace(node.history, offset=node.history.offset - by_bytes))
 
 
-def waits(what: object) -> list[str]:
-    assert isinstance(what, Steps), what
-    assert what.actions == ()
-    return [wait.describe() for wait in what.waits]
+def waits(result: object) -> list[str]:
+    assert isinstance(result, Steps), result
+    assert result.actions == ()
+    return [wait.describe() for wait in result.waits]
 
 
-def test_all_may_stop_when_all_have_the_same() -> None:
+def test_pause_proceeds_when_all_members_are_in_sync() -> None:
     view = formed().view()
     assert plan_group_pause(SPEC, view, members=SPEC.members, exactly=True) == Done()
     assert serving_primary(SPEC, view) == A
     assert group_in_sync(SPEC, view) == {A, B, C}
 
 
-def test_what_is_in_flight_is_no_matter_until_writes_are_held() -> None:
+def test_replication_lag_blocks_pause_only_in_exact_mode() -> None:
     view = behind(formed().view(), 10)
     assert plan_group_pause(SPEC, view, members=SPEC.members) == Done()
     assert waits(plan_group_pause(SPEC, view, members=SPEC.members, exactly=True)) == [
@@ -40,13 +40,13 @@ def test_what_is_in_flight_is_no_matter_until_writes_are_held() -> None:
     ]
 
 
-def test_who_is_not_to_stop_now_is_not_asked_for() -> None:
+def test_pause_ignores_members_that_are_not_being_stopped() -> None:
     view = gone(formed().view(), C)
     assert plan_group_pause(SPEC, view, members={A, B}) == Done()
     assert group_in_sync(SPEC, view) == {A, B}
 
 
-def test_without_a_primary_nothing_may_stop_or_go() -> None:
+def test_pause_and_scale_in_wait_for_primary() -> None:
     view = gone(formed().view(), A, for_s=1.0)
     assert waits(plan_group_pause(SPEC, view, members=SPEC.members)) == [
         "s0-0: wait until exactly one primary is reachable"
@@ -56,16 +56,16 @@ def test_without_a_primary_nothing_may_stop_or_go() -> None:
     assert group_in_sync(SPEC, view) == frozenset()
 
 
-def test_an_instance_none_of_whose_servers_are_asked_for_may_rest() -> None:
+def test_pause_with_no_members_is_done() -> None:
     view = ReplicationView("orders", {})
     assert plan_group_pause(SPEC, view, members=()) == plan_group_pause(SPEC, view, members=(), exactly=True) == Done()
 
 
-def test_a_primary_that_stays_needs_nobody() -> None:
+def test_scale_in_that_keeps_primary_does_not_wait() -> None:
     assert plan_group_scale_in(SPEC, gone(formed().view(), B), keep=1) == Done()
 
 
-def test_a_primary_goes_when_one_that_stays_is_in_sync() -> None:
+def test_scale_in_of_primary_waits_for_remaining_replica_in_sync() -> None:
     world = formed()
     world.apply(Switchover(A, C, world.address(C)))
     world.settle()

@@ -1,4 +1,4 @@
-"""What a preview says of slots that will move: how many, of which shards, and what they hold where that is known."""
+"""Tests of the preview line for a slot migration: slot counts per shard, keys and size."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from valkeyctl.operations.preview import describe_migration, describe_misplaced_
 
 THREE = planned_layout(3)
 FOUR = planned_layout(4, THREE)
-OUT = "scale out 3 -> 4 shards: migrate 4,096 slots"
+SCALE_OUT = "scale out 3 -> 4 shards: migrate 4,096 slots"
 COUNTS = "slots per shard: s0 5461 -> 4096, s1 5461 -> 4096, s2 5462 -> 4096, s3 0 -> 4096"
 
 
@@ -21,56 +21,56 @@ def props(*layout: SlotSet) -> dict[str, Any]:
     return {"layout": describe_layout(layout)}
 
 
-def held(slots: SlotSet, **more: Any) -> SlotSizes:
+def sizes_of(slots: SlotSet, **more: Any) -> SlotSizes:
     return SlotSizes(dict.fromkeys(slots, 2), dict.fromkeys(slots, 0.1 * MB), **more)
 
 
-def test_a_scale_out_is_told_with_what_moves() -> None:
+def test_scale_out_reports_slots_keys_and_size() -> None:
     moving = planned_moves(props(*THREE), props(*FOUR))
     assert moving == FOUR[3]
-    assert describe_migration(props(*THREE), props(*FOUR), held(moving)) == (
-        f"{OUT} (8,192 keys, about 410 MB); {COUNTS}"
+    assert describe_migration(props(*THREE), props(*FOUR), sizes_of(moving)) == (
+        f"{SCALE_OUT} (8,192 keys, about 410 MB); {COUNTS}"
     )
 
 
-def test_a_scale_in_is_told_with_what_the_leaving_shard_holds() -> None:
+def test_scale_in_reports_contents_of_removed_shard() -> None:
     moving = planned_moves(props(*FOUR), props(*THREE))
     assert moving == FOUR[3]
-    assert describe_migration(props(*FOUR), props(*THREE), held(moving)) == (
+    assert describe_migration(props(*FOUR), props(*THREE), sizes_of(moving)) == (
         "scale in 4 -> 3 shards: migrate 4,096 slots (8,192 keys, about 410 MB); "
         "slots per shard: s0 4096 -> 5461, s1 4096 -> 5461, s2 4096 -> 5462, s3 4096 -> 0"
     )
 
 
-def test_what_cannot_be_asked_is_told_as_unknown() -> None:
+def test_size_is_unknown_if_primaries_do_not_respond() -> None:
     before, after = props(*THREE), props(*FOUR)
-    assert describe_migration(before, after) == f"{OUT} (size unknown: the servers did not respond); {COUNTS}"
+    assert describe_migration(before, after) == f"{SCALE_OUT} (size unknown: the servers did not respond); {COUNTS}"
     assert describe_migration(before, after, SlotSizes(unknown=FOUR[3])) == (
-        f"{OUT} (size unknown: their primaries did not respond); {COUNTS}"
+        f"{SCALE_OUT} (size unknown: their primaries did not respond); {COUNTS}"
     )
-    silent = THREE[1] & FOUR[3]
-    assert describe_migration(before, after, held(FOUR[3] - silent, unknown=silent)) == (
-        f"{OUT} (2,731 of them hold 5,462 keys, about 273 MB; the primaries of the other 1,365 did not respond); "
+    unreachable = THREE[1] & FOUR[3]
+    assert describe_migration(before, after, sizes_of(FOUR[3] - unreachable, unknown=unreachable)) == (
+        f"{SCALE_OUT} (2,731 of them hold 5,462 keys, about 273 MB; the primaries of the other 1,365 did not respond); "
         f"{COUNTS}"
     )
 
 
-def test_what_an_interrupted_up_has_moved_already_is_told() -> None:
+def test_slots_migrated_by_interrupted_update_are_reported() -> None:
     done = FOUR[3].lowest(1000)
-    assert describe_migration(props(*THREE), props(*FOUR), held(FOUR[3] - done), migrated=done) == (
-        f"{OUT} (1,000 already migrated; 6,192 keys, about 310 MB); {COUNTS}"
+    assert describe_migration(props(*THREE), props(*FOUR), sizes_of(FOUR[3] - done), migrated=done) == (
+        f"{SCALE_OUT} (1,000 already migrated; 6,192 keys, about 310 MB); {COUNTS}"
     )
 
 
-def test_of_many_shards_the_first_are_told() -> None:
-    told = describe_migration(props(*planned_layout(3)), props(*planned_layout(12, planned_layout(3))), SlotSizes())
-    assert told.startswith("scale out 3 -> 12 shards: migrate 12,286 slots; slots per shard: s0 5461 -> 1366, ")
-    assert told.endswith("s7 0 -> 1365 and 4 more")
+def test_long_shard_list_is_truncated() -> None:
+    line = describe_migration(props(*planned_layout(3)), props(*planned_layout(12, planned_layout(3))), SlotSizes())
+    assert line.startswith("scale out 3 -> 12 shards: migrate 12,286 slots; slots per shard: s0 5461 -> 1366, ")
+    assert line.endswith("s7 0 -> 1365 and 4 more")
 
 
-def test_one_slot_is_one_slot() -> None:
+def test_single_slot_is_reported_in_singular() -> None:
     slots = {"s0": "0-5461", "s1": "5462-10921", "s2": "10922-16383"}
-    assert describe_migration(props(*THREE), {"layout": slots}, held(SlotSet.span(5461, 5461))) == (
+    assert describe_migration(props(*THREE), {"layout": slots}, sizes_of(SlotSet.span(5461, 5461))) == (
         "rebalance: migrate 1 slot (2 keys, less than 1 MB); slots per shard: s0 5461 -> 5462, s1 5461 -> 5460"
     )
 
@@ -80,13 +80,13 @@ def test_one_slot_is_one_slot() -> None:
     [(props(*THREE), props(*THREE)), ({}, props(*THREE)), (props(*THREE), {"layout": rpc.UNKNOWN})],
     ids=["nothing moves", "a new instance", "unknown at preview"],
 )
-def test_what_moves_nothing_or_is_not_known_is_not_told(before: dict[str, Any], after: dict[str, Any]) -> None:
+def test_unchanged_new_or_unknown_layout_reports_no_migration(before: dict[str, Any], after: dict[str, Any]) -> None:
     assert not planned_moves(before, after)
     assert describe_migration(before, after, SlotSizes()) == ""
 
 
-def test_slots_that_are_elsewhere_than_declared_are_told_too() -> None:
-    assert describe_misplaced_slots(held(SlotSet.span(0, 9))) == (
+def test_misplaced_slots_are_reported() -> None:
+    assert describe_misplaced_slots(sizes_of(SlotSet.span(0, 9))) == (
         "restore the slot layout: migrate 10 slots (20 keys, about 1 MB)"
     )
     assert describe_misplaced_slots(SlotSizes()) == ""

@@ -26,8 +26,8 @@ class Run:
     def __init__(self) -> None:
         self.now, self.engine = 0.0, Mock()
         self.phases = PhaseLog(lambda: self.now)
-        place = InstanceRef("valkey", "sessions")
-        self.reporter = ProgressReporter(Mock(), place, self.engine, Mock(), Deadline(0.0), phases=self.phases)
+        ref = InstanceRef("valkey", "sessions")
+        self.reporter = ProgressReporter(Mock(), ref, self.engine, Mock(), Deadline(0.0), phases=self.phases)
 
     def apply(self, at: float, *actions: steps.BaseStep) -> None:
         self.now = at
@@ -65,7 +65,7 @@ def test_a_scale_out_prints_one_line_per_phase_and_records_every_step(run: Run) 
     assert run.engine.debug.call_count == len(run.reporter.status.applied_steps) == 5
 
 
-def test_a_rollout_is_one_phase_that_includes_the_rejoining_of_its_pods(run: Run) -> None:
+def test_rollout_is_one_phase_including_pod_rejoin(run: Run) -> None:
     switchover = steps.ClusterSwitchover(REPLICA, NEW)
     run.phases.add_replaced([REPLICA])
     run.apply(2.0, steps.Meet(OLD, REPLICA), steps.Forget(OLD, "id", "old"), steps.ClusterReplicate(REPLICA, NEW, "id"))
@@ -75,7 +75,7 @@ def test_a_rollout_is_one_phase_that_includes_the_rejoining_of_its_pods(run: Run
     assert run.ready(8.0) == [switchover.describe(), "replaced 2 Pods (8.0s)"]
 
 
-def test_a_step_that_discards_writes_is_a_warning_of_its_own(run: Run) -> None:
+def test_step_that_discards_writes_logs_warning(run: Run) -> None:
     run.apply(0.0, steps.TakeOver(REPLICA))
     assert run.ready(1.0) == []
     run.engine.warn.assert_called_once_with(steps.TakeOver(REPLICA).describe())

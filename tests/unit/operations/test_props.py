@@ -1,4 +1,4 @@
-"""From properties to typed values, and what counts as a change."""
+"""Tests of parsing resource properties into typed inputs, and of change detection."""
 
 from typing import Any
 
@@ -26,35 +26,35 @@ PROPS: dict[str, Any] = {
 }
 
 
-def test_floats_become_whole_numbers() -> None:
-    declaration = parse_inputs(PROPS)
-    assert (declaration.shards, declaration.replicas, declaration.port) == (3, 1, 6379)
-    assert isinstance(declaration.shards, int)
-    assert [len(slots) for slots in declaration.layout] == [5461, 5461, 5462]
-    assert not declaration.spec.explicit
-    assert declaration.timeout_s == 90.0
-    assert declaration.spec.node_timeout_ms == 5000
-    assert isinstance(declaration.spec.node_timeout_ms, int)
+def test_floats_are_converted_to_integers() -> None:
+    inputs = parse_inputs(PROPS)
+    assert (inputs.shards, inputs.replicas, inputs.port) == (3, 1, 6379)
+    assert isinstance(inputs.shards, int)
+    assert [len(slots) for slots in inputs.layout] == [5461, 5461, 5462]
+    assert not inputs.spec.explicit
+    assert inputs.timeout_s == 90.0
+    assert inputs.spec.node_timeout_ms == 5000
+    assert isinstance(inputs.spec.node_timeout_ms, int)
 
 
-def test_what_is_missing_has_its_default() -> None:
-    declaration = parse_inputs({k: PROPS[k] for k in ("shards", "replicas", "layout")})
-    assert (declaration.port, declaration.timeout_s, declaration.credentials) == (6379, 600.0, None)
-    assert not declaration.spread_primaries
-    assert not declaration.prefer_ordinal_zero
-    assert declaration.spec.node_timeout_ms is None, "a running server's timeout is then left alone"
+def test_missing_properties_get_defaults() -> None:
+    inputs = parse_inputs({k: PROPS[k] for k in ("shards", "replicas", "layout")})
+    assert (inputs.port, inputs.timeout_s, inputs.credentials) == (6379, 600.0, None)
+    assert not inputs.spread_primaries
+    assert not inputs.prefer_ordinal_zero
+    assert inputs.spec.node_timeout_ms is None, "the node timeout of running servers must not be changed"
     assert instance_ref_of({}).transport == "portForward"
 
 
-def test_how_slots_are_moved_is_taken_over() -> None:
-    told = {"max_parallel": 2.0, "method": "keys", "pipeline": 50.0}
-    assert parse_inputs({**PROPS, "migration": told}).migration == Migration(2, "keys", 50)
+def test_migration_options_are_parsed() -> None:
+    options = {"max_parallel": 2.0, "method": "keys", "pipeline": 50.0}
+    assert parse_inputs({**PROPS, "migration": options}).migration == Migration(2, "keys", 50)
 
 
-def test_no_kubeconfig_is_ever_shown() -> None:
-    declaration = parse_inputs(PROPS)
-    assert declaration.ref.kubeconfig is not None
-    assert "very-secret" not in f"{declaration}{declaration!r}{declaration.ref}"
+def test_kubeconfig_is_hidden_in_str_and_repr() -> None:
+    inputs = parse_inputs(PROPS)
+    assert inputs.ref.kubeconfig is not None
+    assert "very-secret" not in f"{inputs}{inputs!r}{inputs.ref}"
 
 
 @pytest.mark.parametrize(
@@ -70,11 +70,11 @@ def test_no_kubeconfig_is_ever_shown() -> None:
         ({"a": ["x"]}, {"a": [rpc.UNKNOWN]}, True),
     ],
 )
-def test_what_counts_as_a_change(old: object, new: object, differs: bool) -> None:  # noqa: FBT001 - a table
+def test_changed_compares_normalized_values(old: object, new: object, differs: bool) -> None:  # noqa: FBT001 - a table
     assert bool(changed({"key": old}, {"key": new}, ["key"])) is differs
 
 
-def test_only_declared_keys_are_compared() -> None:
+def test_only_listed_keys_are_compared() -> None:
     assert changed({"phase": "Ready", "shards": 3}, {"shards": 3.0}, ["shards"]) == []
 
 
@@ -83,5 +83,5 @@ def test_unknown_is_found_at_any_depth() -> None:
     assert not is_unknown({"a": [{"b": "known", "c": None}]})
 
 
-def test_the_marker_for_unknown_values_is_that_of_the_pulumi_sdk() -> None:
+def test_unknown_marker_matches_pulumi_sdk() -> None:
     assert is_unknown(pulumi_compat.UNKNOWN)

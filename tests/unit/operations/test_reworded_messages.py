@@ -40,66 +40,66 @@ from valkeyctl.operations.switchover import LeaseStrategy, SentinelStrategy
 
 TEXT = "any text"
 FIRST, SECOND = Member(0, 0), Member(0, 1)
-PLACE = InstanceRef("valkey", "sessions", "owner")
+REF = InstanceRef("valkey", "sessions", "owner")
 BAD_IMAGE = PodState(FIRST, "sessions-s0-0", "Pending", reason="ErrImagePull")
 
 
 @pytest.fixture
-def account(fake: FakeApi) -> Any:
+def reporter(fake: FakeApi) -> Any:
     """A `ProgressReporter` whose engine and Event recorder are mocks."""
-    return ProgressReporter(connect(fake.kubeconfig, None), PLACE, Mock(), Mock(), Deadline(0.0))
+    return ProgressReporter(connect(fake.kubeconfig, None), REF, Mock(), Mock(), Deadline(0.0))
 
 
 @pytest.fixture
-def attending() -> Any:
+def agent_reporter() -> Any:
     """An agent's `ReconcileReporter` whose collaborators are mocks."""
     runtime = Mock(environment=SimpleNamespace(namespace="valkey", instance="sessions", pod="sessions-s0-0"))
     return ReconcileReporter(Mock(runtime=runtime), Mock(), Mock(), InstanceStatus("Ready"), _recorder=Mock())
 
 
-def test_up_warns_about_steps_that_discard_writes(account: Any) -> None:
-    account.record_steps([CompletedStep("TAKE OVER"), CompletedStep(TEXT, frozenset({2}), discards_writes=True)])
-    account.engine.info.assert_called_once_with("TAKE OVER")
-    account.engine.warn.assert_called_once_with(TEXT)
-    account.recorder.step.assert_called_with(TEXT, {2})
+def test_up_warns_about_steps_that_discard_writes(reporter: Any) -> None:
+    reporter.record_steps([CompletedStep("TAKE OVER"), CompletedStep(TEXT, frozenset({2}), discards_writes=True)])
+    reporter.engine.info.assert_called_once_with("TAKE OVER")
+    reporter.engine.warn.assert_called_once_with(TEXT)
+    reporter.recorder.step.assert_called_with(TEXT, {2})
 
 
-def test_up_hides_an_intermediate_ready_report(account: Any) -> None:
-    account.progress(Progress(TEXT, ready=True), more_to_do=True)
-    account.engine.progress.assert_not_called()
-    account.progress(Progress(TEXT), more_to_do=True)
-    account.engine.progress.assert_called_once_with(TEXT)
+def test_up_hides_an_intermediate_ready_report(reporter: Any) -> None:
+    reporter.progress(Progress(TEXT, ready=True), more_to_do=True)
+    reporter.engine.progress.assert_not_called()
+    reporter.progress(Progress(TEXT), more_to_do=True)
+    reporter.engine.progress.assert_called_once_with(TEXT)
 
 
 @pytest.mark.parametrize(("step_type", "warnings"), [(AssignSlots, 1), (DropSlots, 0)])
-def test_up_warns_about_data_loss_when_slots_are_reassigned(account: Any, step_type: type[Any], warnings: int) -> None:
-    account.status = InstanceStatus("Ready", formed=True)
-    account.progress(Progress(TEXT, new=(CompletedStep(TEXT, step_type=step_type),)))
-    assert account.engine.warn.call_count == warnings
+def test_up_warns_about_data_loss_when_slots_are_reassigned(reporter: Any, step_type: type[Any], warnings: int) -> None:
+    reporter.status = InstanceStatus("Ready", formed=True)
+    reporter.progress(Progress(TEXT, new=(CompletedStep(TEXT, step_type=step_type),)))
+    assert reporter.engine.warn.call_count == warnings
 
 
-def test_up_stores_the_pod_problems_of_a_failure_separately(account: Any) -> None:
-    account.fail(errors.BlockedError(TEXT, remedy="Fix it."), Phase.DEGRADED, [BAD_IMAGE])
-    status = read_status(account.api, "valkey", "sessions")
+def test_up_stores_the_pod_problems_of_a_failure_separately(reporter: Any) -> None:
+    reporter.fail(errors.BlockedError(TEXT, remedy="Fix it."), Phase.DEGRADED, [BAD_IMAGE])
+    status = read_status(reporter.api, "valkey", "sessions")
     assert status is not None
     assert status.failure_details == FailureDetails(
         pod_problems=tuple(describe_pod_problems([BAD_IMAGE])), summary=f"{TEXT}. Fix it."
     )
 
 
-def test_the_agent_warns_about_a_takeover(attending: Any) -> None:
-    attending.progress(Progress(TEXT, new=(CompletedStep("TAKE OVER"), CompletedStep(TEXT, step_type=TakeOver))))
-    attending.context.runtime.log.info.assert_called_once_with("leader", "TAKE OVER")
-    attending.context.runtime.log.warning.assert_called_once_with("leader", TEXT)
+def test_the_agent_warns_about_a_takeover(agent_reporter: Any) -> None:
+    agent_reporter.progress(Progress(TEXT, new=(CompletedStep("TAKE OVER"), CompletedStep(TEXT, step_type=TakeOver))))
+    agent_reporter.context.runtime.log.info.assert_called_once_with("leader", "TAKE OVER")
+    agent_reporter.context.runtime.log.warning.assert_called_once_with("leader", TEXT)
 
 
-def test_the_agent_marks_only_its_own_failures(attending: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(attending, "_conditions", lambda found, _failure: found)
-    attending.status = InstanceStatus("Failed", failure="failure of up")
-    attending.write_status(attending.status, "", "", in_progress=True)
-    assert not attending.status.failure_details.by_agent
-    attending.write_status(attending.status, "", TEXT)
-    assert attending.status.failure_details.by_agent
+def test_the_agent_marks_only_its_own_failures(agent_reporter: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(agent_reporter, "_conditions", lambda found, _failure: found)
+    agent_reporter.status = InstanceStatus("Failed", failure="failure of up")
+    agent_reporter.write_status(agent_reporter.status, "", "", in_progress=True)
+    assert not agent_reporter.status.failure_details.by_agent
+    agent_reporter.write_status(agent_reporter.status, "", TEXT)
+    assert agent_reporter.status.failure_details.by_agent
 
 
 @pytest.mark.parametrize("reason", [WaitReason.PRIMARY_UNDECIDED, WaitReason.OTHER])
@@ -113,11 +113,11 @@ def test_sentinels_are_checked_only_while_the_primary_is_undecided(reason: WaitR
 def test_the_lease_is_freed_only_while_the_primary_is_undecided(
     reason: WaitReason, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    authority = LeaseStrategy(Mock(), PLACE, (FIRST, SECOND), _holder=FIRST, _undecided_since=time.monotonic() - 3600)
+    mode = LeaseStrategy(Mock(), REF, (FIRST, SECOND), _holder=FIRST, _undecided_since=time.monotonic() - 3600)
     free = Mock()
-    monkeypatch.setattr(authority, "_vacate_if_abandoned", free)
-    monkeypatch.setattr(authority, "_ignores_leases", lambda _member: False)
-    authority.adapt_plan(Steps((), (Wait(SECOND, TEXT, reason),)))
+    monkeypatch.setattr(mode, "_vacate_if_abandoned", free)
+    monkeypatch.setattr(mode, "_ignores_leases", lambda _member: False)
+    mode.adapt_plan(Steps((), (Wait(SECOND, TEXT, reason),)))
     assert free.called is (reason is WaitReason.PRIMARY_UNDECIDED)
 
 
@@ -140,22 +140,22 @@ def test_status_shows_the_cause_of_an_unreachable_member_without_its_address() -
 def test_more_memory_is_advised_only_after_an_oom_kill(reason: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pods, "_describe_exit", lambda _terminated: TEXT)
     last = {"terminated": {"exitCode": 137, "reason": reason}}
-    fact = pods.pod_state_of(FIRST, pod(0, containerStatuses=waiting("CrashLoopBackOff", lastState=last)), workload(0))
-    (line,) = suggest_fixes([fact])
+    state = pods.pod_state_of(FIRST, pod(0, containerStatuses=waiting("CrashLoopBackOff", lastState=last)), workload(0))
+    (line,) = suggest_fixes([state])
     assert ("resources.limits" in line) is (reason == "OOMKilled")
 
 
 def test_a_pause_that_times_out_does_not_list_terminating_pods_as_problems(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(update, "describe_pod_problems", lambda facts: [f"problem of {fact.pod}" for fact in facts])
+    monkeypatch.setattr(update, "describe_pod_problems", lambda states: [f"problem of {state.pod}" for state in states])
     terminating, crashing = pod(0, 0), pod(0, 1, containerStatuses=waiting("CrashLoopBackOff"))
     terminating["metadata"]["deletionTimestamp"] = "2026-11-30T12:00:00Z"
     fake.put(f"{SETS}/sessions-s0", workload(0))
     fake.put(f"{PODS}/sessions-s0-0", terminating)
     fake.put(f"{PODS}/sessions-s0-1", crashing)
-    directory = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
-    error = update._pause_timed_out(directory, [terminating, crashing])
+    discovery = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
+    error = update._pause_timed_out(discovery, [terminating, crashing])
     assert "problem of sessions-s0-0" not in error.problem
     assert "problem of sessions-s0-1" in error.problem
 

@@ -1,4 +1,4 @@
-"""A roll's planner: what it replaces in which state, in a table, and what holds whatever the state is."""
+"""Tests of the rollout planner for a cluster: examples of each rule, and safety properties."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.unit.dataplane.cluster.views import absent, change, formed, unreachable
-from tests.unit.operations.rollout_world import Scene, scene, spec_of
+from tests.unit.operations.rollout_world import Rollout, simulate_rollout, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Steps
@@ -33,34 +33,34 @@ from valkeyctl.operations.rollout_plan import (
 S00, S01, S10, S11, S20, S21 = spec_of(3, 1).members
 
 
-def following(made: Scene, view: View | None = None, **changes: object) -> RolloutStep:
-    """The next step; `changes` are facts of Pods by their name, as in `s0_1={"running": False}`."""
-    pods = dict(made.pods)
-    for name, facts in changes.items():
+def next_step(rollout: Rollout, view: View | None = None, **changes: object) -> RolloutStep:
+    """Return the next step. `changes` override Pod fields by member name, e.g. `s0_1={"running": False}`."""
+    pods = dict(rollout.pods)
+    for name, fields in changes.items():
         member = Member(*(int(part) for part in name.removeprefix("s").split("_")))
-        pods[member] = replace(pods[member], **facts)  # type: ignore[arg-type]
-    return plan_rollout(ObservedCluster(made.spec, view or made.world.view()), pods, made.terms)
+        pods[member] = replace(pods[member], **fields)  # type: ignore[arg-type]
+    return plan_rollout(ObservedCluster(rollout.spec, view or rollout.world.view()), pods, rollout.options)
 
 
-# --- the order -------------------------------------------------------------------------------------------------------
+# --- Order -----------------------------------------------------------------------------------------------------------
 
 
-def test_nothing_outdated_is_nothing_to_do() -> None:
-    assert following(scene(spec_of(3, 1), outdated=False)) == Finished()
+def test_rollout_is_finished_without_outdated_pods() -> None:
+    assert next_step(simulate_rollout(spec_of(3, 1), outdated=False)) == Finished()
 
 
-def test_shard_by_shard_replicas_then_the_role_then_the_former_primary() -> None:
-    made = scene(spec_of(3, 1))
-    assert made.roll() == [
+def test_each_shard_replaces_replicas_then_switches_over() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    assert rollout.run() == [
         *(Replace((S01,)), SwitchPrimaries({0: 1}), Replace((S00,))),
         *(Replace((S11,)), SwitchPrimaries({1: 1}), Replace((S10,))),
         *(Replace((S21,)), SwitchPrimaries({2: 1}), Replace((S20,))),
     ]
 
 
-def test_several_replicas_go_one_after_the_other() -> None:
-    made = scene(spec_of(3, 2))
-    first = made.roll()[:4]
+def test_replicas_are_replaced_one_at_a_time() -> None:
+    rollout = simulate_rollout(spec_of(3, 2))
+    first = rollout.run()[:4]
     assert first == [
         Replace((Member(0, 2),)),
         Replace((Member(0, 1),)),
@@ -69,27 +69,29 @@ def test_several_replicas_go_one_after_the_other() -> None:
     ]
 
 
-def test_the_live_primary_is_asked_for_and_not_taken_from_the_ordinal() -> None:
-    made = scene(spec_of(3, 1))
-    made.take(SwitchPrimaries({0: 1}))
-    assert following(made) == Replace((S00,))
+def test_primary_is_observed_not_derived_from_ordinal() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    rollout.take(SwitchPrimaries({0: 1}))
+    assert next_step(rollout) == Replace((S00,))
 
 
-def test_a_shard_that_was_begun_comes_first() -> None:
-    made = scene(spec_of(3, 1))
-    assert following(made, s2_1={"outdated": False}) == SwitchPrimaries({2: 1})
+def test_partly_updated_shard_goes_first() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    assert next_step(rollout, s2_1={"outdated": False}) == SwitchPrimaries({2: 1})
 
 
-def test_roles_that_are_declared_are_moved_to_where_they_are_to_be_in_the_end() -> None:
-    made = scene(spec_of(3, 2, primaries={0: 2}))
-    pods = {m: replace(pod, outdated=m.ordinal == 0) for m, pod in made.pods.items()}
-    assert plan_rollout(ObservedCluster(made.spec, made.world.view()), pods, made.terms) == SwitchPrimaries({0: 2})
+def test_switchover_targets_pinned_primary() -> None:
+    rollout = simulate_rollout(spec_of(3, 2, primaries={0: 2}))
+    pods = {m: replace(pod, outdated=m.ordinal == 0) for m, pod in rollout.pods.items()}
+    assert plan_rollout(ObservedCluster(rollout.spec, rollout.world.view()), pods, rollout.options) == SwitchPrimaries(
+        {0: 2}
+    )
 
 
-def test_as_many_shards_at_a_time_as_declared() -> None:
-    made = scene(spec_of(5, 1), parallel=2)
-    assert following(made) == Replace((Member(0, 1), Member(1, 1)))
-    steps = made.roll()
+def test_parallel_shards_option_limits_batch_size() -> None:
+    rollout = simulate_rollout(spec_of(5, 1), parallel=2)
+    assert next_step(rollout) == Replace((Member(0, 1), Member(1, 1)))
+    steps = rollout.run()
     assert steps[:3] == [
         Replace((Member(0, 1), Member(1, 1))),
         SwitchPrimaries({0: 1, 1: 1}),
@@ -98,208 +100,212 @@ def test_as_many_shards_at_a_time_as_declared() -> None:
     assert len(steps) == 9
 
 
-# --- what doesn't run ------------------------------------------------------------------------------------------------
+# --- Unhealthy Pods --------------------------------------------------------------------------------------------------
 
 
-def test_outdated_pods_that_do_not_run_go_first_and_all_at_once() -> None:
-    made = scene(spec_of(3, 1))
-    view = absent(made.world.view(), S01, S10)
+def test_stopped_outdated_pods_are_replaced_first_and_together() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    view = absent(rollout.world.view(), S01, S10)
     stopped = {"running": False}
-    assert following(made, view, s0_1=stopped, s1_0=stopped) == Replace((S01, S10), not_running=True)
+    assert next_step(rollout, view, s0_1=stopped, s1_0=stopped) == Replace((S01, S10), not_running=True)
 
 
-def test_a_pod_of_the_newest_template_that_does_not_run_stops_the_roll() -> None:
-    made = scene(spec_of(3, 1))
-    step = following(made, absent(made.world.view(), S01), s0_1={"running": False, "outdated": False})
+def test_updated_pod_that_is_not_running_blocks_rollout() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    step = next_step(rollout, absent(rollout.world.view(), S01), s0_1={"running": False, "outdated": False})
     assert isinstance(step, Await)
     assert "s0-1" in step.reason
 
 
-@pytest.mark.parametrize("facts", [{"terminating": True}, {"exists": False}])
-def test_a_pod_on_its_way_is_waited_for(facts: dict[str, bool]) -> None:
-    made = scene(spec_of(3, 1))
-    assert isinstance(following(made, absent(made.world.view(), S21), s2_1=facts), Await)
+@pytest.mark.parametrize("fields", [{"terminating": True}, {"exists": False}])
+def test_terminating_or_missing_pod_is_awaited(fields: dict[str, bool]) -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    assert isinstance(next_step(rollout, absent(rollout.world.view(), S21), s2_1=fields), Await)
 
 
-def test_an_outdated_server_that_does_not_answer_is_replaced_where_others_serve_its_shard() -> None:
-    made = scene(spec_of(3, 1))
-    assert following(made, unreachable(made.world.view(), S11)) == Replace((S11,))
+def test_unreachable_outdated_replica_is_replaced() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    assert next_step(rollout, unreachable(rollout.world.view(), S11)) == Replace((S11,))
 
 
-def test_of_many_that_do_not_answer_no_more_go_at_a_time_than_is_declared() -> None:
-    """A node that is slow for a moment has good copies of several shards."""
-    made = scene(spec_of(3, 2))
+def test_unreachable_replicas_respect_parallel_limit() -> None:
+    """A Kubernetes node that is briefly slow may hold valid copies of several shards."""
+    rollout = simulate_rollout(spec_of(3, 2))
     s12, s22 = Member(1, 2), Member(2, 2)
-    view = unreachable(unreachable(unreachable(made.world.view(), S11), s12), s22)
-    assert following(made, view) == Replace((s12,))
-    made.terms = RolloutOptions(parallel_shards=2)
-    assert following(made, view) == Replace((s12, s22))
-    away = {"terminating": True}
-    assert isinstance(following(made, view, s1_2=away, s2_2=away), Await), "the first are back before the next go"
+    view = unreachable(unreachable(unreachable(rollout.world.view(), S11), s12), s22)
+    assert next_step(rollout, view) == Replace((s12,))
+    rollout.options = RolloutOptions(parallel_shards=2)
+    assert next_step(rollout, view) == Replace((s12, s22))
+    terminating = {"terminating": True}
+    assert isinstance(next_step(rollout, view, s1_2=terminating, s2_2=terminating), Await), (
+        "the first batch must return first"
+    )
 
 
-def test_a_primary_that_does_not_answer_is_left_to_the_election() -> None:
-    made = scene(spec_of(3, 1))
-    assert isinstance(following(made, unreachable(made.world.view(), S10)), Await)
+def test_unreachable_primary_is_left_to_failover() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    assert isinstance(next_step(rollout, unreachable(rollout.world.view(), S10)), Await)
 
 
-def test_a_replica_that_lags_is_replaced_itself_and_holds_the_others_up() -> None:
-    made = scene(spec_of(3, 1))
-    view = made.world.view()
+def test_disconnected_replica_is_replaced_if_outdated_else_awaited() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    view = rollout.world.view()
     link = view.nodes[S21].link
     assert link is not None
     behind = change(view, S21, link=replace(link, up=False))
-    assert following(made, behind) == Replace((S21,))
-    assert isinstance(following(made, behind, s2_1={"outdated": False}), Await)
+    assert next_step(rollout, behind) == Replace((S21,))
+    assert isinstance(next_step(rollout, behind, s2_1={"outdated": False}), Await)
 
 
-def test_shards_that_leave_are_emptied_first_and_are_no_part_of_the_roll() -> None:
-    """Fewer shards and another image in one `up`: whatever the data plane still does with who leaves is waited for."""
+def test_departing_shards_are_drained_first_and_not_replaced() -> None:
+    """With a scale-in and a new image in one update, the rollout waits until the scale-in is complete."""
     before = spec_of(6, 1)
     world = formed(before)
     world.change_spec(replace(spec_of(3, 1), layout=planned_layout(3, before.layout)))
     pods = {member: RolloutPod(member, outdated=True) for member in world.spec.members}
     waited: set[int] = set()
-    while isinstance(what := plan(world.spec, world.view()), Steps):
+    while isinstance(next_plan := plan(world.spec, world.view()), Steps):
         step = plan_rollout(ObservedCluster(world.spec, world.view()), pods, RolloutOptions())
         assert isinstance(step, Await)
-        waited |= {action.member.shard for action in what.actions}
-        for action in sorted(what.actions, key=lambda action: action.member.shard)[:2]:
+        waited |= {action.member.shard for action in next_plan.actions}
+        for action in sorted(next_plan.actions, key=lambda action: action.member.shard)[:2]:
             world.apply(action)
         world.settle()
     assert waited > {3, 4, 5}
     assert plan_rollout(ObservedCluster(world.spec, world.view()), pods, RolloutOptions()) == Replace((S01,))
 
 
-def test_a_shard_without_slots_is_rolled_without_a_handover() -> None:
-    made = scene(with_spare(spec_of(3, 1), 0))
-    assert made.roll()[:3] == [Replace((S01,)), Replace((S00,)), Replace((S11,))]
-    alone = scene(with_spare(spec_of(3, 0, accept_data_loss=True), 2))
-    assert alone.roll() == [Replace((S00,), loses_data=True), Replace((S10,), loses_data=True), Replace((S20,))]
+def test_shard_without_slots_needs_no_switchover() -> None:
+    rollout = simulate_rollout(with_spare(spec_of(3, 1), 0))
+    assert rollout.run()[:3] == [Replace((S01,)), Replace((S00,)), Replace((S11,))]
+    no_replicas = simulate_rollout(with_spare(spec_of(3, 0, accept_data_loss=True), 2))
+    assert no_replicas.run() == [Replace((S00,), loses_data=True), Replace((S10,), loses_data=True), Replace((S20,))]
 
 
-def test_an_outdated_server_of_a_shard_without_slots_that_does_not_answer_is_replaced() -> None:
-    made = scene(with_spare(spec_of(3, 1), 1))
-    assert following(made, unreachable(made.world.view(), S10)) == Replace((S10,))
+def test_unreachable_primary_without_slots_is_replaced() -> None:
+    rollout = simulate_rollout(with_spare(spec_of(3, 1), 1))
+    assert next_step(rollout, unreachable(rollout.world.view(), S10)) == Replace((S10,))
 
 
-# --- alone -----------------------------------------------------------------------------------------------------------
+# --- Shards without replicas -----------------------------------------------------------------------------------------
 
 
-def test_an_only_copy_needs_consent() -> None:
-    step = following(scene(spec_of(3, 0)))
+def test_replacing_only_copy_requires_consent() -> None:
+    step = next_step(simulate_rollout(spec_of(3, 0)))
     assert isinstance(step, Refuse)
     assert "s0-0 has the only copy" in step.cause
     assert "allowDataLoss: true" in step.remedy
 
 
-def test_an_only_copy_that_a_volume_keeps_is_replaced_one_at_a_time() -> None:
-    made = scene(spec_of(3, 0, persistent=True), parallel=3)
-    assert following(made) == Replace((S00,))
-    begun = change(made.world.view(), S00, rewriting_aof=True)
-    assert following(made, begun) == Await("s0-0 is still writing its AOF")
+def test_persistent_only_copies_are_replaced_one_at_a_time() -> None:
+    rollout = simulate_rollout(spec_of(3, 0, persistent=True), parallel=3)
+    assert next_step(rollout) == Replace((S00,))
+    begun = change(rollout.world.view(), S00, rewriting_aof=True)
+    assert next_step(rollout, begun) == Await("s0-0 is still writing its AOF")
 
 
-def test_with_consent_an_only_copy_goes_and_that_is_said() -> None:
-    made = scene(spec_of(3, 0, accept_data_loss=True), parallel=3)
-    assert following(made) == Replace((S00,), loses_data=True)
-    assert len(made.roll()) == 3
+def test_only_copy_is_replaced_with_consent_and_flagged_as_data_loss() -> None:
+    rollout = simulate_rollout(spec_of(3, 0, accept_data_loss=True), parallel=3)
+    assert next_step(rollout) == Replace((S00,), loses_data=True)
+    assert len(rollout.run()) == 3
 
 
-# --- versions --------------------------------------------------------------------------------------------------------
+# --- Versions --------------------------------------------------------------------------------------------------------
 
 
-def versions(made: Scene, told: str, *members: Member) -> View:
-    view = made.world.view()
+def with_version(rollout: Rollout, version: str, *members: Member) -> View:
+    view = rollout.world.view()
     for member in members:
-        view = change(view, member, version=told)
+        view = change(view, member, version=version)
     return view
 
 
-def test_no_older_server_is_given_the_data_of_a_newer_one() -> None:
-    made = scene(spec_of(3, 1))
-    made.terms = RolloutOptions(version=(8, 1))
-    step = following(made)
+def test_minor_version_downgrade_is_refused() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    rollout.options = RolloutOptions(version=(8, 1))
+    step = next_step(rollout)
     assert isinstance(step, Refuse)
     assert "from Valkey 9.1.2 to 8.1" in step.what
 
 
 @pytest.mark.parametrize(("persistent", "refused"), [(False, False), (True, True)])
-def test_an_upgrade_that_only_reached_a_replica_is_taken_back_unless_its_volume_has_it(
+def test_upgrade_of_replica_can_be_reverted_unless_persistent(
     persistent: bool,  # noqa: FBT001
     refused: bool,  # noqa: FBT001
 ) -> None:
-    made = scene(spec_of(3, 1, persistent=persistent))
-    made.terms = RolloutOptions(version=(8, 1))
-    older = versions(made, "8.1.8", S00, S10, S11, S20, S21)
-    assert isinstance(following(made, older), Refuse if refused else Replace)
+    rollout = simulate_rollout(spec_of(3, 1, persistent=persistent))
+    rollout.options = RolloutOptions(version=(8, 1))
+    older = with_version(rollout, "8.1.8", S00, S10, S11, S20, S21)
+    assert isinstance(next_step(rollout, older), Refuse if refused else Replace)
 
 
-def test_a_former_primary_that_cannot_follow_the_newer_one_is_replaced() -> None:
-    made = scene(spec_of(3, 1))
-    made.pods[S01] = RolloutPod(S01)
-    made.take(SwitchPrimaries({0: 1}))
-    link = made.world.view().nodes[S00].link
+def test_former_primary_that_cannot_sync_is_replaced() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    rollout.pods[S01] = RolloutPod(S01)
+    rollout.take(SwitchPrimaries({0: 1}))
+    link = rollout.world.view().nodes[S00].link
     assert link is not None
-    view = change(made.world.view(), S00, link=replace(link, up=False))
-    assert following(made, view) == Replace((S00,))
+    view = change(rollout.world.view(), S00, link=replace(link, up=False))
+    assert next_step(rollout, view) == Replace((S00,))
 
 
-# --- what is told ----------------------------------------------------------------------------------------------------
+# --- Warnings and preview --------------------------------------------------------------------------------------------
 
 
-def test_who_would_not_come_up_again_is_named_with_the_last_copies_first() -> None:
-    made = scene(spec_of(3, 1))
-    pods = {**made.pods, S11: replace(made.pods[S11], outdated=False, running=False)}
-    told = restart_warning(ObservedCluster(made.spec, absent(made.world.view(), S11)), pods)
-    assert "s1-0 (only reachable copy), s0-0 (primary), s2-0 (primary), s0-1, s2-1" in told
-    assert restart_warning(ObservedCluster(made.spec, made.world.view()), made.pods) == "", "no new Pod has failed"
+def test_restart_warning_lists_only_copies_first() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    pods = {**rollout.pods, S11: replace(rollout.pods[S11], outdated=False, running=False)}
+    output = restart_warning(ObservedCluster(rollout.spec, absent(rollout.world.view(), S11)), pods)
+    assert "s1-0 (only reachable copy), s0-0 (primary), s2-0 (primary), s0-1, s2-1" in output
+    assert restart_warning(ObservedCluster(rollout.spec, rollout.world.view()), rollout.pods) == "", (
+        "no new Pod has failed"
+    )
 
 
-def test_a_forecast_names_pods_in_order_and_the_roles_that_move() -> None:
-    made = scene(spec_of(3, 2))
-    pods = {**made.pods, Member(2, 1): replace(made.pods[Member(2, 1)], running=False)}
-    assert preview_rollout(ObservedCluster(made.spec, made.world.view()), pods) == (
+def test_preview_lists_pods_and_switchovers_in_order() -> None:
+    rollout = simulate_rollout(spec_of(3, 2))
+    pods = {**rollout.pods, Member(2, 1): replace(rollout.pods[Member(2, 1)], running=False)}
+    assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), pods) == (
         "replace Pods that are not running: s2-1",
         "replace Pods of shard 2: s2-2, then switch over from s2-0 to s2-1, then s2-0",
         "replace Pods of shard 0: s0-2, then s0-1, then switch over from s0-0 to s0-1, then s0-0",
         "replace Pods of shard 1: s1-2, then s1-1, then switch over from s1-0 to s1-1, then s1-0",
     )
-    begun = {**made.pods, Member(2, 2): RolloutPod(Member(2, 2))}
-    assert preview_rollout(ObservedCluster(made.spec, made.world.view()), begun)[0].startswith(
+    begun = {**rollout.pods, Member(2, 2): RolloutPod(Member(2, 2))}
+    assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), begun)[0].startswith(
         "replace Pods of shard 2: s2-1, then switch over"
     )
-    current = {m: RolloutPod(m) for m in made.spec.members}
-    assert preview_rollout(ObservedCluster(made.spec, made.world.view()), current) == ()
-    placed = replace(made.spec, primaries={0: 0, 1: 2})
-    assert preview_rollout(ObservedCluster(placed, made.world.view()), current) == ("switch over from s1-0 to s1-2",)
+    current = {m: RolloutPod(m) for m in rollout.spec.members}
+    assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), current) == ()
+    placed = replace(rollout.spec, primaries={0: 0, 1: 2})
+    assert preview_rollout(ObservedCluster(placed, rollout.world.view()), current) == ("switch over from s1-0 to s1-2",)
 
 
-def test_a_forecast_of_a_roll_tells_where_declared_roles_end_up() -> None:
-    made = scene(spec_of(3, 1))
-    placed = replace(made.spec, primaries={0: 0, 1: 1, 2: 1})
-    pods = {**made.pods, S20: RolloutPod(S20)}
-    assert preview_rollout(ObservedCluster(placed, made.world.view()), pods) == (
+def test_preview_includes_switchovers_to_pinned_primaries() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    placed = replace(rollout.spec, primaries={0: 0, 1: 1, 2: 1})
+    pods = {**rollout.pods, S20: RolloutPod(S20)}
+    assert preview_rollout(ObservedCluster(placed, rollout.world.view()), pods) == (
         "replace Pods of shard 2: s2-1",
         "replace Pods of shard 0: s0-1, then switch over from s0-0 to s0-1, then s0-0, then switch back to s0-0",
         "replace Pods of shard 1: s1-1, then switch over from s1-0 to s1-1, then s1-0",
         "switch over from s2-0 to s2-1",
     )
-    alone = scene(spec_of(2, 0, primaries={0: 0}, persistent=True))
-    assert preview_rollout(ObservedCluster(alone.spec, alone.world.view()), alone.pods) == (
+    no_replicas = simulate_rollout(spec_of(2, 0, primaries={0: 0}, persistent=True))
+    assert preview_rollout(ObservedCluster(no_replicas.spec, no_replicas.world.view()), no_replicas.pods) == (
         "replace Pods of shard 0: s0-0",
         "replace Pods of shard 1: s1-0",
     )
-    loses = replace(alone.spec, persistent=False, accept_data_loss=True)
-    told = preview_rollout(ObservedCluster(loses, alone.world.view()), alone.pods)
-    assert all(line.endswith(" keys)") and "DATA LOSS" in line for line in told), told
+    loses = replace(no_replicas.spec, persistent=False, accept_data_loss=True)
+    output = preview_rollout(ObservedCluster(loses, no_replicas.world.view()), no_replicas.pods)
+    assert all(line.endswith(" keys)") and "DATA LOSS" in line for line in output), output
 
 
-# --- whatever the state is -------------------------------------------------------------------------------------------
+# --- Properties ------------------------------------------------------------------------------------------------------
 
 
 def with_spare(spec: Spec, spare: int | None) -> Spec:
-    """The same with a shard that is declared without slots."""
+    """Return the spec with shard `spare` owning no slots."""
     if spare is None:
         return spec
     layout = [*planned_layout(spec.shards - 1)]
@@ -311,89 +317,95 @@ shapes = st.tuples(st.integers(1, 4), st.integers(0, 2), st.integers(1, 3))
 
 
 @st.composite
-def scenes(draw: st.DrawFn) -> Scene:
+def rollouts(draw: st.DrawFn) -> Rollout:
     shards, replicas, parallel = draw(shapes)
     spare = draw(st.integers(0, shards - 1)) if shards > 1 and draw(st.booleans()) else None
-    made = scene(with_spare(spec_of(shards, replicas, accept_data_loss=replicas == 0), spare), parallel=parallel)
+    rollout = simulate_rollout(
+        with_spare(spec_of(shards, replicas, accept_data_loss=replicas == 0), spare), parallel=parallel
+    )
     for shard in range(shards):
         ordinal = draw(st.integers(0, replicas)) if shard != spare else 0
         if ordinal:
-            made.take(SwitchPrimaries({shard: ordinal}))
-    made.moved.clear()
-    for member in made.spec.members:
-        made.pods[member] = RolloutPod(member, outdated=draw(st.booleans()))
-    return made
+            rollout.take(SwitchPrimaries({shard: ordinal}))
+    rollout.moved.clear()
+    for member in rollout.spec.members:
+        rollout.pods[member] = RolloutPod(member, outdated=draw(st.booleans()))
+    return rollout
 
 
-@given(made=scenes())
+@given(rollout=rollouts())
 @settings(max_examples=15)
-def test_it_ends_with_every_outdated_pod_replaced_once_and_no_other(made: Scene) -> None:
-    outdated = sorted(member for member, pod in made.pods.items() if pod.outdated)
-    made.roll()
-    assert sorted(made.replaced) == outdated
-    assert made.next() == Finished()
-    assert len(made.moved) <= made.spec.shards, "a role moves once a shard at most"
+def test_each_outdated_pod_is_replaced_exactly_once(rollout: Rollout) -> None:
+    outdated = sorted(member for member, pod in rollout.pods.items() if pod.outdated)
+    rollout.run()
+    assert sorted(rollout.replaced) == outdated
+    assert rollout.next() == Finished()
+    assert len(rollout.moved) <= rollout.spec.shards, "at most one switchover per shard"
 
 
-@given(made=scenes(), data=st.data())
+@given(rollout=rollouts(), data=st.data())
 @settings(max_examples=15)
-def test_stopped_anywhere_and_disturbed_it_goes_on(made: Scene, data: st.DataObject) -> None:
-    """Between two steps a Pod may be lost, roles may move, and a new template may come."""
-    voters = sum(bool(slots) for slots in made.spec.layout)
+def test_rollout_finishes_despite_faults_between_steps(rollout: Rollout, data: st.DataObject) -> None:
+    """Between two steps, a Pod may be lost, a switchover may happen, or the template may change."""
+    voters = sum(bool(slots) for slots in rollout.spec.layout)
     for _ in range(60):
-        step = made.next()
+        step = rollout.next()
         if isinstance(step, Finished):
             break
-        made.take(step)
+        rollout.take(step)
         fault = data.draw(st.sampled_from(["", "", "", "lost", "moved", "template"]))
-        members = sorted(made.pods)
+        members = sorted(rollout.pods)
         member = data.draw(st.sampled_from(members))
-        # With fewer shards that have slots, and so a vote, nobody would elect a lost primary's heir.
-        if fault == "lost" and made.spec.replicas and (voters >= 3 or not made.world.at(member).slots):
-            made.world.recreate(member)
-            made.pods[member] = RolloutPod(member)
-            made.world.settle()
-            made.heal()
-        elif fault == "moved" and made.spec.layout[member.shard] and made.world.primary_of(member.shard) != member:
-            made.take(SwitchPrimaries({member.shard: member.ordinal}))
+        # A failover election needs at least three primaries with slots.
+        if fault == "lost" and rollout.spec.replicas and (voters >= 3 or not rollout.world.at(member).slots):
+            rollout.world.recreate(member)
+            rollout.pods[member] = RolloutPod(member)
+            rollout.world.settle()
+            rollout.reconcile()
+        elif (
+            fault == "moved" and rollout.spec.layout[member.shard] and rollout.world.primary_of(member.shard) != member
+        ):
+            rollout.take(SwitchPrimaries({member.shard: member.ordinal}))
         elif fault == "template":
-            made.pods = {m: replace(pod, outdated=True) for m, pod in made.pods.items()}
-    made.roll()
-    made.world.check()
-    assert made.next() == Finished()
+            rollout.pods = {m: replace(pod, outdated=True) for m, pod in rollout.pods.items()}
+    rollout.run()
+    rollout.world.check()
+    assert rollout.next() == Finished()
 
 
-@given(made=scenes(), data=st.data())
+@given(rollout=rollouts(), data=st.data())
 @settings(max_examples=20)
-def test_whatever_is_wrong_nothing_that_serves_goes(made: Scene, data: st.DataObject) -> None:
-    """Any members silent, any Pods away, any links down: what is replaced runs not, or isn't needed."""
-    view = made.world.view()
-    for member in made.spec.members:
-        how = data.draw(st.sampled_from(["", "", "", "absent", "silent", "stopped", "going", "unlinked"]))
-        if how in ("absent", "stopped", "going"):
+def test_serving_primary_is_never_replaced(rollout: Rollout, data: st.DataObject) -> None:
+    """With any mix of unreachable members, missing Pods and broken links, only expendable Pods are replaced."""
+    view = rollout.world.view()
+    for member in rollout.spec.members:
+        fault = data.draw(st.sampled_from(["", "", "", "absent", "unreachable", "stopped", "terminating", "unlinked"]))
+        if fault in ("absent", "stopped", "terminating"):
             view = absent(view, member)
-            facts = {"absent": {"exists": False}, "stopped": {"running": False}, "going": {"terminating": True}}[how]
-            made.pods[member] = replace(made.pods[member], **facts)
-        elif how == "silent":
+            fields = {"absent": {"exists": False}, "stopped": {"running": False}, "terminating": {"terminating": True}}[
+                fault
+            ]
+            rollout.pods[member] = replace(rollout.pods[member], **fields)
+        elif fault == "unreachable":
             view = unreachable(view, member)
-        elif how == "unlinked" and (link := view.nodes[member].link):
+        elif fault == "unlinked" and (link := view.nodes[member].link):
             view = change(view, member, link=replace(link, up=False))
-    step = plan_rollout(ObservedCluster(made.spec, view), made.pods, made.terms)
+    step = plan_rollout(ObservedCluster(rollout.spec, view), rollout.pods, rollout.options)
     if isinstance(step, Replace):
         for member in step.members:
-            pod, node = made.pods[member], view.nodes.get(member)
+            pod, node = rollout.pods[member], view.nodes.get(member)
             assert pod.outdated
             assert pod.exists
-            if pod.running and made.spec.replicas:
-                assert node is None or not node.slots, "it doesn't serve"
+            if pod.running and rollout.spec.replicas:
+                assert node is None or not node.slots, "a replaced Pod must not own slots"
                 owners = [m for m, other in view.nodes.items() if m.shard == member.shard and other.slots]
-                assert owners or not made.spec.layout[member.shard], "somebody else does, or there is nothing to serve"
+                assert owners or not rollout.spec.layout[member.shard], "another member must serve the shard's slots"
 
 
-def test_of_many_shards_each_is_told() -> None:
-    made = scene(spec_of(20, 1))
-    told = preview_rollout(ObservedCluster(made.spec, made.world.view()), made.pods)
-    assert [line.partition(":")[0] for line in told] == [f"replace Pods of shard {shard}" for shard in range(20)]
-    stuck = {**made.pods, S01: replace(made.pods[S01], outdated=False, running=False)}
-    risk = restart_warning(ObservedCluster(made.spec, made.world.view()), stuck)
-    assert all(str(member) in risk for member in made.spec.members if member != S01)
+def test_preview_and_warning_cover_every_shard() -> None:
+    rollout = simulate_rollout(spec_of(20, 1))
+    output = preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), rollout.pods)
+    assert [line.partition(":")[0] for line in output] == [f"replace Pods of shard {shard}" for shard in range(20)]
+    stuck = {**rollout.pods, S01: replace(rollout.pods[S01], outdated=False, running=False)}
+    risk = restart_warning(ObservedCluster(rollout.spec, rollout.world.view()), stuck)
+    assert all(str(member) in risk for member in rollout.spec.members if member != S01)

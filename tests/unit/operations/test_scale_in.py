@@ -1,4 +1,4 @@
-"""How long roles may take to move before a cluster gets fewer replicas."""
+"""Tests of the deadline for switchovers before a cluster's replicas are scaled in."""
 
 from __future__ import annotations
 
@@ -18,19 +18,17 @@ from valkeyctl.operations.rollout import EXTRA_SWITCHOVER_S
 SHARDS = 3
 
 
-@pytest.mark.parametrize(("leaving", "more"), [(0, 0), (1, 0), (3, 2)])
-def test_each_role_that_moves_after_the_first_has_its_own_time(
-    leaving: int, more: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize(("leaving", "extra"), [(0, 0), (1, 0), (3, 2)])
+def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, monkeypatch: pytest.MonkeyPatch) -> None:
     spec = Spec("t", SHARDS, 2, planned_layout(SHARDS), formed=True)
     view = formed(replace(spec, primaries=dict.fromkeys(range(leaving), 2))).view()
     found: Any = SimpleNamespace(api=None, directory=None, dialer=None, spec=spec, observe=lambda: view)
-    given = list[float]()
+    deadlines = list[float]()
     monkeypatch.setattr(scale_in, "find_cluster", lambda *_a, **_k: found)
     monkeypatch.setattr(scale_in, "hold_update_lease", lambda *_a: nullcontext())
-    monkeypatch.setattr(scale_in, "reconcile_cluster", lambda *_a, deadline_s, **_k: given.append(deadline_s))
-    anything: Any = None
+    monkeypatch.setattr(scale_in, "reconcile_cluster", lambda *_a, deadline_s, **_k: deadlines.append(deadline_s))
+    unused: Any = None
     scale_in.move_primaries_off_departing_members(
-        anything, scale_in.ReplicaScaleIn(replicas=1), anything, lambda _line: None
+        unused, scale_in.ReplicaScaleIn(replicas=1), unused, lambda _line: None
     )
-    assert given == [scale_in.SCALE_IN_TIMEOUT_S + more * EXTRA_SWITCHOVER_S]
+    assert deadlines == [scale_in.SCALE_IN_TIMEOUT_S + extra * EXTRA_SWITCHOVER_S]

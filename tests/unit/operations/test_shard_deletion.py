@@ -1,4 +1,4 @@
-"""When a shard's guard lets it go."""
+"""Tests of the deletion guard that decides whether a shard may be deleted."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -53,7 +53,7 @@ def node(member: Member, slots: str) -> NodeView:
 
 
 @pytest.mark.parametrize(
-    ("status", "decides"),
+    ("status", "permitted"),
     [
         (None, True),
         (InstanceStatus("Failed"), True),
@@ -62,110 +62,110 @@ def node(member: Member, slots: str) -> NodeView:
         (InstanceStatus("Ready", formed=True), True),
         (InstanceStatus("Unreachable", formed=True, finished=True), False),
     ],
-    ids=["never heard of", "never Ready", "being destroyed", "Ready", "formed by agents alone", "once Ready"],
+    ids=["no status", "never Ready", "being destroyed", "Ready", "formed by agents alone", "once Ready"],
 )
-def test_what_the_status_alone_decides(status: InstanceStatus | None, decides: bool) -> None:  # noqa: FBT001
-    assert status_permits_deletion(status) is decides
+def test_status_alone_permits_deletion(status: InstanceStatus | None, permitted: bool) -> None:  # noqa: FBT001
+    assert status_permits_deletion(status) is permitted
 
 
-def test_a_shard_that_owns_slots_stays_whichever_member_has_them() -> None:
-    told = deletion_blocker(2, ShardState({S2_0: node(S2_0, ""), S2_1: node(S2_1, "0-99")}))
-    assert told == "shard s2 still holds data: s2-1 owns 100 slots"
+def test_shard_is_kept_if_any_member_owns_slots() -> None:
+    message = deletion_blocker(2, ShardState({S2_0: node(S2_0, ""), S2_1: node(S2_1, "0-99")}))
+    assert message == "shard s2 still holds data: s2-1 owns 100 slots"
 
 
-def test_a_shard_that_does_not_answer_stays() -> None:
+def test_shard_with_unreachable_member_is_kept() -> None:
     assert "s2-1 did not respond" in deletion_blocker(2, ShardState({S2_0: node(S2_0, "")}, unreachable=(S2_1,)))
 
 
 @pytest.fixture(scope="module")
 def three() -> View:
-    """Three shards that own every slot."""
+    """Return the view of three shards that own all slots."""
     return formed_world(Spec("sessions", 3, 1, planned_layout(3))).view()
 
 
-def test_a_pod_that_never_started_keeps_no_shard_whose_slots_are_all_elsewhere(three: View) -> None:
+def test_unstarted_pod_does_not_block_if_other_shards_own_all_slots(three: View) -> None:
     s3_0 = Member(3, 0)
     assert deletion_blocker(3, shard_state_of(3, {s3_0}, three)) == ""
     assert "s3-0 did not respond" in deletion_blocker(3, shard_state_of(3, {s3_0}, absent(three, Member(1, 0))))
 
 
-@pytest.mark.parametrize("silence", [absent, unreachable])
-def test_the_owner_whose_answer_is_missing_is_named_and_waited_for(
-    three: View, silence: Callable[[View, Member], View]
-) -> None:
-    """A replica's would change nothing."""
-    facts = shard_state_of(3, {Member(3, 0)}, silence(silence(three, Member(1, 0)), S2_1))
-    assert deletion_blocker(3, facts).endswith("s3-0 did not respond, and neither did the other slot owners s1-0")
-    assert facts.inconclusive
+@pytest.mark.parametrize("disconnect", [absent, unreachable])
+def test_unreachable_slot_owner_is_named_and_awaited(three: View, disconnect: Callable[[View, Member], View]) -> None:
+    """An unreachable replica is not named, because its reply cannot change the result."""
+    state = shard_state_of(3, {Member(3, 0)}, disconnect(disconnect(three, Member(1, 0)), S2_1))
+    assert deletion_blocker(3, state).endswith("s3-0 did not respond, and neither did the other slot owners s1-0")
+    assert state.inconclusive
 
 
-def test_a_silent_shard_that_others_know_as_an_owner_is_refused_at_once(three: View) -> None:
-    facts = shard_state_of(2, {S2_0, S2_1}, absent(three, S2_0, S2_1, Member(1, 0)))
-    assert deletion_blocker(2, facts) == "shard s2 may still hold data: s2-0, s2-1 did not respond"
-    assert not facts.inconclusive
+def test_unreachable_shard_known_to_own_slots_is_refused_immediately(three: View) -> None:
+    state = shard_state_of(2, {S2_0, S2_1}, absent(three, S2_0, S2_1, Member(1, 0)))
+    assert deletion_blocker(2, state) == "shard s2 may still hold data: s2-0, s2-1 did not respond"
+    assert not state.inconclusive
 
 
 @pytest.mark.parametrize(
-    "facts",
+    "state",
     [
         ShardState({S2_0: node(S2_0, "0-99")}, unreachable=(S2_1,)),
         ShardState({}, unreachable=(S2_0, S2_1), paused=True),
     ],
-    ids=["it holds data", "paused"],
+    ids=["holds data", "paused"],
 )
-def test_no_answer_is_waited_for_that_would_change_nothing_or_cannot_come(facts: ShardState) -> None:
-    assert deletion_blocker(2, facts)
-    assert not facts.inconclusive
+def test_shard_with_data_or_paused_is_refused_without_waiting(state: ShardState) -> None:
+    assert deletion_blocker(2, state)
+    assert not state.inconclusive
 
 
-def test_one_that_others_believe_to_own_slots_keeps_it(three: View) -> None:
-    """It took them with a newer epoch, and the former owner hasn't heard."""
-    taker = foreign_peer(7, slots=SlotSet.span(0, 9), host="sessions-s3-0.x")
-    heard = add_peer(three, taker, [Member(2, 1)])
-    assert "s3-0 did not respond" in deletion_blocker(3, shard_state_of(3, {Member(3, 0)}, heard))
+def test_shard_is_kept_if_any_peer_reports_it_as_slot_owner(three: View) -> None:
+    """The shard took the slots with a higher config epoch, which has not reached the former owner yet."""
+    importer = foreign_peer(7, slots=SlotSet.span(0, 9), host="sessions-s3-0.x")
+    view = add_peer(three, importer, [Member(2, 1)])
+    assert "s3-0 did not respond" in deletion_blocker(3, shard_state_of(3, {Member(3, 0)}, view))
 
 
 NEW = (Member(3, 0), Member(3, 1))
 
 
-def cut_short(*, since_9: bool) -> World:
-    """A scale-out from three shards to four that stopped while the new shard was given its first slots."""
+def interrupted_scale_out(*, atomic: bool) -> World:
+    """Return a scale-out from three to four shards that was interrupted during its first slot migration."""
     three = Spec("t", 3, 1, planned_layout(3), formed=True)
-    world = world_with_keys(three, atomic=since_9)
+    world = world_with_keys(three, atomic=atomic)
     world.change_spec(target(4, 1, three.layout))
-    world.phases = lambda: 3  # slots are opened and their keys sent, and none is given over
+    world.phases = lambda: 3  # slots are importing and their keys are sent, but ownership has not moved
     while True:
-        what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
-        for step in what.actions:
+        next_plan = plan(world.spec, world.view())
+        assert isinstance(next_plan, Steps)
+        for step in next_plan.actions:
             world.apply(step)
         if any(node.importing or node.is_migrating_slots for node in world.view().nodes.values()):
             return world
         world.settle()
 
 
-@pytest.mark.parametrize("since_9", [False, True], ids=["by keys", "by servers"])
-def test_a_shard_that_is_being_given_its_first_slots_stays(since_9: bool) -> None:  # noqa: FBT001
-    """It owns none yet, and is the only one that has the keys which were sent."""
-    seen = cut_short(since_9=since_9).view()
-    assert not any(seen.nodes[member].slots for member in NEW)
-    assert "shard s3 still holds data: it is importing " in deletion_blocker(3, shard_state_of(3, NEW, seen))
-    silent = absent(seen, *NEW)
-    assert "s3-0, s3-1 did not respond" in deletion_blocker(3, shard_state_of(3, NEW, silent)), (
-        "the giver owns them, and all others"
+@pytest.mark.parametrize("atomic", [False, True], ids=["key migration", "atomic migration"])
+def test_shard_importing_its_first_slots_is_kept(atomic: bool) -> None:  # noqa: FBT001
+    """The shard owns no slots yet, but has the only copy of the migrated keys."""
+    observed = interrupted_scale_out(atomic=atomic).view()
+    assert not any(observed.nodes[member].slots for member in NEW)
+    assert "shard s3 still holds data: it is importing " in deletion_blocker(3, shard_state_of(3, NEW, observed))
+    unreachable_view = absent(observed, *NEW)
+    assert "s3-0, s3-1 did not respond" in deletion_blocker(3, shard_state_of(3, NEW, unreachable_view)), (
+        "the source still owns the migrating slots"
     )
 
 
-def test_one_to_which_another_shard_sends_clients_stays(three: View) -> None:
-    """Its own end may have been closed by hand: whoever asks the giver for a new key is sent there to write it."""
-    taker = replace(three.nodes[Member(2, 0)], endpoint=Endpoint(NEW[0], "t-s3-0", "h", "a"), node_id="new", peers={})
-    seen = View({**three.outcomes, NEW[0]: replace(taker, slots=SlotSet(), keys=0)})
-    assert deletion_blocker(3, shard_state_of(3, NEW[:1], seen)) == ""
-    told = deletion_blocker(3, shard_state_of(3, NEW[:1], change(seen, Member(0, 0), migrating={7: "new"})))
-    assert told == "shard s3 still holds data: it is importing slot 7"
+def test_target_of_migrating_slot_is_kept(three: View) -> None:
+    """Even if IMPORTING was cleared on the target by hand, the source still redirects new keys there with ASK."""
+    importer = replace(
+        three.nodes[Member(2, 0)], endpoint=Endpoint(NEW[0], "t-s3-0", "h", "a"), node_id="new", peers={}
+    )
+    observed = View({**three.outcomes, NEW[0]: replace(importer, slots=SlotSet(), keys=0)})
+    assert deletion_blocker(3, shard_state_of(3, NEW[:1], observed)) == ""
+    message = deletion_blocker(3, shard_state_of(3, NEW[:1], change(observed, Member(0, 0), migrating={7: "new"})))
+    assert message == "shard s3 still holds data: it is importing slot 7"
 
 
-def test_keys_without_a_slot_keep_a_shard_where_they_are_no_copies() -> None:
+def test_keys_on_primary_without_slots_block_deletion() -> None:
     primary = replace(node(S2_0, ""), role=Role.PRIMARY, keys=12)
     copy = replace(node(S2_1, ""), keys=12)
     assert (
@@ -174,109 +174,109 @@ def test_keys_without_a_slot_keep_a_shard_where_they_are_no_copies() -> None:
     assert deletion_blocker(2, ShardState({S2_1: copy})) == ""
 
 
-@pytest.mark.parametrize("since_9", [False, True], ids=["by keys", "by servers"])
-def test_one_that_has_given_all_it_had_goes(since_9: bool) -> None:  # noqa: FBT001
-    world = world_with_keys(Spec("t", 4, 1, planned_layout(4), formed=True), atomic=since_9)
+@pytest.mark.parametrize("atomic", [False, True], ids=["key migration", "atomic migration"])
+def test_drained_shard_can_be_deleted(atomic: bool) -> None:  # noqa: FBT001
+    world = world_with_keys(Spec("t", 4, 1, planned_layout(4), formed=True), atomic=atomic)
     world.change_spec(target(3, 1, world.spec.layout))
     assert finish(world) == Done()
-    facts = shard_state_of(3, NEW, world.view())
-    assert set(facts.reachable) == set(NEW)
-    assert facts.is_drained
-    assert deletion_blocker(3, facts) == ""
+    state = shard_state_of(3, NEW, world.view())
+    assert set(state.reachable) == set(NEW)
+    assert state.is_drained
+    assert deletion_blocker(3, state) == ""
 
 
-def test_an_empty_shard_goes() -> None:
+def test_empty_shard_can_be_deleted() -> None:
     assert deletion_blocker(2, ShardState({S2_0: node(S2_0, ""), S2_1: node(S2_1, "")})) == ""
     assert deletion_blocker(2, ShardState({})) == ""
 
 
-def test_one_that_says_so_itself_goes_from_a_paused_instance_too() -> None:
+def test_paused_shard_can_be_deleted_only_if_all_members_report_empty() -> None:
     assert deletion_blocker(2, ShardState({S2_0: node(S2_0, "")}, paused=True)) == ""
     assert "the instance is paused" in deletion_blocker(
         2, ShardState({S2_0: node(S2_0, "")}, unreachable=(S2_1,), paused=True)
     )
 
 
-def test_a_shard_that_is_gone_already_goes() -> None:
+def test_missing_shard_can_be_deleted() -> None:
     assert deletion_blocker(2, ShardState({S2_0: node(S2_0, "0-99")}, exists=False)) == ""
 
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
 
 
-def place(fake: FakeApi) -> InstanceRef:
+def instance_ref(fake: FakeApi) -> InstanceRef:
     return InstanceRef("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
 
 
-def release(where: InstanceRef) -> None:
-    """Of shard 2, by one look."""
-    require_shard_drained(where, 2, None, on_retry=pytest.fail, timeout_s=0)
+def run_guard(ref: InstanceRef) -> None:
+    """Run the deletion guard of shard 2 once, without retries."""
+    require_shard_drained(ref, 2, None, on_retry=pytest.fail, timeout_s=0)
 
 
-def formed(fake: FakeApi, **data: str) -> None:
+def put_formed_status(fake: FakeApi, **data: str) -> None:
     fake.put(STATUS, owned("o", data={"phase": "Ready", "formed": "true", "finished": "true", **data}))
 
 
-def test_a_silent_shard_of_a_formed_instance_is_kept_with_the_way_out(fake: FakeApi) -> None:
-    formed(fake)
+def test_unreachable_shard_error_explains_override(fake: FakeApi) -> None:
+    put_formed_status(fake)
     fake.put(f"{SETS}/sessions-s2", workload(2))
     fake.put(f"{PODS}/sessions-s2-0", pod(2, podIP=None))
     with pytest.raises(ShardStillNeededError) as raised:
-        release(place(fake))
-    told = str(raised.value)
-    assert told.startswith("valkey/sessions-s2: ")
-    assert "shard s2 may still hold data: s2-0, s2-1 did not respond" in told
-    assert "kubectl -n valkey patch configmap sessions-status" in told
+        run_guard(instance_ref(fake))
+    message = str(raised.value)
+    assert message.startswith("valkey/sessions-s2: ")
+    assert "shard s2 may still hold data: s2-0, s2-1 did not respond" in message
+    assert "kubectl -n valkey patch configmap sessions-status" in message
     assert isinstance(raised.value, ValkeyctlError)
 
 
-def test_silence_is_waited_out_for_a_while_and_that_is_told(fake: FakeApi) -> None:
-    formed(fake)
+def test_guard_retries_unreachable_shard_and_reports_it(fake: FakeApi) -> None:
+    put_formed_status(fake)
     fake.put(f"{SETS}/sessions-s2", workload(2))
-    told: list[str] = []
+    lines: list[str] = []
     with pytest.raises(ShardStillNeededError, match="s2-0, s2-1 did not respond"):
-        require_shard_drained(place(fake), 2, None, on_retry=lambda _: None, timeout_s=1)
+        require_shard_drained(instance_ref(fake), 2, None, on_retry=lambda _: None, timeout_s=1)
 
-    def give_up(line: str) -> None:
-        told.append(line)
-        formed(fake, destroying="true")
+    def mark_destroying(line: str) -> None:
+        lines.append(line)
+        put_formed_status(fake, destroying="true")
 
-    require_shard_drained(place(fake), 2, None, on_retry=give_up)  # each look is a whole new one
-    assert told == ["shard s2 may still hold data: s2-0, s2-1 did not respond; retrying for up to 30 s"]
+    require_shard_drained(instance_ref(fake), 2, None, on_retry=mark_destroying)  # each retry reads the status again
+    assert lines == ["shard s2 may still hold data: s2-0, s2-1 did not respond; retrying for up to 30 s"]
 
 
-def test_a_shard_that_somebody_scaled_to_nothing_is_kept(fake: FakeApi) -> None:
-    formed(fake)
+def test_shard_scaled_to_zero_is_kept(fake: FakeApi) -> None:
+    put_formed_status(fake)
     fake.put(f"{SETS}/sessions-s2", workload(2, replicas=0))
     with pytest.raises(ShardStillNeededError, match="s2-0 did not respond"):
-        release(place(fake))
+        run_guard(instance_ref(fake))
 
 
-def test_a_shard_of_a_paused_instance_is_kept_though_nobody_is_silent(fake: FakeApi) -> None:
-    formed(fake, declared='{"shards": 3, "replicas": 1, "paused": true}')
+def test_shard_of_paused_instance_is_kept(fake: FakeApi) -> None:
+    put_formed_status(fake, declared='{"shards": 3, "replicas": 1, "paused": true}')
     fake.put(f"{SETS}/sessions-s2", workload(2, replicas=0))
     with pytest.raises(ShardStillNeededError, match="shard s2 may still hold data: the instance is paused"):
-        release(place(fake))
-    formed(fake, declared='{"shards": 3, "replicas": 1, "paused": true}', destroying="true")
-    release(place(fake))
+        run_guard(instance_ref(fake))
+    put_formed_status(fake, declared='{"shards": 3, "replicas": 1, "paused": true}', destroying="true")
+    run_guard(instance_ref(fake))
 
 
-def test_it_goes_when_the_instance_is_being_destroyed(fake: FakeApi) -> None:
-    formed(fake, destroying="true")
+def test_deletion_is_allowed_while_instance_is_destroyed(fake: FakeApi) -> None:
+    put_formed_status(fake, destroying="true")
     fake.put(f"{SETS}/sessions-s2", workload(2))
     fake.put(f"{PODS}/sessions-s2-0", pod(2))
-    release(place(fake))
+    run_guard(instance_ref(fake))
     assert [method for method, path in fake.seen if "pods" in path] == []
 
 
-def test_it_goes_when_its_statefulset_is_gone(fake: FakeApi) -> None:
-    formed(fake)
-    require_shard_drained(place(fake), 2, {"secretName": "gone", "key": "password"}, on_retry=pytest.fail)
+def test_deletion_is_allowed_without_statefulset(fake: FakeApi) -> None:
+    put_formed_status(fake)
+    require_shard_drained(instance_ref(fake), 2, {"secretName": "gone", "key": "password"}, on_retry=pytest.fail)
     assert all(method == "GET" for method, _ in fake.seen)
 
 
-def test_an_api_that_does_not_answer_lets_nothing_go(fake: FakeApi) -> None:
-    closed = place(fake)
+def test_unreachable_api_server_blocks_deletion(fake: FakeApi) -> None:
+    closed = instance_ref(fake)
     fake.close()
     with pytest.raises(ApiUnreachableError):
-        release(closed)
+        run_guard(closed)

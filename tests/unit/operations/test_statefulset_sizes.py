@@ -1,4 +1,4 @@
-"""How many Pods StatefulSets ask for: all that are declared again, and none where a shard has left."""
+"""Tests of restoring StatefulSet replica counts and of scaling drained shards to zero."""
 
 from dataclasses import replace
 
@@ -20,43 +20,43 @@ from valkeyctl.operations.pod_wait import drained_shards, restore_replica_counts
 MEMBERS = [Member(shard, ordinal) for shard in range(3) for ordinal in range(2)]
 
 
-def test_only_what_asks_for_fewer_is_written(fake: FakeApi) -> None:
-    for shard, replicas in enumerate((2, 0, 1, 1)):  # the last of them is leaving
+def test_only_scaled_down_statefulsets_are_restored(fake: FakeApi) -> None:
+    for shard, replicas in enumerate((2, 0, 1, 1)):  # the last shard is being removed
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard, replicas=replicas))
-    directory = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
-    restored = restore_replica_counts(directory, MEMBERS)
+    discovery = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
+    restored = restore_replica_counts(discovery, MEMBERS)
     assert [step.shards for step in restored] == [{1}, {2}]
     assert [step.message for step in restored] == [
         "scaled StatefulSet sessions-s1 from 0 back to 2 Pods",
         "scaled StatefulSet sessions-s2 from 1 back to 2 Pods",
     ]
     assert [fake.objects[f"{SETS}/sessions-s{shard}"]["spec"]["replicas"] for shard in range(4)] == [2, 2, 2, 1]
-    asked = len(fake.seen)
-    assert restore_replica_counts(directory, MEMBERS) == []
-    assert {method for method, _ in fake.seen[asked:]} == {"GET"}
+    request_count = len(fake.seen)
+    assert restore_replica_counts(discovery, MEMBERS) == []
+    assert {method for method, _ in fake.seen[request_count:]} == {"GET"}
 
 
-def test_a_shard_makes_room_once_it_has_left(fake: FakeApi) -> None:
+def test_drained_shard_is_scaled_to_zero(fake: FakeApi) -> None:
     for shard in range(3):
         fake.put(f"{SETS}/sessions-s{shard}", workload(shard))
-    directory = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
+    discovery = MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
     world = World(Spec("t", 3, 1, planned_layout(3)))
     finish(world)
     world.change_spec(Spec("t", 2, 1, planned_layout(2, planned_layout(3)), formed=True))
-    told: list[CompletedStep] = []
-    while not told:
-        what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
-        advance(world, what)
+    completed: list[CompletedStep] = []
+    while not completed:
+        next_plan = plan(world.spec, world.view())
+        assert isinstance(next_plan, Steps)
+        advance(world, next_plan)
         world.settle()
-        told = scale_down_drained_shards(directory, ClusterState(world.spec, world.view()))
+        completed = scale_down_drained_shards(discovery, ClusterState(world.spec, world.view()))
     assert not any(world.at(member).slots or world.at(member).known for member in world.spec.leaving)
-    assert [step.shards for step in told] == [{2}]
+    assert [step.shards for step in completed] == [{2}]
     assert [fake.objects[f"{SETS}/sessions-s{shard}"]["spec"]["replicas"] for shard in range(3)] == [2, 2, 0]
-    assert scale_down_drained_shards(directory, ClusterState(world.spec, world.view())) == []
+    assert scale_down_drained_shards(discovery, ClusterState(world.spec, world.view())) == []
 
 
-def test_a_shard_has_left_though_one_of_its_pods_never_found_a_place() -> None:
+def test_shard_counts_as_drained_despite_unscheduled_pod() -> None:
     world = World(Spec("t", 4, 2, planned_layout(4)))
     finish(world)
     world.change_spec(Spec("t", 3, 2, planned_layout(3, planned_layout(4)), formed=True))
@@ -66,11 +66,11 @@ def test_a_shard_has_left_though_one_of_its_pods_never_found_a_place() -> None:
     world.spec = replace(world.spec, leaving=leaving)
     assert drained_shards(ClusterState(world.spec, world.view())) == ()
     for _ in range(20):
-        what = plan(world.spec, world.view())
-        assert isinstance(what, Steps)
-        advance(world, what)
+        next_plan = plan(world.spec, world.view())
+        assert isinstance(next_plan, Steps)
+        advance(world, next_plan)
         world.settle()
     assert drained_shards(ClusterState(world.spec, world.view())) == (3,)
-    assert drained_shards(ClusterState(world.spec, world.view(for_s=1.0))) == (), "it may be about to answer"
-    nobody = View({member: Absent(member, 60.0) for member in (*world.spec.members, *leaving)})
-    assert drained_shards(ClusterState(world.spec, nobody)) == (), "nobody tells that it owns nothing"
+    assert drained_shards(ClusterState(world.spec, world.view(for_s=1.0))) == (), "a briefly absent Pod may return"
+    all_absent = View({member: Absent(member, 60.0) for member in (*world.spec.members, *leaving)})
+    assert drained_shards(ClusterState(world.spec, all_absent)) == (), "no node confirms that the shard is empty"

@@ -1,4 +1,4 @@
-"""Whom `up` takes for the primary, where somebody else decides that."""
+"""Tests of how `pulumi up` identifies the primary when Sentinels manage failover."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from valkeyctl.operations.switchover import SentinelStrategy, spec_with_fresh_pr
 BEFORE = watched().view()
 
 
-class Watched(SentinelStrategy):
-    """With Sentinels that have said `BEFORE` a moment ago, and say `now` when they are asked."""
+class FakeSentinelStrategy(SentinelStrategy):
+    """A `SentinelStrategy` that has cached `BEFORE`, and whose Sentinels return `now` when queried."""
 
     def __init__(self, now: SentinelsView) -> None:
-        nobody: Any = None
-        side: Any = SimpleNamespace(spec=views.SPEC)
-        super().__init__(side, nobody, nobody, nobody, last_primary=A.ordinal)
+        unused: Any = None
+        sentinels: Any = SimpleNamespace(spec=views.SPEC)
+        super().__init__(sentinels, unused, unused, unused, last_primary=A.ordinal)
         self._reported, self._read_at = primary_reported_by(views.SPEC, BEFORE.outcomes), time.monotonic()
         self.now = now
 
@@ -39,22 +39,22 @@ class Watched(SentinelStrategy):
 
 PROMOTED = views.monitoring(BEFORE, 1, address=address(B.ordinal), config_epoch=7)
 PROMOTING = views.monitoring(BEFORE, 1, failing_over=True)
-HARDLY_HEARD = views.unreachable_sentinel(views.unreachable_sentinel(BEFORE, 1), 2)
+NO_QUORUM = views.unreachable_sentinel(views.unreachable_sentinel(BEFORE, 1), 2)
 
 
 @pytest.mark.parametrize(
-    ("now", "demoted"), [(PROMOTED, {A}), (BEFORE, {B}), (PROMOTING, set[Member]()), (HARDLY_HEARD, set[Member]())]
+    ("now", "demoted"), [(PROMOTED, {A}), (BEFORE, {B}), (PROMOTING, set[Member]()), (NO_QUORUM, set[Member]())]
 )
-def test_of_two_primaries_none_steps_back_by_an_old_word(now: SentinelsView, demoted: set[Member]) -> None:
-    """The Sentinels may have promoted B since they were asked last: it would be made a replica of A again."""
+def test_two_primaries_are_resolved_with_fresh_sentinel_reports(now: SentinelsView, demoted: set[Member]) -> None:
+    """The Sentinels may have promoted B since the last query; a stale report would demote it again."""
     world = formed()
     promote_manually(world, B)
     view = world.view()
-    what = plan(spec_with_fresh_primary(view, Watched(now), SPEC), view)
-    steps = what.actions if isinstance(what, Steps) else ()
+    next_plan = plan(spec_with_fresh_primary(view, FakeSentinelStrategy(now), SPEC), view)
+    steps = next_plan.actions if isinstance(next_plan, Steps) else ()
     assert {step.member for step in steps if isinstance(step, Demote)} == demoted
 
 
-def test_with_one_primary_they_are_not_asked_at_every_look() -> None:
-    spec = spec_with_fresh_primary(formed().view(), Watched(PROMOTED), SPEC)
+def test_single_primary_uses_cached_sentinel_report() -> None:
+    spec = spec_with_fresh_primary(formed().view(), FakeSentinelStrategy(PROMOTED), SPEC)
     assert (spec.external_election, spec.last_primary) == (True, A.ordinal)

@@ -1,4 +1,4 @@
-"""What the claims of a destroyed dataset tell one that comes back to them."""
+"""Tests of the state that teardown saves on retained PVCs for a recreated replication group."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def claim(fake: FakeApi, name: str, policy: str = "Retain") -> None:
     fake.put(path_of("v1", "persistentvolumeclaims", NAMESPACE, name), {"metadata": metadata})
 
 
-def again(api: Api) -> InstanceStatus:
-    """The status that an instance begins with which finds the claims."""
+def recreate(api: Api) -> InstanceStatus:
+    """Return the initial status of an instance that is recreated on the retained PVCs."""
     api.delete(path_of("v1", "configmaps", NAMESPACE, "sessions-status"))
     ensure_status(api, NAMESPACE, INSTANCE, OWNER, initial=read_retained_state(api, NAMESPACE, CLAIMS))
     status = read_status(api, NAMESPACE, INSTANCE)
@@ -38,27 +38,27 @@ def again(api: Api) -> InstanceStatus:
     return status
 
 
-@pytest.mark.parametrize("by", ["status", "endpoints", "lease"])
-def test_who_was_the_primary_last(api: Api, fake: FakeApi, by: str) -> None:
-    for name in CLAIMS[:2]:  # the third is gone
+@pytest.mark.parametrize("source", ["status", "endpoints", "lease"])
+def test_last_primary_is_saved_from_most_current_source(api: Api, fake: FakeApi, source: str) -> None:
+    for name in CLAIMS[:2]:  # the third PVC does not exist
         claim(fake, name)
     write_status(api, NAMESPACE, INSTANCE, OWNER, READY)
-    if by != "status":
-        # The status is behind: the role has moved since.
+    if source != "status":
+        # The status is stale: the primary has changed since it was written.
         ensure_endpoints(api, NAMESPACE, INSTANCE, OWNER, architecture="failover", family="IPv4")
-        there = Endpoint(Member(0, 1), "sessions-s0-1", "", "10.0.0.2")
-        write_endpoints(api, NAMESPACE, INSTANCE, DesiredEndpoints(rw=(there,)))
-    if by == "lease":
+        endpoint = Endpoint(Member(0, 1), "sessions-s0-1", "", "10.0.0.2")
+        write_endpoints(api, NAMESPACE, INSTANCE, DesiredEndpoints(rw=(endpoint,)))
+    if source == "lease":
         ensure_primary_lease(api, NAMESPACE, INSTANCE, OWNER)
         assign_holder(api, NAMESPACE, INSTANCE, Member(0, 2), candidates=())
     save_retained_state(api, NAMESPACE, INSTANCE, OWNER, CLAIMS)
-    found = again(api)
-    assert recorded_primary(found) == ["status", "endpoints", "lease"].index(by)
+    found = recreate(api)
+    assert recorded_primary(found) == ["status", "endpoints", "lease"].index(source)
     assert (found.formed, found.finished, found.switchover_id) == (True, False, "monday")
 
 
-def led_by_the_second(api: Api, fake: FakeApi) -> None:
-    """Clients are led to s0-1; nobody holds the Lease yet."""
+def route_writes_to_second_member(api: Api, fake: FakeApi) -> None:
+    """Create an instance whose `-rw` Service points to s0-1 and whose Lease has no holder."""
     claim(fake, CLAIMS[0])
     write_status(api, NAMESPACE, INSTANCE, OWNER, READY)
     ensure_endpoints(api, NAMESPACE, INSTANCE, OWNER, architecture="replica", family="IPv4")
@@ -68,58 +68,58 @@ def led_by_the_second(api: Api, fake: FakeApi) -> None:
     ensure_primary_lease(api, NAMESPACE, INSTANCE, OWNER)
 
 
-def test_a_successor_that_did_not_get_to_it_was_not_the_primary(api: Api, fake: FakeApi) -> None:
-    """All Pods stopped together, in a handover: the last writes are with who was about to give the role away."""
-    led_by_the_second(api, fake)
+def test_target_of_unfinished_switchover_is_not_saved_as_primary(api: Api, fake: FakeApi) -> None:
+    """All Pods stopped during a switchover, so the previous Lease holder has the latest writes."""
+    route_writes_to_second_member(api, fake)
     lease = read_primary_lease(api, NAMESPACE, INSTANCE)
     assert lease is not None
-    yielding = HolderIdentity(Member(0, 1), "token")
+    previous = HolderIdentity(Member(0, 1), "token")
     body = with_holder(
-        lease, HolderIdentity(Member(0, 2), "token"), candidates=(), previous_holder=yielding, duration_s=10
+        lease, HolderIdentity(Member(0, 2), "token"), candidates=(), previous_holder=previous, duration_s=10
     )
     fake.put(path_of("coordination.k8s.io/v1", "leases", NAMESPACE, "sessions-primary"), body)
     save_retained_state(api, NAMESPACE, INSTANCE, OWNER, CLAIMS)
-    assert recorded_primary(again(api)) == 1
+    assert recorded_primary(recreate(api)) == 1
 
 
-def test_a_successor_that_ended_first_was_not_the_primary(api: Api, fake: FakeApi) -> None:
-    """The primary's server had ended, and its agent had given the Lease away."""
-    led_by_the_second(api, fake)
+def test_lease_holder_that_was_never_promoted_is_not_saved_as_primary(api: Api, fake: FakeApi) -> None:
+    """The primary's server had stopped, and its agent had transferred the Lease."""
+    route_writes_to_second_member(api, fake)
     for ordinal, serves in ((1, True), (2, False)):
         lease = read_primary_lease(api, NAMESPACE, INSTANCE)
         assert lease is not None
         body = with_holder(lease, HolderIdentity(Member(0, ordinal), "token"), candidates=(), is_primary=serves)
         fake.put(path_of("coordination.k8s.io/v1", "leases", NAMESPACE, "sessions-primary"), body)
     save_retained_state(api, NAMESPACE, INSTANCE, OWNER, CLAIMS)
-    assert recorded_primary(again(api)) == 1
+    assert recorded_primary(recreate(api)) == 1
 
 
-def test_a_claim_that_was_made_anew_says_whose_it_is(api: Api, fake: FakeApi) -> None:
-    """Its StatefulSet made it again after it had been deleted by hand, and the next `up` refused it."""
+def test_recreated_pvc_gets_owner_and_reclaim_annotations(api: Api, fake: FakeApi) -> None:
+    """A PVC that the StatefulSet recreated has no owner annotation, so the next update would refuse it."""
     path = path_of("v1", "persistentvolumeclaims", NAMESPACE, CLAIMS[0])
     fake.put(path, {"metadata": {"name": CLAIMS[0], "namespace": NAMESPACE}})
     write_status(api, NAMESPACE, INSTANCE, OWNER, READY)
     save_retained_state(api, NAMESPACE, INSTANCE, OWNER, CLAIMS)
-    notes = fake.objects[path]["metadata"]["annotations"]
-    assert (notes[OWNER_ANNOTATION], notes[RECLAIM_ANNOTATION]) == (OWNER, "Retain")
+    annotations = fake.objects[path]["metadata"]["annotations"]
+    assert (annotations[OWNER_ANNOTATION], annotations[RECLAIM_ANNOTATION]) == (OWNER, "Retain")
     assert read_retained_state(api, NAMESPACE, CLAIMS)
 
 
-def test_claims_that_go_too_are_told_nothing(api: Api, fake: FakeApi) -> None:
+def test_no_state_is_saved_on_pvcs_with_delete_policy(api: Api, fake: FakeApi) -> None:
     claim(fake, CLAIMS[0], "Delete")
     write_status(api, NAMESPACE, INSTANCE, OWNER, READY)
     save_retained_state(api, NAMESPACE, INSTANCE, OWNER, CLAIMS)
     assert not read_retained_state(api, NAMESPACE, CLAIMS)
 
 
-def test_who_never_was_ready_has_nothing_to_go_on_from(api: Api, fake: FakeApi) -> None:
+def test_instance_that_never_formed_is_recreated_unformed(api: Api, fake: FakeApi) -> None:
     claim(fake, CLAIMS[0])
     write_status(api, NAMESPACE, INSTANCE, OWNER, InstanceStatus("Initializing"))
     save_retained_state(api, NAMESPACE, INSTANCE, OWNER, CLAIMS)
-    assert not again(api).formed
+    assert not recreate(api).formed
 
 
-def test_a_status_that_is_there_knows_better(api: Api, fake: FakeApi) -> None:
+def test_existing_status_overrides_retained_state(api: Api, fake: FakeApi) -> None:
     claim(fake, CLAIMS[0])
     write_status(api, NAMESPACE, INSTANCE, OWNER, READY)
     save_retained_state(api, NAMESPACE, INSTANCE, OWNER, CLAIMS)

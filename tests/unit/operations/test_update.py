@@ -1,4 +1,4 @@
-"""What one `up` knows when it begins, before anything is asked of a server."""
+"""Tests of the state that `pulumi up` reads before it connects to any server."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ from valkeyctl.providers.pulumi_compat import PulumiEngine
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
 
 
-def test_what_was_there_is_read_under_the_lease(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While it was waited for, an agent may have formed the instance: then its data isn't free to be given up."""
-    told: list[bool] = []
+def test_status_is_read_after_acquiring_update_lease(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An agent may form the instance while the update waits for the Lease; its data must then be protected."""
+    formed_values: list[bool] = []
 
     @contextmanager
-    def held(*_: object) -> Generator[None]:
+    def hold_lease(*_: object) -> Generator[None]:
         fake.put(STATUS, owned("o", data={"phase": "Ready", "formed": "true"}))
         yield
 
-    def opened(_topology: ClusterTopology, _api: object, *, formed: bool) -> None:
-        told.append(formed)
+    def connect(_topology: ClusterTopology, _api: object, *, formed: bool) -> None:
+        formed_values.append(formed)
         raise ValkeyctlError("far enough")
 
-    monkeypatch.setattr(update, hold_update_lease.__name__, held)
-    monkeypatch.setattr(ClusterTopology, "connect", opened)
-    place = InstanceRef("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
-    desired = parse_inputs({**vars(place), "shards": 3, "replicas": 1, "layout": describe_layout(planned_layout(3))})
+    monkeypatch.setattr(update, hold_update_lease.__name__, hold_lease)
+    monkeypatch.setattr(ClusterTopology, "connect", connect)
+    ref = InstanceRef("valkey", "sessions", "o", kubeconfig=fake.kubeconfig)
+    desired = parse_inputs({**vars(ref), "shards": 3, "replicas": 1, "layout": describe_layout(planned_layout(3))})
     with pytest.raises(ValkeyctlError, match="far enough"):
         update.update(ClusterTopology(desired), PulumiEngine(None))
-    assert told == [True]
+    assert formed_values == [True]

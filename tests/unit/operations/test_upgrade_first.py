@@ -1,4 +1,4 @@
-"""Slots and versions that change together: members are upgraded first, so that every slot can still get anywhere."""
+"""Tests of upgrading and resharding in one update: members are upgraded before slots migrate to new shards."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from tests.unit.dataplane.cluster.test_properties import random_subset
 from tests.unit.dataplane.cluster.views import change_all
 from tests.unit.dataplane.cluster.world import PHASES
-from tests.unit.operations.rollout_world import Scene, scene, spec_of
+from tests.unit.operations.rollout_world import Rollout, simulate_rollout, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.model import Member, Spec
@@ -22,136 +22,138 @@ from valkeyctl.operations.rollout_plan import Finished, RolloutPod, migration_wa
 OLD, NEW = "8.1.8", "9.1.2"
 
 
-def older(shards: int, replicas: int = 1) -> Scene:
-    """An instance of 8.1 at its goal."""
-    return scene(spec_of(shards, replicas, accept_data_loss=replicas == 0), outdated=False, version=OLD)
+def old_cluster(shards: int, replicas: int = 1) -> Rollout:
+    """Return a healthy cluster that runs Valkey 8.1."""
+    return simulate_rollout(spec_of(shards, replicas, accept_data_loss=replicas == 0), outdated=False, version=OLD)
 
 
-def spec_from(made: Scene, shards: int) -> Spec:
+def spec_from(rollout: Rollout, shards: int) -> Spec:
     return replace(
-        spec_of(shards, made.spec.replicas, accept_data_loss=made.spec.accept_data_loss),
-        layout=planned_layout(shards, made.spec.layout),
+        spec_of(shards, rollout.spec.replicas, accept_data_loss=rollout.spec.accept_data_loss),
+        layout=planned_layout(shards, rollout.spec.layout),
     )
 
 
-def moves(what: object) -> list[MigrateKeys | MigrateSlots]:
-    actions = what.actions if isinstance(what, Steps) else ()
+def migrations(next_plan: object) -> list[MigrateKeys | MigrateSlots]:
+    actions = next_plan.actions if isinstance(next_plan, Steps) else ()
     return [step for step in actions if isinstance(step, MigrateKeys | MigrateSlots)]
 
 
-def up(made: Scene) -> None:
-    """The whole of it, as `Rollout` goes about it."""
+def run_update(rollout: Rollout) -> None:
+    """Run the whole update, and check the final state."""
     for _ in range(100):
-        made.heal()
-        step, what = made.next(), plan(made.world.spec, made.world.view())
-        if isinstance(step, Finished) and what == Done():
+        rollout.reconcile()
+        step, next_plan = rollout.next(), plan(rollout.world.spec, rollout.world.view())
+        if isinstance(step, Finished) and next_plan == Done():
             break
-        made.take(step)
-    assert what == Done()
-    assert {made.world.at(member).version for member in made.spec.members} == {made.world.version}
-    made.world.delete_leaving_pods()
-    made.world.check()
-    made.world.check_served()
+        rollout.take(step)
+    assert next_plan == Done()
+    assert {rollout.world.at(member).version for member in rollout.spec.members} == {rollout.world.version}
+    rollout.world.delete_leaving_pods()
+    rollout.world.check()
+    rollout.world.check_served()
 
 
-def test_a_new_shard_takes_slots_when_all_are_upgraded() -> None:
-    made = older(3)
-    made.declare(spec_from(made, 4), NEW)
-    while made.next() != Finished():
-        made.heal()
-        assert not made.world.at(Member(3, 0)).slots
-        made.take(made.next())
-    up(made)
-    assert made.world.layout() == dict(enumerate(made.spec.layout))
+def test_new_shard_gets_slots_only_after_upgrade() -> None:
+    rollout = old_cluster(3)
+    rollout.set_spec(spec_from(rollout, 4), NEW)
+    while rollout.next() != Finished():
+        rollout.reconcile()
+        assert not rollout.world.at(Member(3, 0)).slots
+        rollout.take(rollout.next())
+    run_update(rollout)
+    assert rollout.world.layout() == dict(enumerate(rollout.spec.layout))
 
 
-def test_moves_come_first_where_no_version_changes() -> None:
-    made = older(3)
-    made.declare(spec_from(made, 4), OLD)
-    made.pods = {m: replace(pod, outdated=m.shard < 3) for m, pod in made.pods.items()}
-    view = made.world.view()
-    assert defer_migration_until_upgraded(made.spec, view, outdated=True) == made.spec
-    assert defer_migration_until_upgraded(made.spec, change_all(view, version="8.1.9"), outdated=True) == made.spec
+def test_migration_is_not_deferred_without_minor_version_change() -> None:
+    rollout = old_cluster(3)
+    rollout.set_spec(spec_from(rollout, 4), OLD)
+    rollout.pods = {m: replace(pod, outdated=m.shard < 3) for m, pod in rollout.pods.items()}
+    view = rollout.world.view()
+    assert defer_migration_until_upgraded(rollout.spec, view, outdated=True) == rollout.spec
+    assert (
+        defer_migration_until_upgraded(rollout.spec, change_all(view, version="8.1.9"), outdated=True) == rollout.spec
+    )
 
 
-def test_a_preview_knows_that_slots_come_last_before_the_new_shard_is_there() -> None:
-    made = older(3)
-    four, view = spec_from(made, 4), made.world.view()
+def test_preview_predicts_deferred_migration() -> None:
+    rollout = old_cluster(3)
+    four, view = spec_from(rollout, 4), rollout.world.view()
     pods = {m: RolloutPod(m, exists=m.shard < 3, outdated=m.shard < 3) for m in four.members}
     assert migration_waits_for_rollout(four, view, pods, NEW)
-    assert not migration_waits_for_rollout(four, view, pods, "8.1.9"), "no other line"
-    assert not migration_waits_for_rollout(four, view, pods, ""), "an image that tells none"
-    assert not migration_waits_for_rollout(spec_from(made, 2), view, made.pods, NEW), (
-        "a shard that leaves is emptied first"
+    assert not migration_waits_for_rollout(four, view, pods, "8.1.9"), "same minor version"
+    assert not migration_waits_for_rollout(four, view, pods, ""), "unknown version"
+    assert not migration_waits_for_rollout(spec_from(rollout, 2), view, rollout.pods, NEW), (
+        "a departing shard is drained first"
     )
     current = {m: replace(pod, outdated=False) for m, pod in pods.items()}
-    assert not migration_waits_for_rollout(four, view, current, NEW), "nobody is replaced"
-    # After an interruption the new shard runs already.
-    made.declare(four, NEW)
-    made.heal()
-    assert migration_waits_for_rollout(made.spec, made.world.view(), made.pods, NEW)
+    assert not migration_waits_for_rollout(four, view, current, NEW), "no Pod is outdated"
+    # After an interrupted update, the new shard is already running.
+    rollout.set_spec(four, NEW)
+    rollout.reconcile()
+    assert migration_waits_for_rollout(rollout.spec, rollout.world.view(), rollout.pods, NEW)
 
 
-def test_a_shard_that_leaves_is_emptied_before_anybody_is_upgraded() -> None:
-    """It is of the older version, and so are those that it gives to: they can give all back."""
-    made = older(4)
-    made.declare(spec_from(made, 3), NEW)
-    made.heal()
-    assert not made.world.at(made.world.primary_of(0)).version.startswith("9")
-    assert set(made.world.layout()) >= {3}
-    assert not made.world.layout()[3]
-    up(made)
+def test_departing_shard_is_drained_before_upgrade() -> None:
+    """Source and targets still run the old version, so the migration can be reverted."""
+    rollout = old_cluster(4)
+    rollout.set_spec(spec_from(rollout, 3), NEW)
+    rollout.reconcile()
+    assert not rollout.world.at(rollout.world.primary_of(0)).version.startswith("9")
+    assert set(rollout.world.layout()) >= {3}
+    assert not rollout.world.layout()[3]
+    run_update(rollout)
 
 
-def test_slots_that_stay_are_no_fault_and_those_without_an_owner_are_given_away() -> None:
-    made = older(3)
-    spec = replace(spec_from(made, 4), keep_slots=True)
-    made.world.change_spec(spec)
-    assert not moves(plan(made.world.spec, made.world.view()))
-    made.world.at(Member(0, 0)).slots -= SlotSet.span(0, 9)
-    up_to_done(made)
-    assert made.world.layout() == {**dict(enumerate(made.spec.layout)), 3: SlotSet()}
+def test_keep_slots_skips_migration_but_assigns_unowned_slots() -> None:
+    rollout = old_cluster(3)
+    spec = replace(spec_from(rollout, 4), keep_slots=True)
+    rollout.world.change_spec(spec)
+    assert not migrations(plan(rollout.world.spec, rollout.world.view()))
+    rollout.world.at(Member(0, 0)).slots -= SlotSet.span(0, 9)
+    reconcile(rollout)
+    assert rollout.world.layout() == {**dict(enumerate(rollout.spec.layout)), 3: SlotSet()}
 
 
-def up_to_done(made: Scene) -> None:
+def reconcile(rollout: Rollout) -> None:
     for _ in range(50):
-        if not isinstance(what := plan(made.world.spec, made.world.view()), Steps):
+        if not isinstance(next_plan := plan(rollout.world.spec, rollout.world.view()), Steps):
             break
-        for step in what.actions:
-            made.world.apply(step)
-        made.world.settle()
-    assert what == Done()
+        for step in next_plan.actions:
+            rollout.world.apply(step)
+        rollout.world.settle()
+    assert next_plan == Done()
 
 
 @settings(max_examples=8)
 @given(data=st.data(), before=st.integers(1, 3), replicas=st.integers(0, 1))
-def test_whatever_is_declared_after_an_interruption_the_next_run_ends_it(
+def test_update_finishes_after_any_interruption_and_spec_change(
     data: st.DataObject, before: int, replicas: int
 ) -> None:
-    """Also where a run of an earlier revision moved slots to newer servers first."""
-    made = older(before, replicas)
-    made.declare(spec_from(made, data.draw(st.integers(1, 4), "shards")), NEW)
-    made.world.phases = lambda: data.draw(st.integers(0, PHASES))
+    """This includes states in which slots were migrated to upgraded servers first."""
+    rollout = old_cluster(before, replicas)
+    rollout.set_spec(spec_from(rollout, data.draw(st.integers(1, 4), "shards")), NEW)
+    rollout.world.phases = lambda: data.draw(st.integers(0, PHASES))
     for _ in range(data.draw(st.integers(0, 12))):
         match data.draw(st.sampled_from(["plan", "moves first", "settle", "declare"])):
             case "plan":
-                what = made.plan()
+                next_plan = rollout.plan()
             case "moves first":
-                what = plan(made.world.spec, made.world.view())
+                next_plan = plan(rollout.world.spec, rollout.world.view())
             case "settle":
-                made.world.settle()
+                rollout.world.settle()
                 continue
             case _:
-                made.declare(spec_from(made, data.draw(st.integers(1, 4), "shards")), NEW)
+                rollout.set_spec(spec_from(rollout, data.draw(st.integers(1, 4), "shards")), NEW)
                 continue
-        if isinstance(what, Steps):
-            steps = random_subset(data, what).actions if len(what.actions) < 50 else what.actions
+        if isinstance(next_plan, Steps):
+            steps = random_subset(data, next_plan).actions if len(next_plan.actions) < 50 else next_plan.actions
             for step in steps:
-                made.world.apply(step)
-                made.world.check()
-        elif isinstance(what, Done) and not isinstance(step := made.next(), Finished):
-            made.take(step)
-    made.world.phases = lambda: PHASES
-    made.world.new_run()
-    made.world.settle()
-    up(made)
+                rollout.world.apply(step)
+                rollout.world.check()
+        elif isinstance(next_plan, Done) and not isinstance(step := rollout.next(), Finished):
+            rollout.take(step)
+    rollout.world.phases = lambda: PHASES
+    rollout.world.new_run()
+    rollout.world.settle()
+    run_update(rollout)

@@ -1,4 +1,4 @@
-"""What a deletion reaches Kubernetes by: the newest way of its run, where its own is of no use any more."""
+"""Tests of the connection that a delete uses: its stored one, or the newest working one of the same run."""
 
 import json
 
@@ -13,36 +13,36 @@ from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.replace_guard import KnownConnections
 
 
-def test_what_goes_is_reached_as_what_stays(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its own context was renamed since the last `up`."""
+def test_delete_uses_connection_of_remaining_resources(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kubeconfig context in the deleted resource's state was renamed after the last update."""
     monkeypatch.setattr(base, "connections", KnownConnections())
     fake.put(SECRET, owned(OWNER))
-    stays, goes = props(fake), props(fake, secret_name="sessions-auth", key="password", context="renamed")  # noqa: S106
-    ShardGuardProvider().check({**stays, "context": "renamed"}, stays)
-    PasswordProvider().delete("id", goes)
+    kept, deleted = props(fake), props(fake, secret_name="sessions-auth", key="password", context="renamed")  # noqa: S106
+    ShardGuardProvider().check({**kept, "context": "renamed"}, kept)
+    PasswordProvider().delete("id", deleted)
     assert SECRET not in fake.objects
 
 
-def test_of_several_ways_to_a_server_the_last_declared_is_taken(fake: FakeApi) -> None:
-    """What was to go in an `up` before, and didn't, has a token that none of the others had last."""
+def test_newest_connection_is_used_if_stored_one_is_rejected(fake: FakeApi) -> None:
+    """A resource whose earlier delete failed has an older token than any other resource."""
     elsewhere = props(fake, kubeconfig=json.dumps({**json.loads(fake.kubeconfig), "clusters": []}))
     oldest, newest = (fake.kubeconfig.replace("not-so-secret", name) for name in ("oldest", "newest"))
-    run = KnownConnections()
-    run.record_declared({}, props(fake, kubeconfig=newest))
-    run.record_declared({}, elsewhere)
-    # It still serves: whoever deploys the others may have no right to what goes.
-    assert run.with_working_connection(props(fake, kubeconfig=oldest))["kubeconfig"] == oldest
+    connections = KnownConnections()
+    connections.record_declared({}, props(fake, kubeconfig=newest))
+    connections.record_declared({}, elsewhere)
+    # The stored connection is preferred while it works, because the newer one may lack permissions.
+    assert connections.with_working_connection(props(fake, kubeconfig=oldest))["kubeconfig"] == oldest
     fake.fault = lambda _method, _path: 401
-    assert run.with_working_connection(props(fake, kubeconfig=oldest))["kubeconfig"] == newest
-    assert run.with_working_connection(elsewhere) == elsewhere
+    assert connections.with_working_connection(props(fake, kubeconfig=oldest))["kubeconfig"] == newest
+    assert connections.with_working_connection(elsewhere) == elsewhere
 
 
-def test_no_other_cluster_is_ever_taken_for_it(fake: FakeApi) -> None:
+def test_connection_to_another_cluster_is_never_substituted(fake: FakeApi) -> None:
     other = FakeApi()
     try:
-        run = KnownConnections()
-        run.record_declared({}, props(other))
-        goes = props(fake)
-        assert run.with_working_connection(goes) == goes
+        connections = KnownConnections()
+        connections.record_declared({}, props(other))
+        deleted = props(fake)
+        assert connections.with_working_connection(deleted) == deleted
     finally:
         other.close()

@@ -192,7 +192,7 @@ def test_missing_config_internals_are_reported(monkeypatch: pytest.MonkeyPatch) 
     assert_what_cause_fix(str(raised.value), "stack config")
 
 
-def test_a_missing_provider_attribute_is_not_taken_for_an_omitted_input() -> None:
+def test_missing_provider_attribute_is_not_treated_as_omitted_input() -> None:
     def program() -> None:
         provider = kubernetes.Provider("mine", context="prod")
         del vars(provider)["context"]

@@ -1,4 +1,4 @@
-"""Who else stands for the same instance: a component that moved under another parent has two URNs."""
+"""Tests of the guard against deleting an instance that has two URNs, e.g. after a change of parent."""
 
 from collections.abc import Callable
 from typing import Any
@@ -15,64 +15,64 @@ from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.replace_guard import KnownUrns
 
-FORMER = "urn:pulumi:prod::shop::valkey:index:Cluster$pulumi-python:dynamic/valkey:SlotAssignment::sessions"
-LATTER = FORMER.replace("valkey:index", "acme:index:Platform$valkey:index")
-DECLARED: dict[str, Any] = {"shards": 3.0, "replicas": 1.0}
-PULUMIS = {"manager": "pulumi-kubernetes-0a1b2c3d", "operation": "Apply", "fieldsV1": {"f:spec": {}}}
+OLD_URN = "urn:pulumi:prod::shop::valkey:index:Cluster$pulumi-python:dynamic/valkey:SlotAssignment::sessions"
+NEW_URN = OLD_URN.replace("valkey:index", "acme:index:Platform$valkey:index")
+INPUTS: dict[str, Any] = {"shards": 3.0, "replicas": 1.0}
+PULUMI_MANAGER = {"manager": "pulumi-kubernetes-0a1b2c3d", "operation": "Apply", "fieldsV1": {"f:spec": {}}}
 
 
 @pytest.fixture
 def as_urn(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
-    """A run of its own; tells whose methods are called next."""
+    """Start a new Pulumi run, and return a function that sets the URN of the following requests."""
     urns = KnownUrns()
     for module in (base, preflight):
         monkeypatch.setattr(module, "urns", urns)
 
-    def called(urn: str) -> None:
+    def set_urn(urn: str) -> None:
         for module in (base, preflight):
             monkeypatch.setattr(module, "requested_urn", lambda: urn)
 
-    return called
+    return set_urn
 
 
-def test_an_instance_under_another_parent_is_refused_at_preview(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
-    as_urn(FORMER)
+def test_new_parent_without_alias_is_refused_at_preview(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
+    as_urn(OLD_URN)
     state = props(fake, objects=[])
     PreflightProvider().read("valkey/sessions", state)
     assert PreflightProvider().check(state, state).failures == []
-    as_urn(LATTER)
+    as_urn(NEW_URN)
     [failure] = PreflightProvider().check({}, state).failures
-    assert FORMER in failure.reason
+    assert OLD_URN in failure.reason
     assert "aliases=[pulumi.Alias(parent=…)]" in failure.reason
-    # With an alias Pulumi knows it, and gives what was there.
+    # With an alias, Pulumi passes the old inputs.
     assert PreflightProvider().check(state, state).failures == []
 
 
-def test_without_a_refresh_its_former_self_is_not_deleted(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
-    state = props(fake, **DECLARED)
-    as_urn(LATTER)
+def test_delete_of_old_urn_is_refused_without_refresh(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
+    state = props(fake, **INPUTS)
+    as_urn(NEW_URN)
     assert SlotAssignmentProvider().check({}, state).failures == []
-    as_urn(FORMER)
+    as_urn(OLD_URN)
     with pytest.raises(ChangeRefusedError, match="pulumi state delete"):
         SlotAssignmentProvider().delete("valkey/sessions", state)
     assert STATUS not in fake.objects
 
 
-def test_what_is_replaced_by_itself_keeps_its_objects(
+def test_replacement_under_same_urn_keeps_objects(
     fake: FakeApi, as_urn: Callable[[str], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    as_urn(FORMER)
+    as_urn(OLD_URN)
     state = props(fake, objects=OBJECTS)
-    fake.put(SET, {"metadata": {**owned(OWNER)["metadata"], "managedFields": [PULUMIS]}, "spec": {}})
+    fake.put(SET, {"metadata": {**owned(OWNER)["metadata"], "managedFields": [PULUMI_MANAGER]}, "spec": {}})
     PreflightProvider().read("valkey/sessions", state)
     assert PreflightProvider().check({}, state).failures == [], "without old inputs, as Pulumi does with `--replace`"
-    assert capsys.readouterr().err == "", "nobody is warned of what the state has"
+    assert capsys.readouterr().err == "", "no adoption warning for an instance in the state"
     PreflightProvider().create(state)
     PreflightProvider().delete("valkey/sessions", state)
     assert {SET, STATUS} <= set(fake.objects)
-    assert fake.objects[SET]["metadata"]["managedFields"] == [PULUMIS], "Pulumi goes on under this name"
-    assert SlotAssignmentProvider().check({}, props(fake, **DECLARED)).failures == []
-    SlotAssignmentProvider().delete("valkey/sessions", props(fake, **DECLARED, secret_name="sessions-auth"))  # noqa: S106 - a name
+    assert fake.objects[SET]["metadata"]["managedFields"] == [PULUMI_MANAGER], "the field manager is still in use"
+    assert SlotAssignmentProvider().check({}, props(fake, **INPUTS)).failures == []
+    SlotAssignmentProvider().delete("valkey/sessions", props(fake, **INPUTS, secret_name="sessions-auth"))  # noqa: S106 - a name
     assert not fake.objects[STATUS]["data"]
 
 
@@ -82,7 +82,7 @@ def test_a_replacement_at_another_api_server_address_refuses_the_delete(
     """Both addresses may lead to the same cluster."""
     other_address = FakeApi()
     try:
-        as_urn(FORMER)
+        as_urn(OLD_URN)
         fake.put(SET, {**owned(OWNER), "spec": {}})
         assert PreflightProvider().check({}, props(other_address, objects=OBJECTS)).failures == []
         with pytest.raises(ChangeRefusedError, match="pulumi stack export"):
@@ -93,7 +93,7 @@ def test_a_replacement_at_another_api_server_address_refuses_the_delete(
 
 
 def test_a_replacement_with_other_names_deletes_the_old_objects(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
-    as_urn(FORMER)
+    as_urn(OLD_URN)
     old = props(fake, secret_name="sessions-auth", key="password")  # noqa: S106 - a name
     PasswordProvider().create(old)
     assert PasswordProvider().check(old, {**old, "namespace": "other"}).failures == []
@@ -101,26 +101,26 @@ def test_a_replacement_with_other_names_deletes_the_old_objects(fake: FakeApi, a
     assert SECRET not in fake.objects
 
 
-def test_one_of_two_passwords_in_a_secret_is_replaced_by_itself(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
+def test_replacing_one_password_keeps_both_keys_of_secret(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
     clients, operators = (props(fake, secret_name="sessions-auth", key=key) for key in ("password", "operator"))  # noqa: S106 - a name
-    for urn, declared in ((FORMER, clients), (LATTER, operators)):
+    for urn, inputs in ((OLD_URN, clients), (NEW_URN, operators)):
         as_urn(urn)
-        assert PasswordProvider().check({}, declared).failures == []
-        PasswordProvider().create(declared)
-    as_urn(FORMER)
+        assert PasswordProvider().check({}, inputs).failures == []
+        PasswordProvider().create(inputs)
+    as_urn(OLD_URN)
     PasswordProvider().delete("valkey/sessions-auth", clients)
     assert set(fake.objects[SECRET]["data"]) == {"password", "operator"}
 
 
-def test_in_another_cluster_it_is_another_instance(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
+def test_same_name_in_another_cluster_is_separate_instance(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
     elsewhere = FakeApi()
     try:
-        as_urn(FORMER)
+        as_urn(OLD_URN)
         PreflightProvider().read("valkey/sessions", props(elsewhere, objects=[]))
-        SlotAssignmentProvider().check({}, props(elsewhere, **DECLARED))
-        as_urn(LATTER)
+        SlotAssignmentProvider().check({}, props(elsewhere, **INPUTS))
+        as_urn(NEW_URN)
         assert PreflightProvider().check({}, props(fake, objects=[])).failures == []
-        SlotAssignmentProvider().delete("valkey/sessions", props(fake, **DECLARED))
+        SlotAssignmentProvider().delete("valkey/sessions", props(fake, **INPUTS))
         assert STATUS in fake.objects
     finally:
         elsewhere.close()

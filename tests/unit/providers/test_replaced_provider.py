@@ -1,4 +1,4 @@
-"""A program's own Kubernetes provider that reaches the cluster otherwise: what Pulumi would replace is refused."""
+"""Tests of refusing Kubernetes provider changes that would make Pulumi replace every object."""
 
 import json
 from contextlib import nullcontext
@@ -15,7 +15,7 @@ from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.replace_guard import refuse_replaced_provider
 
 
-def kubeconfig(server: str = "https://one", token: str = "first") -> str:  # noqa: S107 - none that anybody takes
+def kubeconfig(server: str = "https://one", token: str = "first") -> str:  # noqa: S107 - not a real token
     contexts = [{"name": "prod", "context": {"cluster": "prod", "user": "me"}}]
     clusters = [{"name": "prod", "cluster": {"server": server}}]
     users = [{"name": "me", "user": {"token": token}}]
@@ -29,7 +29,7 @@ def inputs(config: str | None = None, provider: str | None = rpc.UNKNOWN, **more
 MOVED = kubeconfig("https://two")
 
 
-def test_an_address_for_which_pulumi_would_replace_every_object_is_refused() -> None:
+def test_new_api_server_address_is_refused() -> None:
     with pytest.raises(ChangeRefusedError, match="cluster_identifier"):
         refuse_replaced_provider(inputs(), inputs(MOVED))
 
@@ -39,30 +39,28 @@ def test_an_address_for_which_pulumi_would_replace_every_object_is_refused() -> 
     [
         ({}, inputs()),
         (inputs(), inputs(kubeconfig(token="second"))),  # noqa: S106
-        (inputs(), inputs(MOVED, "known, so that it stays")),
-        (inputs(), inputs(MOVED, None)),  # our own provider has an identifier that never changes
+        (inputs(), inputs(MOVED, "known-id")),
+        (inputs(), inputs(MOVED, None)),  # the managed provider has a constant identifier
         (inputs(), inputs(MOVED, context=rpc.UNKNOWN)),
         (inputs() | {"kubeconfig": None}, inputs() | {"kubeconfig": None, "context": "other"}),
     ],
 )
-def test_everything_else_goes_on(olds: dict[str, Any], news: dict[str, Any]) -> None:
+def test_change_that_replaces_nothing_is_accepted(olds: dict[str, Any], news: dict[str, Any]) -> None:
     refuse_replaced_provider(olds, news)
 
 
 @pytest.mark.parametrize(
-    ("had", "has", "refused"),
+    ("old_id", "new_id", "refused"),
     [("valkey", "prod", True), ("prod", "prod", False), (None, "prod", False), ("valkey", None, False)],
 )
-def test_a_provider_that_pulumi_takes_for_another_cluster_is_refused(
-    had: str | None, has: str | None, *, refused: bool
-) -> None:
-    """As when a program gives a running instance a provider of its own. A first identifier replaces nothing."""
-    olds, news = inputs(provider="one", cluster_identifier=had), inputs(provider="two", cluster_identifier=has)
+def test_changed_cluster_identifier_is_refused(old_id: str | None, new_id: str | None, *, refused: bool) -> None:
+    """This happens when a running instance gets a custom provider. Adding a first identifier replaces nothing."""
+    olds, news = inputs(provider="one", cluster_identifier=old_id), inputs(provider="two", cluster_identifier=new_id)
     with pytest.raises(ChangeRefusedError, match="cluster_identifier='valkey'") if refused else nullcontext():
         refuse_replaced_provider(olds, news)
 
 
-def test_a_provider_that_is_only_being_made_hides_nothing_from_a_preview(fake: FakeApi) -> None:
+def test_unknown_provider_id_does_not_skip_preflight_checks(fake: FakeApi) -> None:
     fake.put(SECRET, owned(OTHER))
     checked = PreflightProvider().check({}, props(fake, objects=OBJECTS, provider_id=rpc.UNKNOWN))
     assert len(checked.failures) == 1

@@ -1,9 +1,9 @@
-"""Wrong stack configs and what a person is told about each, word for word."""
+"""Invalid instance configs and the exact error lines that each one produces."""
 
 from components.args.defaults import keys_of
 from tests.unit.settings.bad import Bad
 from tests.unit.settings.bad import bad as _bad
-from tests.unit.settings.bad_datasets import BAD_DATASETS
+from tests.unit.settings.bad_replication_configs import BAD_REPLICATION
 
 QUANTITY = "must be a Kubernetes quantity, such as 100m, 0.5, 128Mi or 1Gi"
 NAME = (
@@ -39,8 +39,8 @@ BAD: dict[str, Bad] = {
     "snake case": _bad(
         {"allow_few_shards": True}, ".allow_few_shards = true: unknown key, did you mean allowFewShards?"
     ),
-    "unknown key far from any": _bad({"xyz": 1}, f".xyz = 1: {ANY_KEY}"),
-    "unknown key further down": _bad(
+    "unknown key without a suggestion": _bad({"xyz": 1}, f".xyz = 1: {ANY_KEY}"),
+    "unknown nested key": _bad(
         {"persistence": {"size": "1Gi", "class": "fast"}},
         '.persistence.class = "fast": unknown key; valid keys: reclaimPolicy, size, storageClassName',
     ),
@@ -48,15 +48,15 @@ BAD: dict[str, Bad] = {
         {"persistence": {"size": "1Gi", "storageClass": "fast"}},
         '.persistence.storageClass = "fast": unknown key, did you mean storageClassName?',
     ),
-    "key with a blank": _bad({"my key": 1}, f'["my key"] = 1: {ANY_KEY}'),
-    "no mapping": _bad("three shards", f' = "three shards": {DEFAULTS}'),
-    "nothing": _bad(None, f" = null: {DEFAULTS}"),
+    "key with a space": _bad({"my key": 1}, f'["my key"] = 1: {ANY_KEY}'),
+    "instance as a string": _bad("three shards", f' = "three shards": {DEFAULTS}'),
+    "null instance": _bad(None, f" = null: {DEFAULTS}"),
     "a list": _bad([1, 2], f" = […]: {DEFAULTS}"),
-    "text for a number": _bad({"shards": "3"}, '.shards = "3": must be an integer'),
+    "string for a number": _bad({"shards": "3"}, '.shards = "3": must be an integer'),
     "fraction for a number": _bad({"shards": 3.5}, ".shards = 3.5: must be an integer"),
     "boolean for a number": _bad({"replicas": True}, ".replicas = true: must be an integer"),
     "number for a boolean": _bad({"allowFewShards": 1}, ".allowFewShards = 1: must be true or false"),
-    "text for a boolean": _bad({"allowFewShards": "yes"}, '.allowFewShards = "yes": must be true or false'),
+    "string for a boolean": _bad({"allowFewShards": "yes"}, '.allowFewShards = "yes": must be true or false'),
     "several at once, sorted": _bad(
         {"shards": 0, "replicas": -1, "persistence": {}, "image": "valkey"},
         '.image = "valkey": must have a tag or digest to pin the version, such as valkey:9.1.2',
@@ -70,83 +70,83 @@ BAD: dict[str, Bad] = {
         ".paused = true: requires persistence, because stopping the Pods would lose their data; remove paused, or "
         "create a new instance with persistence",
     ),
-    "paused as text": _bad({"paused": "yes", "persistence": VOLUME}, '.paused = "yes": must be true or false'),
-    "pause for a time": _bad({"pausedUntil": 1}, ".pausedUntil = 1: unknown key, did you mean paused?"),
-    # What isn't there yet, and what is in its place.
-    "a key that no instance has yet": _bad(
+    "paused as a string": _bad({"paused": "yes", "persistence": VOLUME}, '.paused = "yes": must be true or false'),
+    "unknown pause key": _bad({"pausedUntil": 1}, ".pausedUntil = 1: unknown key, did you mean paused?"),
+    # Unsupported keys and their alternatives.
+    "unsupported key": _bad(
         {"users": [{"name": "app"}]},
         ".users = (hidden): is not supported yet; all clients authenticate with the same password, see `auth`",
     ),
-    "several that no instance has yet": _bad(
+    "several unsupported keys": _bad(
         {"affinity": {}, "service": {"type": "LoadBalancer"}},
         ".affinity = {}: is not supported yet; Pods are spread automatically across the nodes that match "
         "`nodeSelector`",
         ".service = {…}: is not supported yet; create an additional Service that selects the Pods' labels",
     ),
     # Nodes and registries.
-    "labels of nodes as a list": _bad(
+    "nodeSelector as a list": _bad(
         {"nodeSelector": ["ssd"]}, ".nodeSelector = […]: must be a map from label to value, such as {disk: ssd}"
     ),
-    "labels that no node can have": _bad(
+    "invalid nodeSelector labels": _bad(
         {"nodeSelector": {"my disk": "ssd", "disk": "-", "fast": True}},
         f'.nodeSelector.disk = "-": {VALUE}',
         '.nodeSelector.fast = true: must be a string; write "true" in quotes',
         f'.nodeSelector["my disk"] = "ssd": {LABEL}',
     ),
-    "a toleration alone": _bad(
+    "tolerations as a map": _bad(
         {"tolerations": {"key": "dedicated"}},
         ".tolerations = {…}: must be a list, such as [{key: dedicated, value: valkey}]",
     ),
-    "tolerations of no taint": _bad(
+    "invalid toleration fields": _bad(
         {"tolerations": [{"key": "a", "effect": "NoShedule"}, {"key": "a b"}, {"key": "a", "operator": "Is"}]},
         '.tolerations[0].effect = "NoShedule": must be NoSchedule or PreferNoSchedule or NoExecute, did you mean '
         "NoSchedule?",
         f'.tolerations[1].key = "a b": {LABEL}',
         '.tolerations[2].operator = "Is": must be Equal or Exists',
     ),
-    "tolerations that contradict themselves": _bad(
+    "contradictory tolerations": _bad(
         {"tolerations": [{"key": "a", "operator": "Exists", "value": "b"}, {"value": "b"}]},
         '.tolerations[0].value = "b": must be empty with operator: Exists, which matches any value; remove one of them',
         ".tolerations[1] = {…}: has no key; set key, or operator: Exists to tolerate every taint",
     ),
-    "a time on nodes that evict nobody": _bad(
+    "tolerationSeconds without NoExecute": _bad(
         {"tolerations": [{"key": "a", "effect": "NoSchedule", "tolerationSeconds": 9}]},
         ".tolerations[0].tolerationSeconds = 9: requires effect: NoExecute; set that effect or remove "
         "tolerationSeconds",
     ),
     "priority as a number": _bad({"priorityClassName": 1000}, ".priorityClassName = 1000: must be a string"),
-    "Secrets of a registry as a Pod has them": _bad(
+    "imagePullSecrets in Pod syntax": _bad(
         {"imagePullSecrets": [{"name": "registry"}]},
         ".imagePullSecrets[0] = (hidden): must be a plain name: `- registry`, not `- name: registry`",
     ),
-    "a Secret of a registry named twice": _bad(
+    "duplicate image pull Secret": _bad(
         {"imagePullSecrets": ["registry", "registry"]}, ".imagePullSecrets[1] = (hidden): is listed twice"
     ),
-    "a timeout of the server's": _bad(
+    "server timeout outside config": _bad(
         {"timeout": 600},
         ".timeout = 600: is a valkey.conf setting; move it under `config`, or use the instance key timeoutSeconds",
     ),
-    "an owned setting in the wrong place": _bad(
+    "reserved setting outside config": _bad(
         {"port": 7000}, ".port = 7000: is reserved: clients, peers and probes depend on the listening addresses"
     ),
-    # SlotAssignment.
+    # Topology.
     "unknown architecture": _bad(
         {"architecture": "clusters"},
         '.architecture = "clusters": must be one of cluster, failover, replica, did you mean cluster?',
     ),
-    "architecture of another type": _bad({"architecture": 1}, f".architecture = 1: {ARCHITECTURES}"),
-    "architecture of Sentinels": _bad({"architecture": "sentinel"}, f'.architecture = "sentinel": {ARCHITECTURES}'),
-    "architecture of one server": _bad(
-        {"architecture": "standalone"}, f'.architecture = "standalone": {ARCHITECTURES}'
-    ),
+    "architecture as a number": _bad({"architecture": 1}, f".architecture = 1: {ARCHITECTURES}"),
+    "architecture sentinel": _bad({"architecture": "sentinel"}, f'.architecture = "sentinel": {ARCHITECTURES}'),
+    "architecture standalone": _bad({"architecture": "standalone"}, f'.architecture = "standalone": {ARCHITECTURES}'),
     "no shards": _bad({"shards": 0}, ".shards = 0: a cluster has 3 to 128 shards"),
     "too many shards": _bad({"shards": 129}, ".shards = 129: a cluster has 3 to 128 shards"),
     "one shard": _bad({"shards": 1}, f".shards = 1: {FEW}"),
     "two shards": _bad({"shards": 2, "allowFewShards": False}, f".shards = 2: {FEW}"),
     "too many replicas": _bad({"replicas": 6}, ".replicas = 6: a shard has 0 to 5 replicas"),
-    "too short a deadline": _bad({"timeoutSeconds": 1}, ".timeoutSeconds = 1: must be 10 to 86400 seconds"),
+    "timeout too short": _bad({"timeoutSeconds": 1}, ".timeoutSeconds = 1: must be 10 to 86400 seconds"),
     # Layout.
-    "places to spread over": _bad({"spreadPrimaries": "zone"}, '.spreadPrimaries = "zone": must be true or false'),
+    "spreadPrimaries as a string": _bad(
+        {"spreadPrimaries": "zone"}, '.spreadPrimaries = "zone": must be true or false'
+    ),
     "primaries as a list": _bad(
         {"primaries": [1]},
         '.primaries = […]: must be a map from shard to the ordinal of its primary, such as {"0": 1}',
@@ -154,28 +154,28 @@ BAD: dict[str, Bad] = {
     "primaries of a named shard": _bad(
         {"primaries": {"s0": 1}}, ".primaries.s0 = 1: the key must be a shard number, starting at 0"
     ),
-    "primaries named by their Pods": _bad(
+    "primaries as Pod names": _bad(
         {"primaries": {"0": "sessions-s0-1"}},
         '.primaries.0 = "sessions-s0-1": must be a Pod ordinal, starting at 0',
     ),
-    "a primary of no shard": _bad(
+    "primary of an unknown shard": _bad(
         {"primaries": {"3": 0}}, ".primaries.3 = 0: no such shard; the 3 shards are numbered 0 to 2"
     ),
-    "a primary beyond the replicas": _bad(
+    "primary ordinal above replicas": _bad(
         {"primaries": {"0": 2}}, ".primaries.0 = 2: no such member; the ordinal must be 0 to 1"
     ),
-    "a roll of no shard": _bad(
+    "zero parallel shards": _bad(
         {"rollout": {"maxParallelShards": 0}}, ".rollout.maxParallelShards = 0: must be 1 to 128"
     ),
-    "a restart for nothing": _bad(
+    "blank restart token": _bad(
         {"restart": " "},
         '.restart = " ": must be a non-empty string of at most 253 characters, such as a date or a ticket ID',
     ),
-    "a restart by yes": _bad(
+    "restart as a boolean": _bad(
         {"restart": True},
         ".restart = true: must be a non-empty string of at most 253 characters, such as a date or a ticket ID",
     ),
-    "slots as text": _bad(
+    "slots as a string": _bad(
         {"slots": "0-16383"},
         '.slots = "0-16383": must be a map from shard to slots, such as '
         '{"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}',
@@ -186,11 +186,11 @@ BAD: dict[str, Bad] = {
     "slots as a list": _bad(
         {"slots": {**THIRDS, "0": ["0-5460"]}}, '.slots.0 = […]: must be a string of slot ranges, such as "0-5460,7000"'
     ),
-    "slots that are none": _bad(
+    "malformed slots": _bad(
         {"slots": {**THIRDS, "1": "a-b"}},
         """.slots.1 = "a-b": 'a-b' is not a slot or a range of slots. Use the format "0-5460,7000".""",
     ),
-    "slots beyond the last": _bad(
+    "slot out of range": _bad(
         {"slots": {**THIRDS, "2": "10923-16384"}},
         """.slots.2 = "10923-16384": '10923-16384' exceeds the last slot, 16383""",
     ),
@@ -210,7 +210,7 @@ BAD: dict[str, Bad] = {
     "a shard without slots": _bad(
         {"slots": {"0": "0-5460", "2": "5461-16383"}}, ".slots = {…}: has no entry for shard 1"
     ),
-    "slots of a shard too many": _bad(
+    "slots of an unknown shard": _bad(
         {"slots": {**THIRDS, "3": "5"}}, '.slots.3 = "5": no such shard; the 3 shards are numbered 0 to 2'
     ),
     # Image and version.
@@ -219,7 +219,7 @@ BAD: dict[str, Bad] = {
         {"version": "7.2"},
         f'.version = "7.2": unknown version; supported versions: {VERSIONS} (use `image` for any other version)',
     ),
-    "release of an unknown line": _bad(
+    "patch of an unknown minor version": _bad(
         {"version": "9.0.1"},
         f'.version = "9.0.1": unknown version; supported versions: {VERSIONS} (use `image: valkey/valkey:9.0.1`)',
     ),
@@ -232,20 +232,20 @@ BAD: dict[str, Bad] = {
         '.image = "mirror.example:5000/valkey": must have a tag or digest to pin the version, such as '
         "mirror.example:5000/valkey:9.1.2",
     ),
-    "no image reference": _bad(
+    "malformed image": _bad(
         {"image": "Valkey 9.1"}, '.image = "Valkey 9.1": must be an image reference, such as valkey/valkey:9.1.2'
     ),
     "image too old": _bad(
         {"image": "redis:6.2.1"},
         f""".image = "redis:6.2.1": Valkey before 8.0 is not supported; supported versions: {VERSIONS}""",
     ),
-    # Settings of the server.
-    "config as text": _bad({"config": "hz 10"}, '.config = "hz 10": must be a map of valkey.conf settings'),
-    "owned setting": _bad(
+    # Server settings.
+    "config as a string": _bad({"config": "hz 10"}, '.config = "hz 10": must be a map of valkey.conf settings'),
+    "reserved setting": _bad(
         {"config": {"cluster-enabled": "no"}},
         '.config.cluster-enabled = "no": is reserved: cluster mode is determined by `architecture`',
     ),
-    "owned by pattern": _bad(
+    "setting reserved by pattern": _bad(
         {"config": {"cluster-announce-ip": "10.0.0.1"}},
         '.config.cluster-announce-ip = "10.0.0.1": is reserved: each Pod announces its own host name and address',
     ),
@@ -281,49 +281,47 @@ BAD: dict[str, Bad] = {
         {"version": "8.1", "config": {"hash-seed": "x"}},
         '.config.hash-seed = "x": Valkey 8.1 has no such setting',
     ),
-    "typo in an owned setting": _bad(
+    "typo in a reserved setting": _bad(
         {"config": {"cluster-enable": True}},
         '.config.cluster-enable = "yes": Valkey 9.1 has no such setting, did you mean cluster-enabled?',
     ),
-    "atomic moves of old servers": _bad(
+    "atomic migration before Valkey 9": _bad(
         {"version": "8.1", "migration": {"method": "atomic"}},
         '.migration.method = "atomic": atomic slot migration requires Valkey 9.0 or later; omit the key or use auto',
     ),
     "old name": _bad(
         {"config": {"slave-priority": 1}}, '.config.slave-priority = "1": is a legacy name; use replica-priority'
     ),
-    "word that isn't one of them": _bad(
+    "unknown enum value": _bad(
         {"config": {"maxmemory-policy": "allkeys-lur"}},
         f'.config.maxmemory-policy = "allkeys-lur": must be one of {POLICIES}, did you mean allkeys-lru?',
     ),
     "number out of range": _bad({"config": {"io-threads": 500}}, '.config.io-threads = "500": must be 1 to 256'),
     "number below its range": _bad({"config": {"maxclients": 0}}, '.config.maxclients = "0": must be at least 1'),
-    "text for a server's number": _bad({"config": {"hz": "fast"}}, '.config.hz = "fast": must be an integer'),
-    "text for a server's boolean": _bad(
+    "string for an integer setting": _bad({"config": {"hz": "fast"}}, '.config.hz = "fast": must be an integer'),
+    "string for a boolean setting": _bad(
         {"config": {"activerehashing": "maybe"}}, '.config.activerehashing = "maybe": must be true or false'
     ),
     "memory with a unit of Kubernetes": _bad(
         {"config": {"repl-backlog-size": "16Mi"}},
         f'.config.repl-backlog-size = "16Mi": {MEMORY} (Valkey has no Mi or Gi; mb and gb are powers of 1024)',
     ),
-    "memory that is none": _bad(
+    "malformed memory value": _bad(
         {"config": {"maxmemory-clients": "much"}}, f'.config.maxmemory-clients = "much": {MEMORY}'
     ),
     "line break": _bad(
         {"config": {"maxmemory-policy": "noeviction\nport 1"}},
         '.config.maxmemory-policy = "noeviction\\nport 1": must not contain a line break or another control character',
     ),
-    "mapping for a value": _bad(
+    "map for a value": _bad(
         {"config": {"save": {"900": 1}}},
         ".config.save = {…}: must be a string, an integer, a boolean or a list of strings",
     ),
     "fraction for a value": _bad(
         {"config": {"hz": 1.5}}, ".config.hz = 1.5: must be a string, an integer, a boolean or a list of strings"
     ),
-    "snapshots without pairs": _bad(
-        {"persistence": VOLUME, "config": {"save": "900"}}, f'.config.save = "900": {SAVE}'
-    ),
-    "snapshots with something else": _bad(
+    "save without pairs": _bad({"persistence": VOLUME, "config": {"save": "900"}}, f'.config.save = "900": {SAVE}'),
+    "save with a control character": _bad(
         {"persistence": VOLUME, "config": {"save": ["900 1", "300 10\tx"]}},
         ".config.save = […]: must not contain a line break or another control character",
     ),
@@ -336,7 +334,7 @@ BAD: dict[str, Bad] = {
         {"config": {"client-output-buffer-limit": "replica 256mb"}},
         f'.config.client-output-buffer-limit = "replica 256mb": {BUFFER}',
     ),
-    "events that there are not": _bad(
+    "unknown keyspace event class": _bad(
         {"config": {"notify-keyspace-events": "KEA!"}},
         '.config.notify-keyspace-events = "KEA!": must contain only the characters Ag$lshzxeKEtmdn',
     ),
@@ -348,7 +346,7 @@ BAD: dict[str, Bad] = {
         {"config": {"cluster-node-timeout": 100}},
         '.config.cluster-node-timeout = "100": must be 1000 to 120000 milliseconds',
     ),
-    "more copies than there are": _bad(
+    "min-replicas-to-write above replicas": _bad(
         {"config": {"min-replicas-to-write": 2}},
         '.config.min-replicas-to-write = "2": would reject every write, because each primary has 1 replica',
     ),
@@ -361,19 +359,21 @@ BAD: dict[str, Bad] = {
     "maxmemory without its unit": _bad(
         {"config": {"maxmemory": 200}}, '.config.maxmemory = "200": 200 bytes; did you mean 200mb?'
     ),
-    "clients' memory above all of it": _bad(
+    "maxmemory-clients above 100%": _bad(
         {"config": {"maxmemory-clients": "150%"}}, f'.config.maxmemory-clients = "150%": {MEMORY}'
     ),
-    "snapshots at once": _bad({"persistence": VOLUME, "config": {"save": "00 1"}}, f'.config.save = "00 1": {SAVE}'),
-    "seconds in no digits of ours": _bad(
+    "save after zero seconds": _bad(
+        {"persistence": VOLUME, "config": {"save": "00 1"}}, f'.config.save = "00 1": {SAVE}'
+    ),
+    "non-ASCII digit": _bad(
         {"config": {"client-output-buffer-limit": "replica 1mb 1mb ²"}},
         f'.config.client-output-buffer-limit = "replica 1mb 1mb ²": {BUFFER}',
     ),
-    "more memory than there is": _bad(
+    "memory limit too large": _bad(
         {"resources": {"limits": {"memory": "256E"}}},
         '.resources.limits.memory = "256E": is too large',
     ),
-    "maxmemory without bound": _bad(
+    "unlimited maxmemory": _bad(
         {"persistence": VOLUME, "config": {"maxmemory": 0}},
         '.config.maxmemory = "0": 0 means unlimited, so the server would be OOM-killed; the limit is 256Mi; omit '
         "maxmemory to use the default, 60% of the limit",
@@ -383,14 +383,14 @@ BAD: dict[str, Bad] = {
         '.resources.requests.cpu = "2": must not exceed the limit of 1500m',
         '.resources.requests.memory = "256Mi": must not exceed the limit of 128Mi',
     ),
-    "limit that no server lives in": _bad(
+    "server memory limit too low": _bad(
         {"resources": {"limits": {"memory": "1Mi"}}}, '.resources.limits.memory = "1Mi": a server needs at least 32Mi'
     ),
     "thousandths of a byte": _bad(
         {"resources": {"requests": {"memory": "128m"}}},
         '.resources.requests.memory = "128m": less than one byte; m means milli, did you mean 128Mi?',
     ),
-    "memory with a unit that is none": _bad(
+    "memory with an unknown unit": _bad(
         {"resources": {"limits": {"memory": "128MB"}}}, f'.resources.limits.memory = "128MB": {QUANTITY}'
     ),
     "no CPU": _bad({"resources": {"requests": {"cpu": 0}}}, ".resources.requests.cpu = 0: must be greater than 0"),
@@ -399,12 +399,12 @@ BAD: dict[str, Bad] = {
         ".resources.requests.cpu = true: must be a CPU quantity, such as 100m or 0.5",
     ),
     "negative CPU": _bad({"resources": {"requests": {"cpu": "-1"}}}, f'.resources.requests.cpu = "-1": {QUANTITY}'),
-    "resource that there is not": _bad(
+    "unknown resource": _bad(
         {"resources": {"requests": {"gpu": 1}}}, ".resources.requests.gpu = 1: unknown key, did you mean cpu?"
     ),
     # Persistence.
     "no size": _bad({"persistence": {"reclaimPolicy": "Retain"}}, ".persistence.size: is required"),
-    "size that is none": _bad({"persistence": {"size": "1 Gi"}}, f'.persistence.size = "1 Gi": {QUANTITY}'),
+    "malformed size": _bad({"persistence": {"size": "1 Gi"}}, f'.persistence.size = "1 Gi": {QUANTITY}'),
     "size without a unit": _bad(
         {"persistence": {"size": "20"}}, '.persistence.size = "20": 20 bytes; did you mean 20Gi?'
     ),
@@ -417,17 +417,17 @@ BAD: dict[str, Bad] = {
     "memory without a unit": _bad(
         {"resources": {"requests": {"memory": "4"}}}, '.resources.requests.memory = "4": 4 bytes; did you mean 4Gi?'
     ),
-    "much memory without a unit": _bad(
+    "memory limit without a unit": _bad(
         {"resources": {"limits": {"memory": 512}}},
         ".resources.limits.memory = 512: 512 bytes; did you mean 512Mi?",
     ),
     "a large size without a unit": _bad(
         {"persistence": {"size": 512}}, ".persistence.size = 512: 512 bytes; did you mean 512Gi?"
     ),
-    "size in place of the volume": _bad(
+    "persistence as a string": _bad(
         {"persistence": "10Gi"}, '.persistence = "10Gi": must be a map; write {size: 10Gi}'
     ),
-    "a volume of any size": _bad({"persistence": True}, ".persistence = true: must be a map; write {size: …}"),
+    "persistence as a boolean": _bad({"persistence": True}, ".persistence = true: must be a map; write {size: …}"),
     "memory in place of requests and limits": _bad(
         {"resources": {"memory": "1Gi"}}, '.resources.memory = "1Gi": unknown key; valid keys: limits, requests'
     ),
@@ -437,19 +437,19 @@ BAD: dict[str, Bad] = {
     "size as a list": _bad(
         {"persistence": {"size": ["1Gi"]}}, ".persistence.size = […]: must be a quantity of bytes, such as 128Mi or 1Gi"
     ),
-    "policy in small letters": _bad(
+    "lowercase reclaim policy": _bad(
         {"persistence": {"size": "1Gi", "reclaimPolicy": "retain"}},
         '.persistence.reclaimPolicy = "retain": must be Retain or Delete, did you mean Retain?',
     ),
-    "class that can't exist": _bad(
+    "invalid StorageClass name": _bad(
         {"persistence": {"size": "1Gi", "storageClassName": "Fast_SSD"}},
         f'.persistence.storageClassName = "Fast_SSD": {NAME}',
     ),
-    "append-only file without a volume": _bad(
+    "AOF without a volume": _bad(
         {"config": {"appendonly": True}},
         '.config.appendonly = "yes": requires a volume for the AOF; set persistence',
     ),
-    "snapshots without a volume": _bad(
+    "RDB without a volume": _bad(
         {"config": {"save": "900 1"}},
         '.config.save = "900 1": requires a volume for the RDB file; set persistence',
     ),
@@ -460,18 +460,16 @@ BAD: dict[str, Bad] = {
     "password in place of a Secret": _bad(
         {"auth": {"passwordSecret": "hunter2"}}, ".auth.passwordSecret = (hidden): must be a map; write {name: …}"
     ),
-    "password in place of everything": _bad(
-        {"auth": "hunter2"}, ".auth = (hidden): must be a map with the keys passwordSecret"
-    ),
+    "auth as a string": _bad({"auth": "hunter2"}, ".auth = (hidden): must be a map with the keys passwordSecret"),
     "Secret without a name": _bad({"auth": {"passwordSecret": {"key": "x"}}}, ".auth.passwordSecret.name: is required"),
-    "Secret that can't exist": _bad(
+    "invalid Secret name": _bad(
         {"auth": {"passwordSecret": {"name": "Hunter 2"}}}, f".auth.passwordSecret.name = (hidden): {NAME}"
     ),
-    "key that can't exist": _bad(
+    "invalid Secret key": _bad(
         {"auth": {"passwordSecret": {"name": "mine", "key": "pass word"}}},
         f".auth.passwordSecret.key = (hidden): {KEY}",
     ),
-    "Secret of the generated one's name": _bad(
+    "Secret with the reserved auth name": _bad(
         {"auth": {"passwordSecret": {"name": "sessions-auth"}}},
         ".auth.passwordSecret.name = (hidden): sessions-auth is reserved for a generated Secret; give your Secret "
         "another name",
@@ -481,11 +479,11 @@ BAD: dict[str, Bad] = {
         {"agent": {"image": "python"}},
         '.agent.image = "python": must have a tag or digest to pin the version, such as python:3.13-slim',
     ),
-    "agent's image that is none": _bad(
+    "malformed agent image": _bad(
         {"agent": {"image": "Python 3"}},
         '.agent.image = "Python 3": must be an image reference, such as python:3.13-slim',
     ),
-    "limit that no agent lives in": _bad(
+    "agent memory limit too low": _bad(
         {"agent": {"resources": {"limits": {"memory": "32Mi"}}}},
         '.agent.resources.limits.memory = "32Mi": an agent needs at least 64Mi',
     ),
@@ -493,12 +491,12 @@ BAD: dict[str, Bad] = {
         {"agent": {"resources": {"requests": {"cpu": 1}, "limits": {"cpu": "500m"}}}},
         '.agent.resources.requests.cpu = "1": must not exceed the limit of 500m',
     ),
-    "agent's log in another form": _bad({"agent": {"log": "yaml"}}, '.agent.log = "yaml": must be text or json'),
+    "unknown agent log format": _bad({"agent": {"log": "yaml"}}, '.agent.log = "yaml": must be text or json'),
     "agent as an image": _bad(
         {"agent": "python:3.13"}, '.agent = "python:3.13": must be a map with the keys image, resources, heal, log'
     ),
-    "key that no agent has": _bad(
+    "unknown agent key": _bad(
         {"agent": {"images": "python:3.13"}}, '.agent.images = "python:3.13": unknown key, did you mean image?'
     ),
-    **BAD_DATASETS,
+    **BAD_REPLICATION,
 }

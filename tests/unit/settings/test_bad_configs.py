@@ -1,4 +1,4 @@
-"""Every mistake in the table is told, word for word, and nothing else is; and what else can be wrong around it."""
+"""Tests of the exact error lines for invalid stack configs."""
 
 import json
 import re
@@ -23,30 +23,32 @@ LONG = (
     "an instance name must have at most 47 characters, but has 48 "
     "(StatefulSet names, <instance>-s<n>, are limited to 52)"
 )
-SPACE = "a namespace name must be a DNS label: at most 63 lowercase letters, digits and hyphens"
-ALIKE = "the name conflicts with instance {}: both reserve the object name {}"
+NAMESPACE = "a namespace name must be a DNS label: at most 63 lowercase letters, digits and hyphens"
+CONFLICT = "the name conflicts with instance {}: both reserve the object name {}"
 
 
-def told(instances: Any, kubernetes: Any = None, *, secret: frozenset[str] = frozenset(), **others: str) -> list[str]:
+def errors_of(
+    instances: Any, kubernetes: Any = None, *, secret: frozenset[str] = frozenset(), **others: str
+) -> list[str]:
     values = {"valkey:instances": json.dumps(instances), "valkey:kubernetes": json.dumps(kubernetes or {}), **others}
     problems, settings = parse(values, secret)
     assert (settings is None) == bool(problems)
     return problems
 
 
-def test_the_table_is_long_enough() -> None:
+def test_table_has_at_least_60_cases() -> None:
     assert len(BAD) >= 60
 
 
-@pytest.mark.parametrize("mistake", BAD)
-def test_instance(mistake: str) -> None:
-    bad = BAD[mistake]
-    assert told({"sessions": bad.instance}) == [PATH + line for line in bad.lines]
+@pytest.mark.parametrize("case", BAD)
+def test_invalid_instance_produces_exact_errors(case: str) -> None:
+    bad = BAD[case]
+    assert errors_of({"sessions": bad.instance}) == [PATH + line for line in bad.lines]
 
 
-@pytest.mark.parametrize("mistake", BAD)
-def test_no_password_is_ever_shown(mistake: str) -> None:
-    assert "hunter2" not in "\n".join(told({"sessions": BAD[mistake].instance}))
+@pytest.mark.parametrize("case", BAD)
+def test_errors_never_show_password(case: str) -> None:
+    assert "hunter2" not in "\n".join(errors_of({"sessions": BAD[case].instance}))
 
 
 @pytest.mark.parametrize(
@@ -62,12 +64,12 @@ def test_no_password_is_ever_shown(mistake: str) -> None:
         ),
     ],
 )
-def test_instance_name(name: str, reason: str) -> None:
-    assert told({name: {}}) == [f'valkey:instances.{name} = "{name}": {reason}']
+def test_invalid_instance_name_is_rejected(name: str, reason: str) -> None:
+    assert errors_of({name: {}}) == [f'valkey:instances.{name} = "{name}": {reason}']
 
 
-def test_longest_name() -> None:
-    assert told({"a" * 47: {"shards": 128}}) == []
+def test_longest_instance_name_is_accepted() -> None:
+    assert errors_of({"a" * 47: {"shards": 128}}) == []
 
 
 @pytest.mark.parametrize(
@@ -81,27 +83,27 @@ def test_longest_name() -> None:
         ("a", "a-status", "a-status"),
     ],
 )
-def test_names_that_collide(one: str, other: str, name: str) -> None:
-    line = f'valkey:instances.{other} = "{other}": {ALIKE.format(one, name)}'
-    assert told({one: {}, other: {}}) == [line]
-    # In whichever order they stand.
-    assert told({other: {}, one: {}}) == [line]
+def test_colliding_instance_names_are_rejected(one: str, other: str, name: str) -> None:
+    line = f'valkey:instances.{other} = "{other}": {CONFLICT.format(one, name)}'
+    assert errors_of({one: {}, other: {}}) == [line]
+    # The order of the instances does not matter.
+    assert errors_of({other: {}, one: {}}) == [line]
 
 
 @pytest.mark.parametrize("other", ["a-rw", "a-ro", "a-primary", "a-sentinel", "a-s0"])
-def test_names_of_datasets_that_collide(other: str) -> None:
-    line = f'valkey:instances.{other} = "{other}": {ALIKE.format("a", other)}'
-    assert told({"a": {"architecture": "replica"}, other: {}}) == [line]
+def test_names_colliding_with_replication_group_are_rejected(other: str) -> None:
+    line = f'valkey:instances.{other} = "{other}": {CONFLICT.format("a", other)}'
+    assert errors_of({"a": {"architecture": "replica"}, other: {}}) == [line]
 
 
-def test_names_that_only_a_cluster_may_grow_to_have() -> None:
-    assert told({"a": {"architecture": "failover"}, "a-s1": {}}) == []
-    assert told({"a": {}, "a-rw": {}, "a-sentinel": {}}) == []
+def test_reserved_names_depend_on_architecture() -> None:
+    assert errors_of({"a": {"architecture": "failover"}, "a-s1": {}}) == []
+    assert errors_of({"a": {}, "a-rw": {}, "a-sentinel": {}}) == []
 
 
 @pytest.mark.parametrize("other", ["a-s128", "a-s00", "as0", "a-s", "b"])
-def test_names_that_do_not_collide(other: str) -> None:
-    assert told({"a": {}, other: {}}) == []
+def test_similar_names_do_not_collide(other: str) -> None:
+    assert errors_of({"a": {}, other: {}}) == []
 
 
 @pytest.mark.parametrize(
@@ -112,23 +114,23 @@ def test_names_that_do_not_collide(other: str) -> None:
         ({"context": 3}, ".context = 3: must be a string"),
         (
             {"namespace": "My_Space"},
-            f'.namespace = "My_Space": {SPACE}',
+            f'.namespace = "My_Space": {NAMESPACE}',
         ),
         (
             {"namespace": "a" * 64},
-            '.namespace = "' + "a" * 58 + f"…: {SPACE}",
+            '.namespace = "' + "a" * 58 + f"…: {NAMESPACE}",
         ),
         ({"transport": "tunnel"}, '.transport = "tunnel": must be portForward or direct'),
         ({"kubeconfig": 1}, ".kubeconfig = (hidden): must be a string"),
         ("dev", ' = "dev": must be a map with the keys context, namespace, kubeconfig, transport'),
     ],
 )
-def test_kubernetes(kubernetes: Any, line: str) -> None:
-    assert told({"a": {}}, kubernetes) == [f"valkey:kubernetes{line}"]
+def test_invalid_kubernetes_config_is_rejected(kubernetes: Any, line: str) -> None:
+    assert errors_of({"a": {}}, kubernetes) == [f"valkey:kubernetes{line}"]
 
 
-def test_all_problems_at_once_in_the_order_of_their_paths() -> None:
-    problems = told({"b": {"shards": 0}, "a": {"slots": {"10": "x", "2": "y", "0": "0-1"}}}, {"spacename": "x"})
+def test_all_errors_are_reported_sorted_by_path() -> None:
+    problems = errors_of({"b": {"shards": 0}, "a": {"slots": {"10": "x", "2": "y", "0": "0-1"}}}, {"spacename": "x"})
     assert [problem.split(" ")[0] for problem in problems] == [
         "valkey:instances.a.slots.2",
         "valkey:instances.a.slots.10",
@@ -138,8 +140,8 @@ def test_all_problems_at_once_in_the_order_of_their_paths() -> None:
 
 
 @pytest.mark.parametrize("instances", [{}, None, ""])
-def test_no_instance(instances: Any) -> None:
-    lines = told(instances)
+def test_empty_instances_are_rejected_with_hint(instances: Any) -> None:
+    lines = errors_of(instances)
     (line,) = lines
     assert line == (
         "valkey:instances: no instance is declared; try `pulumi config set --path valkey:instances.sessions.shards 3`, "
@@ -149,19 +151,19 @@ def test_no_instance(instances: Any) -> None:
 
 def test_the_hint_for_no_instance_does_not_depend_on_the_default_wording(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(validation._REASONS, "missing", "any text")
-    (line,) = told(None)
+    (line,) = errors_of(None)
     assert "pulumi config set" in line
 
 
-def test_a_password_in_a_line_of_an_acl_file_is_not_shown() -> None:
+def test_password_in_acl_rule_is_hidden() -> None:
     for key in ("users", "acl"):
-        (line,) = told({"sessions": {key: "user app on >hunter2 ~* +@all"}})
+        (line,) = errors_of({"sessions": {key: "user app on >hunter2 ~* +@all"}})
         assert line.startswith(f"valkey:instances.sessions.{key} = (hidden): ")
 
 
-def test_no_problem_waits_until_another_is_mended() -> None:
-    """Rules about several keys are asked as far as those are valid: the others' defaults make no problems up."""
-    wrong = {
+def test_cross_key_rules_run_despite_other_errors() -> None:
+    """A rule runs if its own keys are valid. Defaults substituted for invalid keys cause no extra errors."""
+    invalid = {
         "shards": "three",
         "replicas": -1,
         "slots": {"5": "0-16383"},
@@ -171,7 +173,7 @@ def test_no_problem_waits_until_another_is_mended() -> None:
         "image": "valkey/valkey:9.1.2",
         "version": "9.1",
     }
-    problems, _ = parse({"valkey:instances": json.dumps({"a": wrong})})
+    problems, _ = parse({"valkey:instances": json.dumps({"a": invalid})})
     assert [re.sub(r"valkey:instances\.a\.([\w.-]+).*", r"\1", line) for line in problems] == [
         "config.cluster-node-timeout",
         "config.maxmemory-polcy",
@@ -182,17 +184,17 @@ def test_no_problem_waits_until_another_is_mended() -> None:
     ]
 
 
-def test_nothing_at_all() -> None:
-    assert parse({})[0] == told({})
+def test_empty_config_is_treated_as_no_instances() -> None:
+    assert parse({})[0] == errors_of({})
 
 
-def test_instances_that_are_no_mapping() -> None:
+def test_instances_must_be_map() -> None:
     problems, _ = parse({"valkey:instances": "sessions"})
     assert problems == ['valkey:instances = "sessions": must be a map']
 
 
-def test_keys_around_ours() -> None:
-    problems = told(
+def test_unknown_and_ignored_top_level_keys_are_rejected() -> None:
+    problems = errors_of(
         {"a": {}},
         **{"valkey:instance": "{}", "kubernetes:context": "dev", "kubernetes:foo": "bar", "aws:region": "eu-central-1"},
     )
@@ -203,37 +205,37 @@ def test_keys_around_ours() -> None:
     ]
 
 
-def test_no_value_of_a_secret_key_is_shown() -> None:
-    lines = told({"a": {"shards": 0, "image": "s3cret image"}}, secret=frozenset({"valkey:instances"}))
+def test_values_of_secret_config_are_hidden() -> None:
+    lines = errors_of({"a": {"shards": 0, "image": "s3cret image"}}, secret=frozenset({"valkey:instances"}))
     assert lines == [
         "valkey:instances.a.image = (hidden): must be an image reference, such as valkey/valkey:9.1.2",
         "valkey:instances.a.shards = (hidden): a cluster has 3 to 128 shards",
     ]
 
 
-def test_the_program_ends_without_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
-    said: list[str] = []
-    monkeypatch.setattr("pulumi.log.error", said.append)
+def test_invalid_config_exits_without_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
+    logged: list[str] = []
+    monkeypatch.setattr("pulumi.log.error", logged.append)
     monkeypatch.setenv("PULUMI_CONFIG", json.dumps({"valkey:instances": '{"a": {"shards": 0, "replicas": 9}}'}))
-    with pytest.raises(SystemExit) as ended:
+    with pytest.raises(SystemExit) as exited:
         load()
-    assert ended.value.code == EXIT_ERROR_LOGGED
-    assert "\n".join(said).splitlines() == [
+    assert exited.value.code == EXIT_ERROR_LOGGED
+    assert "\n".join(logged).splitlines() == [
         "the stack config has 2 errors:",
         "  valkey:instances.a.replicas = 9: a shard has 0 to 5 replicas",
         "  valkey:instances.a.shards = 0: a cluster has 3 to 128 shards",
     ]
 
 
-def test_an_instance_may_be_called_like_a_secret() -> None:
-    assert told({"auth-tokens": {"shards": 0}}) == [
+def test_secret_like_instance_name_hides_only_its_direct_value() -> None:
+    assert errors_of({"auth-tokens": {"shards": 0}}) == [
         "valkey:instances.auth-tokens.shards = 0: a cluster has 3 to 128 shards"
     ]
-    assert told({"password": "hunter2"}) == [f"valkey:instances.password = (hidden): {DEFAULTS}"]
+    assert errors_of({"password": "hunter2"}) == [f"valkey:instances.password = (hidden): {DEFAULTS}"]
 
 
-def test_what_isn_t_available_yet_is_said_before_anybody_tries() -> None:
-    """And no longer once it is."""
+def test_readme_lists_unsupported_keys() -> None:
+    """A key must leave the list as soon as an architecture supports it."""
     readme = (Path(__file__).parents[3] / "README.md").read_text()
     missing = readme.partition("*Not yet*")[2].partition("\n\n")[0]
     for key in UNSUPPORTED_KEYS:

@@ -1,4 +1,4 @@
-"""The JSON schema of the stack config: in step with the models, complete, and of one mind with the program."""
+"""Tests that the stack config's JSON schema is up to date, complete, and consistent with the program."""
 
 import importlib.util
 import json
@@ -25,40 +25,40 @@ SCHEMA: dict[str, Any] = json.loads((REFERENCE / "stack-config.schema.json").rea
 VALIDATOR = jsonschema.Draft202012Validator(SCHEMA)
 STACKS = sorted(path.name for path in (CHECKOUT / "stacks").glob("Pulumi.*.yaml"))
 
-#: Mistakes that no schema can see, with the reason. The program refuses them all the same.
-BEYOND_A_SCHEMA = {
+#: Invalid configs that only the program can detect, with the reason.
+PROGRAM_ONLY = {
     "a gap": "arithmetic on slots",
     "an overlap": "arithmetic on slots",
     "a shard without slots": "depends on how many shards there are",
-    "slots of a shard too many": "depends on how many shards there are",
-    "a primary of no shard": "depends on how many shards there are",
-    "a primary beyond the replicas": "depends on how many replicas there are",
+    "slots of an unknown shard": "depends on how many shards there are",
+    "primary of an unknown shard": "depends on how many shards there are",
+    "primary ordinal above replicas": "depends on how many replicas there are",
     "slots backwards": "arithmetic on slots",
     "maxmemory above the limit": "arithmetic on quantities",
     "maxmemory without its unit": "arithmetic on quantities",
-    "more memory than there is": "arithmetic on quantities",
-    "maxmemory without bound": "depends on whether there is a limit",
+    "memory limit too large": "arithmetic on quantities",
+    "unlimited maxmemory": "depends on whether there is a limit",
     "request above the limit": "arithmetic on quantities",
-    "limit that no server lives in": "arithmetic on quantities",
-    "limit that no agent lives in": "arithmetic on quantities",
+    "server memory limit too low": "arithmetic on quantities",
+    "agent memory limit too low": "arithmetic on quantities",
     "agent's request above its limit": "arithmetic on quantities",
     "size of a wrong unit": "arithmetic on quantities",
-    "Secret of the generated one's name": "depends on the instance's name",
-    "Secret of the Sentinels' name": "depends on the instance's name",
-    "primary that is none": "depends on how many replicas there are",
-    "handover to nobody": "depends on how many replicas there are",
-    "handover of a single member": "depends on how many replicas there are",
-    "more replicas to write than there are": "depends on how many replicas there are",
-    "quorum of more than there are": "depends on how many Sentinels there are",
+    "Secret with the reserved auth name": "depends on the instance's name",
+    "Secret with the reserved Sentinel name": "depends on the instance's name",
+    "primary out of range": "depends on how many replicas there are",
+    "switchover target out of range": "depends on how many replicas there are",
+    "switchover without replicas": "depends on how many replicas there are",
+    "minReplicasToWrite above replicas": "depends on how many replicas there are",
+    "quorum above Sentinel count": "depends on how many Sentinels there are",
     "quorum of a minority": "depends on how many Sentinels there are",
-    "Sentinels without memory": "arithmetic on quantities",
-    "tolerations that contradict themselves": "depends on the operator",
-    "a time on nodes that evict nobody": "depends on the effect",
+    "Sentinel memory limit too low": "arithmetic on quantities",
+    "contradictory tolerations": "depends on the operator",
+    "tolerationSeconds without NoExecute": "depends on the effect",
 }
 
 
-#: Keys inside an instance that have no default: required there, unless `valkey:defaults` may say them.
-NEEDED = ("size", "name", "afterSeconds", "token", "secretName")
+#: Instance keys without a default. They are required unless `valkey:defaults` can supply them.
+REQUIRED = ("size", "name", "afterSeconds", "token", "secretName")
 
 
 def generator() -> ModuleType:
@@ -79,10 +79,10 @@ def valid(instance: Any) -> bool:
 
 
 def keys(schema: Any, path: str = "") -> Iterator[tuple[str, dict[str, Any], bool]]:
-    """Every key that the schema knows: its path, what is said of it, whether it is required."""
+    """Yield the path, the definition and the required flag of every key in the schema."""
     if isinstance(schema, dict):
         for name, value in (schema.get("properties") or {}).items():
-            yield f"{path}.{name}", value, name in NEEDED or name in (schema.get("required") or [])
+            yield f"{path}.{name}", value, name in REQUIRED or name in (schema.get("required") or [])
         for name, value in schema.items():
             yield from keys(value, f"{path}/{name}")
     elif isinstance(schema, list):
@@ -90,82 +90,82 @@ def keys(schema: Any, path: str = "") -> Iterator[tuple[str, dict[str, Any], boo
             yield from keys(value, f"{path}/{number}")
 
 
-#: Conditions of rules speak of keys that are described elsewhere.
+#: Conditional rules are excluded, because they refer to keys that are defined elsewhere.
 KEYS = {
-    path: (said, required)
-    for path, said, required in keys(SCHEMA)
+    path: (definition, required)
+    for path, definition, required in keys(SCHEMA)
     if not re.search(r"/(allOf|if|then|NothingTakenAway)\b", path)
 }
-#: Those that a person writes, as against what Pulumi adds to the file.
-WRITTEN = [path for path in KEYS if "/" in path]
+#: Keys that users write, as opposed to those that Pulumi adds to the file.
+USER_KEYS = [path for path in KEYS if "/" in path]
 
 
-def test_it_is_what_would_be_written() -> None:
+def test_schema_file_is_up_to_date() -> None:
     assert generator().rendered() == (REFERENCE / "stack-config.schema.json").read_text()
 
 
-def test_it_is_a_schema() -> None:
+def test_schema_is_valid_json_schema() -> None:
     jsonschema.Draft202012Validator.check_schema(SCHEMA)
     assert len(KEYS) > 150
 
 
 @pytest.mark.parametrize("path", KEYS)
 def test_every_key_has_a_description_and_a_type(path: str) -> None:
-    said, _ = KEYS[path]
-    assert said.get("description")
-    assert {"type", "anyOf", "allOf", "enum", "$ref"} & set(said) or path == ".environment"
+    definition, _ = KEYS[path]
+    assert definition.get("description")
+    assert {"type", "anyOf", "allOf", "enum", "$ref"} & set(definition) or path == ".environment"
 
 
-@pytest.mark.parametrize("path", WRITTEN)
-def test_every_key_that_people_write_has_a_default_and_an_example(path: str) -> None:
-    said, required = KEYS[path]
-    assert ("default" in said) != required
-    assert said["examples"]
+@pytest.mark.parametrize("path", USER_KEYS)
+def test_every_user_key_has_example_and_default_unless_required(path: str) -> None:
+    definition, required = KEYS[path]
+    assert ("default" in definition) != required
+    assert definition["examples"]
 
 
-@pytest.mark.parametrize("path", WRITTEN)
-def test_examples_and_defaults_are_valid_themselves(path: str) -> None:
-    said, _ = KEYS[path]
-    own = jsonschema.Draft202012Validator({**said, "$defs": SCHEMA["$defs"]})
-    for value in (*said["examples"], *([said["default"]] if "default" in said else [])):
+@pytest.mark.parametrize("path", USER_KEYS)
+def test_examples_and_defaults_are_valid(path: str) -> None:
+    definition, _ = KEYS[path]
+    own = jsonschema.Draft202012Validator({**definition, "$defs": SCHEMA["$defs"]})
+    for value in (*definition["examples"], *([definition["default"]] if "default" in definition else [])):
         assert own.is_valid(value), value
 
 
-def test_every_setting_of_the_server_has_a_meaning_and_an_example() -> None:
+def test_every_server_setting_has_description_and_valid_example() -> None:
     settings = SCHEMA["$defs"]["ServerSettings"]["properties"]
-    meant = generator()
-    assert {name for name, meaning in meant.MEANINGS.items() if meaning} == set(settings)
-    assert set(meant.SETTING_EXAMPLES) <= set(settings)
-    for name, said in settings.items():
-        assert said["examples"][0] not in ("", [], None), name
-        line = next(line for line in SETTINGS if name in SETTINGS[line])
-        instance = {"version": line, "persistence": {"size": "1Gi"}, "config": {name: said["examples"][0]}}
+    module = generator()
+    assert {name for name, meaning in module.MEANINGS.items() if meaning} == set(settings)
+    assert set(module.SETTING_EXAMPLES) <= set(settings)
+    for name, definition in settings.items():
+        assert definition["examples"][0] not in ("", [], None), name
+        version = next(version for version in SETTINGS if name in SETTINGS[version])
+        instance = {"version": version, "persistence": {"size": "1Gi"}, "config": {name: definition["examples"][0]}}
         instance |= {"tls": {"secretName": "certificates"}} if name.startswith("tls-") else {}
         assert valid(instance), name
         assert parse({"valkey:instances": json.dumps({"sessions": instance})})[0] == [], name
 
 
 @pytest.mark.parametrize("stack", STACKS)
-def test_it_takes_all_stacks_of_the_checkout(stack: str) -> None:
+def test_schema_accepts_all_stack_files(stack: str) -> None:
     problems = list(VALIDATOR.iter_errors(yaml.safe_load((CHECKOUT / "stacks" / stack).read_text())))
     assert problems == []
 
 
 @pytest.mark.parametrize("stack", STACKS)
-def test_the_stacks_name_it_for_editors(stack: str) -> None:
+def test_stack_files_reference_schema_for_editors(stack: str) -> None:
     first = (CHECKOUT / "stacks" / stack).read_text().splitlines()[0]
     assert first == "# yaml-language-server: $schema=../docs/reference/stack-config.schema.json"
 
 
-@pytest.mark.parametrize("mistake", [name for name in BAD if name not in BEYOND_A_SCHEMA])
-def test_it_refuses_what_the_program_refuses(mistake: str) -> None:
-    assert not valid(BAD[mistake].instance)
+@pytest.mark.parametrize("case", [name for name in BAD if name not in PROGRAM_ONLY])
+def test_schema_rejects_what_program_rejects(case: str) -> None:
+    assert not valid(BAD[case].instance)
 
 
-@pytest.mark.parametrize("mistake", BEYOND_A_SCHEMA)
-def test_what_is_beyond_it_is_still_so(mistake: str) -> None:
-    """Else the mistake leaves the list."""
-    assert valid(BAD[mistake].instance)
+@pytest.mark.parametrize("case", PROGRAM_ONLY)
+def test_listed_exceptions_still_pass_schema(case: str) -> None:
+    """Remove a case from `PROGRAM_ONLY` once the schema rejects it."""
+    assert valid(BAD[case].instance)
 
 
 @pytest.mark.parametrize(
@@ -173,18 +173,18 @@ def test_what_is_beyond_it_is_still_so(mistake: str) -> None:
     [('{"0": 0-5460, "1": 5461-16383, "2": 7}', 0), ("{0: 0-5460, 1: 5461-16383, 2: 7}", 0), ("{zero: 0-5460}", 1)],
 )
 def test_the_documented_command_checks_a_stack(tmp_path: Path, slots: str, code: int) -> None:
-    # Shards are numbers to YAML where they aren't quoted: validators fail on such keys, but not this one.
+    # Unquoted shard keys are integers in YAML. Some validators fail on them; this one must not.
     stack = tmp_path / "Pulumi.mine.yaml"
     stack.write_text(f"config:\n  valkey:instances:\n    sessions: {{slots: {slots}}}\n")
     command = [sys.executable, "-m", "check_jsonschema", "--schemafile", "docs/reference/stack-config.schema.json"]
     done = subprocess.run([*command, str(stack)], cwd=CHECKOUT, capture_output=True, text=True, check=False)
     assert done.returncode == code, done.stdout + done.stderr
     for document in ("ci.md", "reference/stack-config.md"):
-        told = (CHECKOUT / "docs" / document).read_text()
-        assert "check-jsonschema --schemafile docs/reference/stack-config.schema.json stacks/Pulumi.*.yaml" in told
+        text = (CHECKOUT / "docs" / document).read_text()
+        assert "check-jsonschema --schemafile docs/reference/stack-config.schema.json stacks/Pulumi.*.yaml" in text
 
 
-def test_the_documentation_writes_shards_as_texts() -> None:
+def test_documentation_quotes_shard_keys() -> None:
     unquoted = re.compile(r"(slots|primaries): \{\d|`\{\d+: ")
     for document in [*(CHECKOUT / "docs").rglob("*"), CHECKOUT / "README.md"]:
         if document.suffix in (".md", ".json"):
@@ -223,14 +223,14 @@ GOOD: list[Any] = [
 
 
 @pytest.mark.parametrize("instance", GOOD)
-def test_it_takes_what_the_program_takes(instance: Any) -> None:
+def test_schema_accepts_what_program_accepts(instance: Any) -> None:
     problems, settings = parse({"valkey:instances": json.dumps({"sessions": instance})})
     assert (problems, settings is not None) == ([], True)
     assert valid(instance)
 
 
-def taken(instance: Any, defaults: Any) -> bool:
-    """Whether the program takes a stack config, and the schema with it."""
+def accepted(instance: Any, defaults: Any) -> bool:
+    """Return whether the program accepts a stack config, and assert that the schema agrees."""
     config = {"valkey:instances": {"sessions": instance}, "valkey:defaults": defaults}
     problems, _ = parse({key: json.dumps(value) for key, value in config.items()})
     assert VALIDATOR.is_valid({"config": config}) == (not problems), problems
@@ -241,12 +241,12 @@ INSTANCE: dict[str, Any] = SCHEMA["properties"]["config"]["properties"]["valkey:
 
 
 @pytest.mark.parametrize("key", INSTANCE["properties"])
-def test_null_takes_a_default_away_and_nothing_else(key: str) -> None:
-    of_it = {"architecture": next(one for one in INSTANCE_MODELS if key in keys_of(one))}
+def test_null_removes_top_level_default(key: str) -> None:
+    base = {"architecture": next(one for one in INSTANCE_MODELS if key in keys_of(one))}
     if key not in NOT_IN_DEFAULTS:
-        assert taken({**of_it, key: None}, {key: INSTANCE["properties"][key]["examples"][0]})
-    # Where there is none, it is a value of some keys.
-    taken({**of_it, key: None}, {})
+        assert accepted({**base, key: None}, {key: INSTANCE["properties"][key]["examples"][0]})
+    # Without a default, only some keys accept null; the schema and the program must agree.
+    accepted({**base, key: None}, {})
 
 
 @pytest.mark.parametrize(
@@ -265,19 +265,19 @@ def test_null_takes_a_default_away_and_nothing_else(key: str) -> None:
         ),
     ],
 )
-def test_null_takes_away_what_is_within_a_default(own: Any, defaults: Any) -> None:
-    assert taken(own, defaults)
-    assert not taken(own, {})
-    # A default itself is something.
-    assert not taken({}, {key: value for key, value in own.items() if value is not None})
+def test_null_removes_nested_default(own: Any, defaults: Any) -> None:
+    assert accepted(own, defaults)
+    assert not accepted(own, {})
+    # Null is not valid inside the defaults.
+    assert not accepted({}, {key: value for key, value in own.items() if value is not None})
 
 
-def test_keys_beside_the_instances() -> None:
+def test_schema_validates_top_level_keys() -> None:
     def valid_config(**config: Any) -> bool:
         return VALIDATOR.is_valid({"config": {"valkey:instances": {"a": {}}, **config}})
 
     assert valid_config(**{"valkey:defaults": {"replicas": 2, "config": {"hz": 20}}, "aws:region": "eu-central-1"})
-    # What an instance lacks, the defaults may say.
+    # The defaults may supply keys that an instance omits.
     parts = {
         "valkey:defaults": {"persistence": {"storageClassName": "fast"}, "auth": {"passwordSecret": {"key": "word"}}},
         "valkey:instances": {"a": {"persistence": {"size": "1Gi"}, "auth": {"passwordSecret": {"name": "mine"}}}},

@@ -1,4 +1,4 @@
-"""What good stack configs come to."""
+"""Tests of parsing valid stack configs."""
 
 import json
 from pathlib import Path
@@ -33,7 +33,7 @@ def read(instances: Any, kubernetes: Any = None) -> Settings:
     return settings
 
 
-def test_what_holds_when_nothing_is_said() -> None:
+def test_empty_instance_gets_defaults() -> None:
     settings = read({"sessions": {}})
     assert settings.namespace == "valkey"
     assert settings.connection == Connection(context=None, kubeconfig=None, transport="portForward")
@@ -46,7 +46,7 @@ def test_what_holds_when_nothing_is_said() -> None:
     assert args.timeout_s == 600
 
 
-def test_everything_that_can_be_said() -> None:
+def test_full_cluster_config_is_parsed() -> None:
     settings = read(
         {
             "sessions": {
@@ -87,7 +87,7 @@ def test_everything_that_can_be_said() -> None:
     )
 
 
-def test_everything_that_can_be_said_of_datasets() -> None:
+def test_full_replication_group_configs_are_parsed() -> None:
     settings = read(
         {
             "cache": {
@@ -133,12 +133,12 @@ def test_everything_that_can_be_said_of_datasets() -> None:
     assert (orders.handover.to, orders.handover.token) == (1, "20261130")
     assert (orders.sentinel.members, orders.sentinel.effective_quorum) == (5, 4)
     assert isinstance(sharing, FailoverArgs)
-    # How many there are follows from whom they belong to.
+    # The Sentinel count comes from the referenced instance.
     assert (sharing.sentinel.members, sharing.sentinel.effective_quorum) == (5, 3)
     assert sharing.sentinel.owner_of("sharing") == "orders"
 
 
-def test_sentinels_of_another_program() -> None:
+def test_external_sentinel_reference_defaults_to_three_members() -> None:
     args = read({"a": {"architecture": "failover", "sentinel": {"reference": {"name": "theirs"}}}}).instances["a"]
     assert isinstance(args, FailoverArgs)
     assert (args.sentinel.members, args.sentinel.effective_quorum) == (3, 2)
@@ -195,17 +195,17 @@ def test_sentinels_of_another_program() -> None:
         ),
     ],
 )
-def test_sentinels_that_there_can_not_be(instances: dict[str, Any], line: str) -> None:
+def test_invalid_sentinel_setup_is_rejected(instances: dict[str, Any], line: str) -> None:
     problems, settings = parse({"valkey:instances": json.dumps(instances)})
     assert (problems, settings) == ([line], None)
 
 
-def test_a_kubeconfig_as_one_line_of_json_stays_as_it_is() -> None:
+def test_inline_json_kubeconfig_is_unchanged() -> None:
     text = '{"clusters": [{"cluster": {"server": "https://1.2.3.4:6443"}}]}'
     assert read({"a": {}}, {"kubeconfig": text}).connection.kubeconfig == text
 
 
-def test_a_kubeconfig_as_text_stays_as_it_is() -> None:
+def test_inline_yaml_kubeconfig_is_unchanged() -> None:
     text = "apiVersion: v1\nkind: Config\n"
     assert read({"a": {}}, {"kubeconfig": text}).connection.kubeconfig == text
 
@@ -228,18 +228,18 @@ def test_a_kubeconfig_as_text_stays_as_it_is() -> None:
         {"persistence": {"size": "1e9"}},
     ],
 )
-def test_is_accepted(config: dict[str, Any]) -> None:
+def test_valid_config_is_accepted(config: dict[str, Any]) -> None:
     assert list(read({"a": config}).instances) == ["a"]
 
 
-def test_instances_can_t_be_changed() -> None:
+def test_instance_args_are_frozen() -> None:
     args = read({"a": {}}).instances["a"]
     with pytest.raises(ValueError, match="frozen"):
         args.shards = 5  # type: ignore[misc]
 
 
 @pytest.mark.parametrize("stack", sorted(path.name for path in (CHECKOUT / "stacks").glob("Pulumi.*.yaml")))
-def test_the_stacks_of_the_checkout(stack: str) -> None:
+def test_stack_files_are_valid(stack: str) -> None:
     config: dict[str, Any] = yaml.safe_load((CHECKOUT / "stacks" / stack).read_text())["config"]
     problems, settings = parse({key: json.dumps(value) for key, value in config.items()})
     assert problems == []
@@ -249,7 +249,7 @@ def test_the_stacks_of_the_checkout(stack: str) -> None:
     assert (args.shards, args.replicas) == (3, 2 if "prod" in stack else 1)
 
 
-def test_the_project_declares_what_is_read() -> None:
+def test_project_file_declares_config_keys_and_options() -> None:
     project = yaml.safe_load((CHECKOUT / "Pulumi.yaml").read_text())
     assert project["name"] == "valkey"
     assert project["stackConfigDir"] == "stacks"
@@ -257,20 +257,20 @@ def test_the_project_declares_what_is_read() -> None:
     # Without the option, a program runs in whichever environment is active.
     assert "virtualenv" not in project["runtime"]["options"]
     assert set(project["config"]) == {"valkey:kubernetes", "valkey:defaults", "valkey:instances"}
-    for declared in project["config"].values():
-        assert declared["type"] == "object"
-        assert declared["description"]
-        assert declared["default"] == {}
+    for key in project["config"].values():
+        assert key["type"] == "object"
+        assert key["description"]
+        assert key["default"] == {}
 
 
-def test_roles_are_placed_one_by_one_or_all_at_once() -> None:
-    named = read({"sessions": {"primaries": {"1": 1}, "restart": 7, "rollout": {"maxParallelShards": 2}}})
-    args = named.instances["sessions"]
+def test_primary_ordinals_combine_pins_and_prefer_ordinal_zero() -> None:
+    pinned = read({"sessions": {"primaries": {"1": 1}, "restart": 7, "rollout": {"maxParallelShards": 2}}})
+    args = pinned.instances["sessions"]
     assert args.primary_ordinals == {1: 1}
     assert (args.restart, args.rollout.max_parallel_shards) == ("7", 2)
-    all_of_them = read({"sessions": {"preferOrdinalZero": True, "primaries": {"1": 1}}}).instances["sessions"]
-    assert all_of_them.primary_ordinals == {0: 0, 1: 1, 2: 0}
+    prefer_zero = read({"sessions": {"preferOrdinalZero": True, "primaries": {"1": 1}}}).instances["sessions"]
+    assert prefer_zero.primary_ordinals == {0: 0, 1: 1, 2: 0}
     assert ClusterArgs().primary_ordinals == {}
     spread = read({"sessions": {"spreadPrimaries": True, "preferOrdinalZero": True, "primaries": {"1": 1}}})
-    # That ordinal 0 is only preferred is for the spread to weigh.
+    # With `spreadPrimaries`, ordinal 0 is a preference and not a pin.
     assert spread.instances["sessions"].primary_ordinals == {1: 1}

@@ -1,4 +1,4 @@
-"""Quantities of Kubernetes and memory values of the server."""
+"""Tests of parsing Kubernetes quantities and Valkey memory values."""
 
 from fractions import Fraction
 
@@ -34,14 +34,14 @@ from components.config.validate import default_maxmemory
         ("12e-1", Fraction(12, 10)),
     ],
 )
-def test_quantity(text: str, value: Fraction) -> None:
+def test_quantity_is_parsed(text: str, value: Fraction) -> None:
     assert quantity(text) == value
 
 
 @pytest.mark.parametrize(
     "text", ["", " ", "1 Gi", "1gi", "1GB", "-1", "+1", "1,5", "Gi", "1e", "1e3Mi", "0x10", "1e99"]
 )
-def test_not_a_quantity(text: str) -> None:
+def test_invalid_quantity_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="Kubernetes quantity"):
         quantity(text)
 
@@ -55,18 +55,18 @@ def test_sizes_are_whole_numbers(number: int, unit: str) -> None:
     ("text", "value"),
     [("0", 0), ("1b", 1), ("1k", 1000), ("1kb", 1024), ("100mb", 104857600), ("1GB", 2**30), ("1g", 10**9)],
 )
-def test_memory(text: str, value: int) -> None:
+def test_memory_value_is_parsed(text: str, value: int) -> None:
     assert memory_bytes(text) == value
 
 
 @pytest.mark.parametrize("text", ["", "-1", "1.5gb", "1 gb", "1Mi", "gb", "1tb", "9223372036854775808"])
-def test_not_memory(text: str) -> None:
+def test_invalid_memory_value_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="Valkey memory value"):
         memory_bytes(text)
 
 
 @given(st.integers(min_value=2**25, max_value=2**40), st.booleans())
-def test_the_dataset_leaves_room_below_the_limit(limit: int, persistent: bool) -> None:  # noqa: FBT001
+def test_default_maxmemory_leaves_headroom_below_limit(limit: int, persistent: bool) -> None:  # noqa: FBT001
     share = default_maxmemory(limit, persistent=persistent)
     assert 0.59 * limit < share < 0.76 * limit
     assert default_maxmemory(limit, persistent=True) < default_maxmemory(limit, persistent=False)

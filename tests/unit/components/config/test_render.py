@@ -1,4 +1,4 @@
-"""What the ConfigMap tells the agents beside the settings themselves."""
+"""Tests of the rendered ConfigMap: defaults, version-specific settings and derived values."""
 
 import json
 
@@ -8,25 +8,25 @@ from components import ClusterArgs, FailoverArgs, ReplicaArgs
 from components.config.render import config_data, persists_data
 from components.config.versions import DEFAULTS, START_ONLY
 
-MOVING = "slot-migration-max-failover-repl-bytes"
-SAVING = "cluster-config-save-behavior"
+MIGRATION_LIMIT = "slot-migration-max-failover-repl-bytes"
+SAVE_BEHAVIOR = "cluster-config-save-behavior"
 DIGEST = f"valkey/valkey@sha256:{'a' * 64}"
 
 
-def told(name: str, image: str, **config: str) -> dict[str, object]:
+def rendered_json(name: str, image: str, **config: str) -> dict[str, object]:
     return json.loads(config_data(ClusterArgs.model_validate({"image": image, "config": config}))[name])
 
 
 @pytest.mark.parametrize("image", ["valkey/valkey:8.0.1", "valkey/valkey:9.0.1", "valkey/valkey:9.2", DIGEST])
-def test_an_image_of_any_version_has_defaults_to_go_back_to(image: str) -> None:
-    defaults = told("defaults.json", image)
-    assert defaults.items() >= told("defaults.json", "valkey/valkey:8.1.8").items()
+def test_defaults_are_rendered_for_any_image_version(image: str) -> None:
+    defaults = rendered_json("defaults.json", image)
+    assert defaults.items() >= rendered_json("defaults.json", "valkey/valkey:8.1.8").items()
     assert defaults["maxmemory-policy"] == "noeviction"
-    assert "io-threads" not in defaults, "what a server of some known line takes at its start alone"
+    assert "io-threads" not in defaults, "immutable in at least one supported version"
 
 
-def test_settings_that_two_lines_have_have_the_same_default() -> None:
-    """Which is why one line's defaults do for its neighbours."""
+def test_shared_settings_have_same_default_in_all_versions() -> None:
+    """The defaults of one minor version can therefore be used for adjacent versions."""
     older, newer = DEFAULTS["8.1"], DEFAULTS["9.1"]
     assert {name for name in older.keys() & newer.keys() if older[name] != newer[name]} == set()
     assert START_ONLY["8.1"].isdisjoint(older)
@@ -35,31 +35,39 @@ def test_settings_that_two_lines_have_have_the_same_default() -> None:
 @pytest.mark.parametrize(
     ("image", "config", "newer"),
     [
-        ("valkey/valkey:9.1.2", {}, {"8.1": f"{SAVING} shutdown-on-sigterm {MOVING}", "9.0": SAVING}),
-        ("valkey/valkey:9.0.1", {}, {"8.1": f"shutdown-on-sigterm {MOVING}"}),
+        (
+            "valkey/valkey:9.1.2",
+            {},
+            {"8.1": f"{SAVE_BEHAVIOR} shutdown-on-sigterm {MIGRATION_LIMIT}", "9.0": SAVE_BEHAVIOR},
+        ),
+        ("valkey/valkey:9.0.1", {}, {"8.1": f"shutdown-on-sigterm {MIGRATION_LIMIT}"}),
         (
             "valkey/valkey:9.1.2",
             {"io-threads": "2", "log-format": "json", "cluster-slot-migration-log-max-len": "9", "hz": "20"},
             {
-                "8.1": f"{SAVING} cluster-slot-migration-log-max-len io-threads log-format "
-                f"shutdown-on-sigterm {MOVING}",
-                "9.0": SAVING,
+                "8.1": f"{SAVE_BEHAVIOR} cluster-slot-migration-log-max-len io-threads log-format "
+                f"shutdown-on-sigterm {MIGRATION_LIMIT}",
+                "9.0": SAVE_BEHAVIOR,
             },
         ),
         (
             "valkey/valkey:9.1.2",
             {"log-format": "logfmt"},
-            {"8.1": f"{SAVING} shutdown-on-sigterm {MOVING}", "9.0": SAVING},
+            {"8.1": f"{SAVE_BEHAVIOR} shutdown-on-sigterm {MIGRATION_LIMIT}", "9.0": SAVE_BEHAVIOR},
         ),
-        ("valkey/valkey:9.2", {}, {"8.1": f"{SAVING} shutdown-on-sigterm {MOVING}", "9.0": SAVING, "9.1": ""}),
+        (
+            "valkey/valkey:9.2",
+            {},
+            {"8.1": f"{SAVE_BEHAVIOR} shutdown-on-sigterm {MIGRATION_LIMIT}", "9.0": SAVE_BEHAVIOR, "9.1": ""},
+        ),
         ("valkey/valkey:8.1.8", {}, {}),
         (DIGEST, {"log-format": "json"}, {}),
     ],
 )
-def test_agents_are_told_what_older_servers_can_not_have(
+def test_settings_unsupported_by_older_versions_are_listed(
     image: str, config: dict[str, str], newer: dict[str, str]
 ) -> None:
-    assert told("newer.json", image, **config) == newer
+    assert rendered_json("newer.json", image, **config) == newer
 
 
 @pytest.mark.parametrize(
@@ -77,9 +85,9 @@ def test_agents_are_told_what_older_servers_can_not_have(
         ),
         ({"resources": {"limits": {"memory": None}}}, None),
     ],
-    ids=["256Mi", "less data", "another kind of client", "the user's own", "no limit"],
+    ids=["256Mi", "lower maxmemory", "other client class", "explicit limit", "no limit"],
 )
-def test_what_waits_for_a_lost_replica_fits_beside_the_data(more: dict[str, object], buffers: str | None) -> None:
+def test_replica_output_buffer_fits_within_memory_limit(more: dict[str, object], buffers: str | None) -> None:
     lines = config_data(ClusterArgs.model_validate(more))["live.conf"].splitlines()
     found = [line for line in lines if line.startswith("client-output-buffer-limit ")]
     assert found == ([] if buffers is None else [f"client-output-buffer-limit {buffers}"])
@@ -87,10 +95,8 @@ def test_what_waits_for_a_lost_replica_fits_beside_the_data(more: dict[str, obje
 
 @pytest.mark.parametrize("args", [ClusterArgs, ReplicaArgs, FailoverArgs])
 @pytest.mark.parametrize("no", ["no", "No", "NO"])
-def test_a_word_means_the_same_however_it_is_spelt(
-    args: type[ClusterArgs | ReplicaArgs | FailoverArgs], no: str
-) -> None:
-    """`appendonly: No` once had all members stop for a pause without saving anything."""
+def test_appendonly_value_is_case_insensitive(args: type[ClusterArgs | ReplicaArgs | FailoverArgs], no: str) -> None:
+    """`appendonly: No` must make servers save an RDB file before a pause, as `no` does."""
     paused = args.model_validate({"persistence": {"size": "1Gi"}, "paused": True, "config": {"appendonly": no}})
     assert 'shutdown-on-sigterm "save"' in config_data(paused)["live.conf"]
     assert not persists_data(paused)

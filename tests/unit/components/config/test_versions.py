@@ -1,4 +1,4 @@
-"""Images, and what their tags tell."""
+"""Tests of version and image reference parsing."""
 
 import pytest
 
@@ -15,19 +15,19 @@ from components.config.versions import (
 )
 
 
-def test_the_default() -> None:
+def test_default_version_maps_to_image() -> None:
     assert image_of(DEFAULT_VERSION) == "valkey/valkey:9.1.2"
 
 
 @pytest.mark.parametrize("version", [*RELEASES, *RELEASES.values(), "9.1.0", "9.1.10", "8.1.1"])
-def test_known_versions(version: str) -> None:
+def test_known_version_is_accepted(version: str) -> None:
     assert version_problem(version) == ""
     assert image_problem(image_of(version)) == ""
     assert settings_of(image_of(version)) == SETTINGS[".".join(version.split(".")[:2])]
 
 
 @pytest.mark.parametrize("version", ["9", "9.0.3", "9.1.03", "9.10", "latest", "", "v9.1"])
-def test_unknown_versions(version: str) -> None:
+def test_unknown_version_is_rejected(version: str) -> None:
     assert "unknown version" in version_problem(version)
 
 
@@ -43,22 +43,22 @@ def test_unknown_versions(version: str) -> None:
         ("valkey/valkey:10", None, None),
     ],
 )
-def test_what_a_reference_tells(image: str, version: tuple[int, int] | None, label: str | None) -> None:
+def test_version_is_parsed_from_image_tag(image: str, version: tuple[int, int] | None, label: str | None) -> None:
     assert image_problem(image) == ""
     assert version_of(image) == version
     assert version_label(image) == label
 
 
 @pytest.mark.parametrize("image", ["", "Valkey:9", "valkey:9 1", "valkey:", "a//b:1", "valkey@sha256:abc", "-a:1"])
-def test_no_reference(image: str) -> None:
+def test_invalid_image_reference_is_rejected(image: str) -> None:
     assert "must be an image reference" in image_problem(image)
 
 
-def test_without_tag_or_too_old() -> None:
+def test_untagged_or_too_old_image_is_rejected() -> None:
     assert "must have a tag" in image_problem("valkey/valkey")
     assert "before 8.0 is not supported" in image_problem("valkey/valkey:7.2.5")
 
 
 @pytest.mark.parametrize("image", ["valkey/valkey:unstable", "valkey/valkey:9.0.1"])
-def test_an_unknown_server_may_have_every_known_setting(image: str) -> None:
+def test_unknown_version_accepts_all_known_settings(image: str) -> None:
     assert set(settings_of(image)) == set(SETTINGS["8.1"]) | set(SETTINGS["9.1"])

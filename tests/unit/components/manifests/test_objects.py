@@ -1,4 +1,4 @@
-"""Services, disruption budget and network policy."""
+"""Tests of the Services, the PodDisruptionBudget and the NetworkPolicy."""
 
 from typing import Any
 
@@ -9,44 +9,44 @@ def spec(label: str) -> dict[str, Any]:
     return program()[label].inputs["spec"]
 
 
-OWN = {"app.kubernetes.io/name": "valkey", "app.kubernetes.io/instance": "sessions"}
+SELECTOR = {"app.kubernetes.io/name": "valkey", "app.kubernetes.io/instance": "sessions"}
 
 
-def test_service_for_clients() -> None:
+def test_client_service_exposes_only_valkey_port_of_ready_pods() -> None:
     found = spec("Service sessions")
-    assert found["selector"] == OWN
+    assert found["selector"] == SELECTOR
     assert [(port["name"], port["port"]) for port in found["ports"]] == [("valkey", 6379)]
-    # Only members that serve; the bus is none of the clients' business.
+    # Clients must reach only ready members.
     assert "publishNotReadyAddresses" not in found
 
 
-def test_service_that_names_the_pods() -> None:
+def test_headless_service_publishes_unready_pods() -> None:
     found = spec("Service sessions-headless")
     assert found["clusterIP"] == "None"
     assert found["publishNotReadyAddresses"] is True
     assert {port["name"]: port["port"] for port in found["ports"]} == {"valkey": 6379}
 
 
-def test_pulumi_waits_for_no_endpoints() -> None:
-    seen = program()
+def test_services_skip_pulumi_await() -> None:
+    stack = program()
     for label in ("Service sessions", "Service sessions-headless"):
-        assert seen[label].inputs["metadata"]["annotations"]["pulumi.com/skipAwait"] == "true"
+        assert stack[label].inputs["metadata"]["annotations"]["pulumi.com/skipAwait"] == "true"
 
 
-def test_disruption_budget() -> None:
+def test_disruption_budget_allows_one_unavailable_pod() -> None:
     assert spec("PodDisruptionBudget sessions") == {
         "maxUnavailable": 1,
         "unhealthyPodEvictionPolicy": "AlwaysAllow",
-        "selector": {"matchLabels": OWN},
+        "selector": {"matchLabels": SELECTOR},
     }
 
 
-def test_network_policy() -> None:
+def test_network_policy_opens_only_client_port_to_other_pods() -> None:
     assert spec("NetworkPolicy sessions") == {
-        "podSelector": {"matchLabels": OWN},
+        "podSelector": {"matchLabels": SELECTOR},
         "policyTypes": ["Ingress"],
         "ingress": [
             {"ports": [{"port": 6379, "protocol": "TCP"}]},
-            {"from": [{"podSelector": {"matchLabels": OWN}}]},
+            {"from": [{"podSelector": {"matchLabels": SELECTOR}}]},
         ],
     }

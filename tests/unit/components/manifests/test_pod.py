@@ -1,4 +1,4 @@
-"""The Pod template."""
+"""Tests of the server Pod template and its StatefulSet."""
 
 from typing import Any
 
@@ -23,9 +23,9 @@ def server(args: ClusterArgs | None = None) -> dict[str, Any]:
     return containers[0]
 
 
-def test_meets_the_restricted_standard() -> None:
+def test_pod_meets_restricted_security_standard() -> None:
     spec = template()["spec"]
-    # https://kubernetes.io/docs/concepts/security/pod-security-standards/: everything that `restricted` asks for.
+    # https://kubernetes.io/docs/concepts/security/pod-security-standards/
     assert spec["securityContext"]["runAsNonRoot"] is True
     assert spec["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
     assert not {"hostNetwork", "hostPID", "hostIPC"} & set(spec)
@@ -45,7 +45,7 @@ def test_meets_the_restricted_standard() -> None:
         assert not any("hostPort" in port for port in container["ports"])
 
 
-def test_runs_as_an_ordinary_user() -> None:
+def test_pod_runs_as_non_root_user() -> None:
     spec = template()["spec"]
     context = spec["securityContext"]
     assert (context["runAsUser"], context["runAsGroup"], context["fsGroup"]) == (999, 999, 999)
@@ -60,7 +60,7 @@ def test_no_password_in_command_or_environment() -> None:
     assert "secretKeyRef" not in str(container)
 
 
-def test_password_is_mounted_for_group_and_user_alone() -> None:
+def test_password_file_is_not_world_readable() -> None:
     volumes = {volume["name"]: volume for volume in template()["spec"]["volumes"]}
     assert volumes["secret"]["secret"] == {
         "secretName": "sessions-auth",
@@ -70,11 +70,11 @@ def test_password_is_mounted_for_group_and_user_alone() -> None:
     assert volumes["run"]["emptyDir"]["medium"] == "Memory"
 
 
-def test_the_settings_that_a_pod_keeps_outlive_a_restart_of_its_node_and_hold_no_node_back() -> None:
+def test_kept_volume_is_on_disk_and_safe_to_evict() -> None:
     pod = template()
     assert {"name": "kept", "emptyDir": {}} in pod["spec"]["volumes"]
     expendable = pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"]
-    assert expendable == "kept", "data is not"
+    assert expendable == "kept", "the data volume must not be safe to evict"
 
 
 def test_server_announces_its_dns_name() -> None:
@@ -89,7 +89,9 @@ def test_server_announces_its_dns_name() -> None:
         (ClusterArgs(persistence=Persistence(size="1Gi")), None, 120),
     ],
 )
-def test_data(args: ClusterArgs, data: dict[str, Any] | None, grace_s: int) -> None:
+def test_data_volume_and_grace_period_follow_persistence(
+    args: ClusterArgs, data: dict[str, Any] | None, grace_s: int
+) -> None:
     spec = template(args)["spec"]
     assert [volume for volume in spec["volumes"] if volume["name"] == "data"] == ([data] if data else [])
     assert {"name": "data", "mountPath": "/data"} in spec["containers"][0]["volumeMounts"]
@@ -98,23 +100,23 @@ def test_data(args: ClusterArgs, data: dict[str, Any] | None, grace_s: int) -> N
     assert [claim["metadata"]["name"] for claim in templates] == ([] if data else ["data"])
 
 
-def test_probes() -> None:
+def test_server_has_startup_readiness_and_liveness_probes() -> None:
     container = server()
     for probe, path in (("startupProbe", "/started"), ("readinessProbe", "/ready")):
         assert container[probe]["httpGet"] == {"path": path, "port": 9379, "scheme": "HTTP"}
-    # The server itself: it isn't stopped for a fault of the agent's.
+    # Liveness checks the server directly, so that an agent failure does not restart it.
     assert container["livenessProbe"]["exec"]["command"] == ["sh", "/etc/valkey/probe.sh", "live"]
     for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
         assert "initialDelaySeconds" not in container[probe]
     assert container["startupProbe"]["periodSeconds"] == 1
-    # A large dataset takes its time to load, and a start may be held before.
+    # The startup gate may delay the start, and a large dataset loads slowly.
     assert container["startupProbe"]["failureThreshold"] >= 3600
     assert container["readinessProbe"]["periodSeconds"] == 2
     assert container["livenessProbe"]["failureThreshold"] * container["livenessProbe"]["periodSeconds"] >= 60
 
 
 @pytest.mark.parametrize(
-    ("image", "asked"),
+    ("image", "switches_over"),
     [
         ("valkey/valkey:8.1.8", True),
         ("valkey/valkey:9.0.0", False),
@@ -122,13 +124,13 @@ def test_probes() -> None:
         (f"valkey/valkey@sha256:{'0' * 64}", True),
     ],
 )
-def test_before_9_0_the_agent_is_asked_to_hand_over(image: str, asked: bool) -> None:  # noqa: FBT001
-    hands_over = {"exec": {"command": ["sh", "/etc/valkey/prestop.sh"]}}
-    waits = {"httpGet": {"path": "/may-end", "port": 9379, "scheme": "HTTP"}}
-    assert server(ClusterArgs(image=image))["lifecycle"] == {"preStop": hands_over if asked else waits}
+def test_pre_stop_hook_requests_switchover_before_valkey_9(image: str, switches_over: bool) -> None:  # noqa: FBT001
+    switchover_hook = {"exec": {"command": ["sh", "/etc/valkey/prestop.sh"]}}
+    wait_hook = {"httpGet": {"path": "/may-end", "port": 9379, "scheme": "HTTP"}}
+    assert server(ClusterArgs(image=image))["lifecycle"] == {"preStop": switchover_hook if switches_over else wait_hook}
 
 
-def test_copies_of_a_shard_keep_apart() -> None:
+def test_members_of_shard_prefer_different_nodes_and_zones() -> None:
     affinity = template(shard=1)["spec"]["affinity"]["podAntiAffinity"]
     assert set(affinity) == {"preferredDuringSchedulingIgnoredDuringExecution"}
     terms = affinity["preferredDuringSchedulingIgnoredDuringExecution"]
@@ -146,19 +148,19 @@ def test_primaries_spread_over_nodes_and_zones() -> None:
         "topology.kubernetes.io/zone",
     }
     for constraint in spread:
-        # Never a reason not to run at all.
+        # The constraint must never make a Pod unschedulable.
         assert constraint["whenUnsatisfiable"] == "ScheduleAnyway"
         assert "valkeyctl/shard" not in constraint["labelSelector"]["matchLabels"]
-        # Of all Pods counted together, most first primaries could be on one node, and be lost with it.
+        # Spread each ordinal separately; otherwise most initial primaries could share one node.
         assert constraint["matchLabelKeys"] == ["apps.kubernetes.io/pod-index"]
-        # With 1 it weighs as much as the anti-affinity of a shard's copies, and two of them were on one node.
+        # With a skew of 1, this constraint can outweigh the anti-affinity within a shard.
         assert constraint["maxSkew"] == 2
 
 
-def test_selectors_find_the_pods_and_hold_for_good() -> None:
-    seen = program(ClusterArgs(image="valkey/valkey:9.1.1"))
+def test_selectors_use_stable_labels_and_match_pods() -> None:
+    stack = program(ClusterArgs(image="valkey/valkey:9.1.1"))
     for shard in range(3):
-        spec = seen[f"StatefulSet sessions-s{shard}"].inputs["spec"]
+        spec = stack[f"StatefulSet sessions-s{shard}"].inputs["spec"]
         selector = spec["selector"]["matchLabels"]
         assert selector == {
             "app.kubernetes.io/name": "valkey",
@@ -167,10 +169,10 @@ def test_selectors_find_the_pods_and_hold_for_good() -> None:
         }
         assert selector.items() <= spec["template"]["metadata"]["labels"].items()
         for label in ("Service sessions", "Service sessions-headless"):
-            assert seen[label].inputs["spec"]["selector"].items() <= spec["template"]["metadata"]["labels"].items()
+            assert stack[label].inputs["spec"]["selector"].items() <= spec["template"]["metadata"]["labels"].items()
 
 
-def test_statefulset() -> None:
+def test_statefulset_uses_parallel_pods_and_on_delete_updates() -> None:
     inputs = program(ClusterArgs(replicas=2))["StatefulSet sessions-s0"].inputs
     spec = inputs["spec"]
     assert spec["replicas"] == 3
@@ -181,7 +183,7 @@ def test_statefulset() -> None:
 
 
 def test_owner_is_not_in_the_template() -> None:
-    # A stack that is renamed would else replace all Pods.
+    # Otherwise renaming the stack would replace all Pods.
     assert "valkeyctl/owner" not in str(template())
     assert "acme/valkey/dev" not in str(template())
 
@@ -207,17 +209,17 @@ def test_owner_is_not_in_the_template() -> None:
         ({"slots": {"0": "0", "1": "1", "2": "2-16383"}}, False),
     ],
 )
-def test_what_marks_pods_outdated(change: dict[str, Any], outdated: bool) -> None:  # noqa: FBT001
+def test_template_changes_only_for_settings_that_need_restart(change: dict[str, Any], outdated: bool) -> None:  # noqa: FBT001
     assert (template() != template(ClusterArgs.model_validate(change))) == outdated
 
 
-def test_version_label_is_the_images() -> None:
+def test_version_label_comes_from_image_tag() -> None:
     label = "app.kubernetes.io/version"
     assert template()["metadata"]["labels"][label] == "9.1.2"
     assert label not in template(ClusterArgs(image="valkey/valkey:unstable"))["metadata"]["labels"]
 
 
-def test_what_the_agent_mounts_beside_is_the_pod_s() -> None:
+def test_extra_volumes_are_added_to_pod() -> None:
     pod = ServerPod(
         names=Names("sessions"),
         identity=Identity("sessions", "valkey", "a/b/c/sessions", None),
@@ -234,5 +236,5 @@ def test_what_the_agent_mounts_beside_is_the_pod_s() -> None:
     assert [container["name"] for container in spec["init_containers"]] == ["agent"]
     assert [container["name"] for container in spec["containers"]] == ["server"]
     assert "certificates" in {volume["name"] for volume in spec["volumes"]}
-    whole: Any = statefulset_spec(pod, replicas=1, persistence=None)
-    assert whole["template"]["spec"] == spec
+    statefulset: Any = statefulset_spec(pod, replicas=1, persistence=None)
+    assert statefulset["template"]["spec"] == spec

@@ -1,4 +1,4 @@
-"""Too old a Kubernetes is refused, before anything is written."""
+"""Tests of the preflight check that refuses an unsupported Kubernetes version before any write."""
 
 from typing import Any
 
@@ -16,18 +16,18 @@ from valkeyctl.operations.preflight.checks import (
 from valkeyctl.providers.preflight import PreflightProvider
 
 
-def tells(fake: FakeApi, version: dict[str, Any]) -> None:
-    """Let the API server say that it is of this version."""
-    otherwise = fake.serve
+def serve_version(fake: FakeApi, version: dict[str, Any]) -> None:
+    """Make the fake API server return `version` for `GET /version`."""
+    original_serve = fake.serve
 
     def serve(method: str, target: str, body: Any) -> tuple[int, Any]:
-        return (200, version) if target == "/version" else otherwise(method, target, body)
+        return (200, version) if target == "/version" else original_serve(method, target, body)
 
     fake.serve = serve  # pyright: ignore[reportAttributeAccessIssue]
 
 
 @pytest.mark.parametrize(
-    ("told", "numbers"),
+    ("version", "numbers"),
     [
         ({"major": "1", "minor": "34", "gitVersion": "v1.34.2"}, (1, 34)),
         ({"major": "1", "minor": "29+", "gitVersion": "v1.29.6-eks-db838b0"}, (1, 29)),
@@ -37,36 +37,36 @@ def tells(fake: FakeApi, version: dict[str, Any]) -> None:
         ({}, None),
     ],
 )
-def test_numbers(told: dict[str, str], numbers: tuple[int, int] | None) -> None:
-    assert parse_kubernetes_version(told) == numbers
+def test_kubernetes_version_is_parsed(version: dict[str, str], numbers: tuple[int, int] | None) -> None:
+    assert parse_kubernetes_version(version) == numbers
 
 
-def test_an_old_one_is_refused_with_both_versions(fake: FakeApi, api: Api) -> None:
-    tells(fake, {"major": "1", "minor": "28", "gitVersion": "v1.28.15"})
+def test_old_version_is_refused_and_minimum_is_named(fake: FakeApi, api: Api) -> None:
+    serve_version(fake, {"major": "1", "minor": "28", "gitVersion": "v1.28.15"})
     with pytest.raises(KubernetesTooOldError, match=r"1\.28 is not supported.* 1\.29 or later"):
         check_kubernetes_version(api)
 
 
 @pytest.mark.parametrize("version", [{"gitVersion": "v1.29.0"}, {"gitVersion": "v1.35.1"}, {"gitVersion": "own"}])
-def test_others_are_not(fake: FakeApi, api: Api, version: dict[str, str]) -> None:
-    tells(fake, version)
+def test_supported_or_unparsable_version_is_accepted(fake: FakeApi, api: Api, version: dict[str, str]) -> None:
+    serve_version(fake, version)
     check_kubernetes_version(api)
 
 
 @pytest.mark.parametrize("status", [403, 404, 503])
-def test_one_that_does_not_say_is_not_refused(fake: FakeApi, api: Api, status: int) -> None:
+def test_failed_version_request_is_ignored(fake: FakeApi, api: Api, status: int) -> None:
     fake.fault = lambda _method, path: status if path == "/version" else None
     check_kubernetes_version(api)
 
 
-def test_one_that_cannot_be_reached_is_not_taken_for_new(fake: FakeApi, api: Api) -> None:
+def test_unreachable_api_server_fails_version_check(fake: FakeApi, api: Api) -> None:
     fake.close()
     with pytest.raises(ApiUnreachableError):
         check_kubernetes_version(api)
 
 
-def test_prepare_refuses_at_preview_and_before_the_first_write(fake: FakeApi) -> None:
-    tells(fake, {"gitVersion": "v1.28.15"})
+def test_old_version_is_refused_in_check_create_and_update(fake: FakeApi) -> None:
+    serve_version(fake, {"gitVersion": "v1.28.15"})
     news = props(fake, objects=OBJECTS)
     (failure,) = PreflightProvider().check({}, news).failures
     assert "Kubernetes 1.28 is not supported" in failure.reason
@@ -77,7 +77,7 @@ def test_prepare_refuses_at_preview_and_before_the_first_write(fake: FakeApi) ->
     assert {method for method, _ in fake.seen} == {"GET"}
 
 
-def test_an_instance_on_an_old_one_can_still_be_destroyed(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_delete_succeeds_on_old_version(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("valkeyctl.providers.base.requested_urn", lambda: "urn:pulumi:test::test::Preflight::test")
-    tells(fake, {"gitVersion": "v1.28.15"})
+    serve_version(fake, {"gitVersion": "v1.28.15"})
     PreflightProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))

@@ -1,4 +1,4 @@
-"""What `check` decides: the planned layout, and which changes are refused before anything is written."""
+"""Tests of the planned slot layout and of the changes that `check` refuses before any write."""
 
 from collections.abc import Callable
 from typing import Any
@@ -26,31 +26,31 @@ def inputs(shards: float = 3.0, replicas: float = 1.0, **more: Any) -> dict[str,
     return {"shards": shards, "replicas": replicas, "owner": "o", "namespace": "n", "instance": "i", **more}
 
 
-def test_a_new_cluster_gets_equal_ranges_and_nothing_else_changes() -> None:
+def test_new_cluster_gets_equal_slot_ranges() -> None:
     checked = planned_inputs({}, inputs(), None)
     assert checked == {**inputs(), "layout": THREE}
 
 
-def test_the_same_declaration_gives_the_same_layout() -> None:
+def test_unchanged_inputs_keep_layout() -> None:
     first = planned_inputs({}, inputs(), None)
     assert planned_inputs(first, inputs(), None) == first
 
 
-def test_an_explicit_layout_is_kept_whatever_names_its_shards_have() -> None:
+def test_explicit_slots_become_layout() -> None:
     slots = {"0": "0-99", "1": "100-16382", "2": "16383"}
     assert planned_inputs({}, inputs(slots=slots), None)["layout"] == {"s0": "0-99", "s1": "100-16382", "s2": "16383"}
 
 
-def test_a_layout_once_declared_stays_when_it_is_left_out_again_within_one_of_equal() -> None:
-    turned = {"0": "10923-16383", "1": "0-5461", "2": "5462-10922"}
-    first = planned_inputs({}, inputs(slots=turned), None)
+def test_balanced_layout_is_kept_when_slots_input_is_removed() -> None:
+    rotated = {"0": "10923-16383", "1": "0-5461", "2": "5462-10922"}
+    first = planned_inputs({}, inputs(slots=rotated), None)
     assert planned_inputs(first, inputs(), None)["layout"] == first["layout"]
 
 
-def test_without_old_inputs_the_status_tells_what_there_is() -> None:
-    turned = {"s0": "10923-16383", "s1": "0-5461", "s2": "5462-10922"}
-    live = InstanceStatus("Ready", layout=turned, formed=True)
-    assert planned_inputs({}, inputs(), live)["layout"] == turned
+def test_layout_comes_from_status_without_old_inputs() -> None:
+    rotated = {"s0": "10923-16383", "s1": "0-5461", "s2": "5462-10922"}
+    live = InstanceStatus("Ready", layout=rotated, formed=True)
+    assert planned_inputs({}, inputs(), live)["layout"] == rotated
 
 
 @pytest.mark.parametrize(
@@ -61,86 +61,86 @@ def test_without_old_inputs_the_status_tells_what_there_is() -> None:
         InstanceStatus("Ready", layout=THREE, formed=True, destroying=True),
         InstanceStatus("Degraded", layout={**THREE, "s2": "10922-16000"}, formed=True),
     ],
-    ids=["never formed", "half made", "being destroyed", "slots missing"],
+    ids=["never formed", "partly formed", "being destroyed", "slots missing"],
 )
-def test_a_status_that_cannot_be_relied_on_binds_nobody(live: InstanceStatus) -> None:
+def test_unreliable_status_does_not_constrain_layout(live: InstanceStatus) -> None:
     assert len(planned_inputs({}, inputs(shards=4.0), live)["layout"]) == 4
 
 
 @pytest.mark.parametrize("replicas", [0.0, 2.0])
-def test_more_and_fewer_replicas_are_fine(replicas: float) -> None:
+def test_replica_count_does_not_change_layout(replicas: float) -> None:
     before = planned_inputs({}, inputs(), None)
     assert planned_inputs(before, inputs(replicas=replicas), None)["layout"] == THREE
 
 
-def test_replacing_the_only_copies_in_memory_takes_consent() -> None:
-    alone = inputs(replicas=0.0, workload_revision="a")
-    refuse_unsafe(alone, alone, None)
+def test_replacing_only_in_memory_copy_requires_consent() -> None:
+    no_replicas = inputs(replicas=0.0, workload_revision="a")
+    refuse_unsafe(no_replicas, no_replicas, None)
     with pytest.raises(ChangeRefusedError, match="would lose all data") as raised:
-        refuse_unsafe(alone, {**alone, "workload_revision": "b"}, None)
-    # Its namespace was deleted by hand: nobody holds anything.
-    refuse_unsafe(alone, {**alone, "workload_revision": "b"}, None, runs=False)
+        refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b"}, None)
+    # No Pods run, e.g. because the namespace was deleted, so there is no data to lose.
+    refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b"}, None, runs=False)
     assert "allowDataLoss: true" in str(raised.value)
     with pytest.raises(ChangeRefusedError):
-        refuse_unsafe(alone, {**alone, "workload_revision": "b"}, FORMED)
-    # Not to correct a first `up` that failed, say over its image.
-    refuse_unsafe(alone, {**alone, "workload_revision": "b"}, InstanceStatus("Failed"))
+        refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b"}, FORMED)
+    # Fixing a failed first `pulumi up`, e.g. a wrong image, needs no consent.
+    refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b"}, InstanceStatus("Failed"))
 
 
 @pytest.mark.parametrize("more", [{"replicas": 1.0}, {"persistent": True}, {"allow_data_loss": True}])
-def test_replacing_pods_whose_data_stays_is_fine(more: dict[str, Any]) -> None:
-    alone = inputs(replicas=0.0, workload_revision="a")
-    refuse_unsafe(alone, {**alone, "workload_revision": "b", **more}, None)
-    assert alone["replicas"] == 0.0
+def test_rollout_is_allowed_with_replica_persistence_or_consent(more: dict[str, Any]) -> None:
+    no_replicas = inputs(replicas=0.0, workload_revision="a")
+    refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b", **more}, None)
+    assert no_replicas["replicas"] == 0.0
 
 
-def test_a_volume_that_is_written_to_only_from_now_on_protects_nothing_yet() -> None:
-    alone = inputs(replicas=0.0, workload_revision="a", persistent=False)
+def test_persistence_enabled_in_same_update_does_not_protect_data() -> None:
+    no_replicas = inputs(replicas=0.0, workload_revision="a", persistent=False)
     with pytest.raises(ChangeRefusedError, match="without replicas or persistence"):
-        refuse_unsafe(alone, {**alone, "workload_revision": "b", "persistent": True}, None)
-    refuse_unsafe(alone, {**alone, "persistent": True}, None)
+        refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b", "persistent": True}, None)
+    refuse_unsafe(no_replicas, {**no_replicas, "persistent": True}, None)
 
 
-def test_the_layout_that_it_has_may_be_declared() -> None:
+def test_current_layout_is_accepted_as_explicit_slots() -> None:
     before = planned_inputs({}, inputs(), None)
     slots = {str(shard): slots for shard, slots in enumerate(THREE.values())}
     assert planned_inputs(before, inputs(slots=slots), None)["layout"] == THREE
 
 
 @pytest.mark.parametrize(
-    ("slots", "told"),
+    ("slots", "message"),
     [
         ({"0": "0-16383"}, "entries for 1 shards, but `shards` is 3"),
         ({"0": "0-1", "1": "2-3", "2": "5-16383"}, "slots 4 are not assigned"),
         ({"a": "0-16383"}, "must be shard numbers"),
     ],
 )
-def test_impossible_slots_are_refused(slots: dict[str, str], told: str) -> None:
-    with pytest.raises(InvalidSlotsError, match=told):
+def test_invalid_slots_are_refused(slots: dict[str, str], message: str) -> None:
+    with pytest.raises(InvalidSlotsError, match=message):
         planned_inputs({}, inputs(slots=slots), None)
 
 
-# --- beside a pause ---------------------------------------------------------------------------------------------------
+# --- Changes combined with a pause -----------------------------------------------------------------------------------
 
 
-def standing(*, paused: bool, architecture: str = "cluster", **more: Any) -> InstanceStatus:
-    """What the status tells of an instance that was brought about."""
+def live_status(*, paused: bool, architecture: str = "cluster", **more: Any) -> InstanceStatus:
+    """Return the status of a formed instance."""
     shards = 3 if architecture == "cluster" else 1
-    declared = DesiredState(shards=shards, replicas=1, paused=paused, architecture=architecture)
+    desired = DesiredState(shards=shards, replicas=1, paused=paused, architecture=architecture)
     layout = THREE if architecture == "cluster" else {}
-    told: dict[str, Any] = {"layout": layout, "server_version": "8.1.8", "formed": True, "declared": declared, **more}
-    return InstanceStatus("Paused" if paused else "Ready", **told)
+    fields: dict[str, Any] = {"layout": layout, "server_version": "8.1.8", "formed": True, "desired": desired, **more}
+    return InstanceStatus("Paused" if paused else "Ready", **fields)
 
 
-def declared(*, paused: bool, **more: Any) -> dict[str, Any]:
+def cluster_inputs(*, paused: bool, **more: Any) -> dict[str, Any]:
     return inputs(paused=paused, storage={"size": "1Gi"}, **{"version": "8.1.8", **more})
 
 
-def of_a_dataset(*, paused: bool, **more: Any) -> dict[str, Any]:
-    return {**declared(paused=paused), "shards": None, "architecture": "failover", **more}
+def group_inputs(*, paused: bool, **more: Any) -> dict[str, Any]:
+    return {**cluster_inputs(paused=paused), "shards": None, "architecture": "failover", **more}
 
 
-SHAPES: dict[str, tuple[dict[str, Any], str, str]] = {
+CLUSTER_CHANGES: dict[str, tuple[dict[str, Any], str, str]] = {
     "more shards": ({"shards": 4.0}, "shards", "`shards` from 3 to 4"),
     "fewer replicas": ({"replicas": 0.0}, "replicas", "`replicas` from 1 to 0"),
     "other slots": (
@@ -150,7 +150,7 @@ SHAPES: dict[str, tuple[dict[str, Any], str, str]] = {
     ),
     "another version": ({"version": "9.1.2"}, "version", "the version from 8.1.8 to 9.1.2"),
 }
-OF_A_DATASET: dict[str, tuple[dict[str, Any], str, str]] = {
+GROUP_CHANGES: dict[str, tuple[dict[str, Any], str, str]] = {
     "more replicas": ({"replicas": 3.0}, "replicas", "`replicas` from 1 to 3"),
     "another architecture": (
         {"architecture": "replica"},
@@ -158,8 +158,8 @@ OF_A_DATASET: dict[str, tuple[dict[str, Any], str, str]] = {
         "`architecture` from failover to replica",
     ),
 }
-WHEN = pytest.mark.parametrize(
-    ("before", "after", "when", "way"),
+PAUSE_TRANSITIONS = pytest.mark.parametrize(
+    ("before", "after", "when", "remedy"),
     [
         (
             False,
@@ -174,92 +174,96 @@ WHEN = pytest.mark.parametrize(
 )
 
 
-@pytest.mark.parametrize("change", [*SHAPES, *OF_A_DATASET])
-@WHEN
-def test_what_takes_running_servers_is_refused_beside_a_pause(
+@pytest.mark.parametrize("change", [*CLUSTER_CHANGES, *GROUP_CHANGES])
+@PAUSE_TRANSITIONS
+def test_topology_or_version_change_is_refused_with_pause(
     change: str,
     before: bool,  # noqa: FBT001
     after: bool,  # noqa: FBT001
     when: str,
-    way: str,
+    remedy: str,
 ) -> None:
-    more, where, told = {**SHAPES, **OF_A_DATASET}[change]
-    made, architecture = (of_a_dataset, "failover") if change in OF_A_DATASET else (declared, "cluster")
+    more, where, message = {**CLUSTER_CHANGES, **GROUP_CHANGES}[change]
+    make_inputs, architecture = (group_inputs, "failover") if change in GROUP_CHANGES else (cluster_inputs, "cluster")
     with pytest.raises(ChangeRefusedError) as raised:
         refuse_unsafe(
-            made(paused=before), made(paused=after, **more), standing(paused=before, architecture=architecture)
+            make_inputs(paused=before),
+            make_inputs(paused=after, **more),
+            live_status(paused=before, architecture=architecture),
         )
     assert raised.value.where == where
-    assert f"{told} {when}" in raised.value.problem
-    assert way in raised.value.remedy
+    assert f"{message} {when}" in raised.value.problem
+    assert remedy in raised.value.remedy
 
 
-def test_an_up_that_did_not_come_to_its_end_hides_no_pause() -> None:
-    """The old inputs are those of the last `up` that began, and the status of the last that brought something about."""
-    resumed, other = of_a_dataset(paused=False), of_a_dataset(paused=False, replicas=2.0)
+def test_pause_is_detected_after_interrupted_update() -> None:
+    """Old inputs come from the last update that started; the status comes from the last one that was applied."""
+    resumed, other = group_inputs(paused=False), group_inputs(paused=False, replicas=2.0)
     with pytest.raises(ChangeRefusedError, match="resumes the instance"):
-        refuse_unsafe(resumed, other, standing(paused=True, architecture="failover"))
+        refuse_unsafe(resumed, other, live_status(paused=True, architecture="failover"))
     with pytest.raises(ChangeRefusedError, match="resumes the instance"):
-        refuse_unsafe(of_a_dataset(paused=True), other, standing(paused=False, architecture="failover"))
-    # Its servers run, though it isn't right yet: it may be corrected.
-    refuse_unsafe(resumed, other, standing(paused=False, architecture="failover"))
+        refuse_unsafe(group_inputs(paused=True), other, live_status(paused=False, architecture="failover"))
+    # The servers are running, so the change is allowed.
+    refuse_unsafe(resumed, other, live_status(paused=False, architecture="failover"))
 
 
-@pytest.mark.parametrize("after", [False, True], ids=["as the pause ends", "in the pause"])
-def test_what_a_paused_instance_has_in_its_logs_is_not_given_up_unasked(*, after: bool) -> None:
-    """With neither a log nor snapshots declared, servers begin empty beside an old log."""
-    log, nothing = {"settings": {"appendonly": "yes"}}, {"settings": {"appendonly": "no"}, "persistent": False}
-    olds, news = declared(paused=True, persistent=True, **log), declared(paused=after, **nothing)
+@pytest.mark.parametrize("after", [False, True], ids=["resuming", "paused"])
+def test_disabling_aof_of_paused_instance_requires_consent(*, after: bool) -> None:
+    """With AOF and RDB both disabled, a server ignores its existing AOF and starts empty."""
+    aof, no_persistence = {"settings": {"appendonly": "yes"}}, {"settings": {"appendonly": "no"}, "persistent": False}
+    olds, news = cluster_inputs(paused=True, persistent=True, **aof), cluster_inputs(paused=after, **no_persistence)
     with pytest.raises(ChangeRefusedError, match="all data is in the AOFs"):
-        refuse_unsafe(olds, news, standing(paused=True))
-    refuse_unsafe(olds, {**news, "allow_data_loss": True}, standing(paused=True))
-    # Snapshots are read, whatever is declared; and servers that run have all of it in memory.
-    refuse_unsafe({**olds, **nothing, "persistent": True}, news, standing(paused=True))
-    refuse_unsafe({**olds, "paused": False}, news, standing(paused=False))
+        refuse_unsafe(olds, news, live_status(paused=True))
+    refuse_unsafe(olds, {**news, "allow_data_loss": True}, live_status(paused=True))
+    # An RDB file is always loaded, and running servers have all data in memory.
+    refuse_unsafe({**olds, **no_persistence, "persistent": True}, news, live_status(paused=True))
+    refuse_unsafe({**olds, "paused": False}, news, live_status(paused=False))
 
 
-def test_without_a_status_the_old_inputs_tell() -> None:
-    for live in (None, InstanceStatus(""), standing(paused=True, destroying=True)):
+def test_pause_comes_from_old_inputs_without_usable_status() -> None:
+    for live in (None, InstanceStatus(""), live_status(paused=True, destroying=True)):
         with pytest.raises(ChangeRefusedError, match="`replicas` from 1 to 2"):
-            refuse_unsafe(declared(paused=True), declared(paused=False, replicas=2.0), live)
+            refuse_unsafe(cluster_inputs(paused=True), cluster_inputs(paused=False, replicas=2.0), live)
 
 
 @pytest.mark.parametrize("before", [False, True])
 @pytest.mark.parametrize("after", [False, True])
-def test_what_can_wait_for_the_pods_is_let_through_beside_a_pause(before: bool, after: bool) -> None:  # noqa: FBT001
+def test_pod_template_change_is_allowed_with_pause(before: bool, after: bool) -> None:  # noqa: FBT001
     slots = {str(shard): text for shard, text in enumerate(THREE.values())}
-    news = declared(paused=after, workload_revision="b", slots=slots, version="8.1.9")
-    refuse_unsafe(declared(paused=before, workload_revision="a"), news, standing(paused=before))
-    assert planned_inputs({}, news, standing(paused=before))["layout"] == THREE
-    if before or after:  # the only copies, with volumes that nothing else is written to: they are saved for the pause
-        alone = {"replicas": 0.0, "persistent": False}
-        refuse_unsafe(declared(paused=before, workload_revision="a", **alone), {**news, **alone}, None)
+    news = cluster_inputs(paused=after, workload_revision="b", slots=slots, version="8.1.9")
+    refuse_unsafe(cluster_inputs(paused=before, workload_revision="a"), news, live_status(paused=before))
+    assert planned_inputs({}, news, live_status(paused=before))["layout"] == THREE
+    if before or after:  # a pause saves the only copy to its volume, even with persistence disabled
+        no_replicas = {"replicas": 0.0, "persistent": False}
+        refuse_unsafe(
+            cluster_inputs(paused=before, workload_revision="a", **no_replicas), {**news, **no_replicas}, None
+        )
 
 
-@pytest.mark.parametrize("made", [declared, of_a_dataset], ids=["cluster", "dataset"])
-def test_a_log_is_not_begun_with_the_pause(made: Callable[..., dict[str, Any]]) -> None:
-    """Servers that have none would stop as if they had, and save nothing."""
-    without, with_log = ({"settings": {"appendonly": word}} for word in ("no", "yes"))
+@pytest.mark.parametrize("make_inputs", [cluster_inputs, group_inputs], ids=["cluster", "replication group"])
+def test_enabling_aof_is_refused_in_update_that_pauses(make_inputs: Callable[..., dict[str, Any]]) -> None:
+    """The servers have no AOF yet, and would shut down without saving an RDB file."""
+    without, with_aof = ({"settings": {"appendonly": value}} for value in ("no", "yes"))
     with pytest.raises(ChangeRefusedError, match="cannot enable `appendonly` in the update that pauses") as raised:
-        refuse_unsafe(made(paused=False, **without), made(paused=True, **with_log), None)
+        refuse_unsafe(make_inputs(paused=False, **without), make_inputs(paused=True, **with_aof), None)
     assert raised.value.where == "config.appendonly"
-    # Stopped, they have saved a snapshot, and load that; a log that is given up has been written until then.
-    refuse_unsafe(made(paused=True, **without), made(paused=True, **with_log), None)
-    refuse_unsafe(made(paused=True, **without), made(paused=False, **with_log), None)
-    refuse_unsafe(made(paused=False, **with_log), made(paused=True, **without), None)
-    refuse_unsafe(made(paused=False, **without), made(paused=False, **with_log), None)
+    # Paused servers load the RDB file that they saved. An AOF that is being disabled is complete until the pause.
+    refuse_unsafe(make_inputs(paused=True, **without), make_inputs(paused=True, **with_aof), None)
+    refuse_unsafe(make_inputs(paused=True, **without), make_inputs(paused=False, **with_aof), None)
+    refuse_unsafe(make_inputs(paused=False, **with_aof), make_inputs(paused=True, **without), None)
+    refuse_unsafe(make_inputs(paused=False, **without), make_inputs(paused=False, **with_aof), None)
 
 
-def test_one_that_is_made_paused_has_nothing_to_be_compared_with() -> None:
-    refuse_unsafe({}, declared(paused=True), None)
-    assert planned_inputs({}, declared(paused=True), None)["layout"] == THREE
+def test_instance_can_be_created_paused() -> None:
+    refuse_unsafe({}, cluster_inputs(paused=True), None)
+    assert planned_inputs({}, cluster_inputs(paused=True), None)["layout"] == THREE
 
 
-def test_what_is_unknown_at_preview_leaves_the_layout_unknown() -> None:
+def test_unknown_shard_count_leaves_layout_unknown() -> None:
     assert "layout" not in planned_inputs({}, inputs(shards=rpc.UNKNOWN), None)  # type: ignore[arg-type]
 
 
-def test_another_number_of_shards_moves_the_fewest_slots() -> None:
+def test_shard_count_change_moves_fewest_slots() -> None:
     before = planned_inputs({}, inputs(), None)
     more = planned_inputs(before, inputs(shards=4.0), None)
     assert more["layout"] == {
@@ -270,30 +274,30 @@ def test_another_number_of_shards_moves_the_fewest_slots() -> None:
     }
     fewer = planned_inputs(more, inputs(shards=3.0), None)
     assert sorted(fewer["layout"]) == ["s0", "s1", "s2"]
-    # What is taken back before an `up` has come to its end is planned from what stood before.
+    # A change that is reverted before its update finishes is planned from the previous layout.
     assert planned_inputs(before, inputs(), None)["layout"] == before["layout"]
 
 
-def test_an_explicit_layout_is_planned_whatever_it_moves() -> None:
+def test_explicit_slots_override_current_layout() -> None:
     before = planned_inputs({}, inputs(), None)
     slots = {"0": "0-5461", "1": "5462-10921", "2": "10922-16383"}
     after = planned_inputs(before, inputs(slots=slots), None)
     assert after["layout"] == {f"s{shard}": text for shard, text in slots.items()}
 
 
-def test_a_new_start_with_the_status_of_a_running_instance_is_planned_from_it() -> None:
+def test_scale_in_without_old_inputs_is_planned_from_status() -> None:
     planned = planned_inputs({}, inputs(shards=2.0), FORMED)
     assert planned["layout"] == {"s0": "0-5460,10922-13652", "s1": "5461-10921,13653-16383"}
 
 
-def test_owners_remember_what_a_renamed_stack_was_called() -> None:
+def test_owners_include_former_stack_names() -> None:
     first = {"owner": "a"}
     assert owners({}, first) == ["a"]
     renamed = {"owner": "b", "former_owners": owners(first, {"owner": "b"})[1:]}
     assert owners({}, renamed) == ["b", "a"]
     again = owners(renamed, {"owner": "c"})
     assert again == ["c", "b", "a"]
-    # Renamed back, the former name is no longer former.
+    # After a rename back, the name is listed once, as the current owner.
     assert owners({"owner": "c", "former_owners": ["b", "a"]}, {"owner": "a"}) == ["a", "c", "b"]
 
 
@@ -306,7 +310,7 @@ ONE, TWO = storage("1Gi", 2.0**30), storage("2Gi", 2.0**31)
 
 
 @pytest.mark.parametrize(
-    ("olds", "news", "told"),
+    ("olds", "news", "message"),
     [
         (ONE, NONE, "cannot remove persistence"),
         (NONE, ONE, "cannot add persistence for the servers"),
@@ -323,12 +327,10 @@ ONE, TWO = storage("1Gi", 2.0**30), storage("2Gi", 2.0**31)
             "StorageClass from slow to the default",
         ),
     ],
-    ids=["removed", "added", "added to what Pulumi keeps", "shrunk", "other class", "class left out"],
+    ids=["removed", "added", "added to existing state", "shrunk", "other class", "class omitted"],
 )
-def test_storage_that_a_stateful_set_cannot_follow_is_refused(
-    olds: dict[str, Any], news: dict[str, Any], told: str
-) -> None:
-    with pytest.raises(ChangeRefusedError, match=told) as raised:
+def test_unsupported_storage_change_is_refused(olds: dict[str, Any], news: dict[str, Any], message: str) -> None:
+    with pytest.raises(ChangeRefusedError, match=message) as raised:
         refuse_storage_change(olds, news)
     assert "persistence" in str(raised.value)
 
@@ -336,31 +338,31 @@ def test_storage_that_a_stateful_set_cannot_follow_is_refused(
 @pytest.mark.parametrize(
     ("olds", "news"), [({}, ONE), ({}, NONE), (NONE, NONE), (ONE, ONE), (ONE, TWO), ({"storage": rpc.UNKNOWN}, ONE)]
 )
-def test_new_unchanged_and_growing_storage_is_let_through(olds: dict[str, Any], news: dict[str, Any]) -> None:
+def test_new_unchanged_or_larger_storage_is_accepted(olds: dict[str, Any], news: dict[str, Any]) -> None:
     refuse_storage_change(olds, news)
     assert news in (NONE, ONE, TWO)
 
 
 @pytest.mark.parametrize("change", [(ONE, NONE), (NONE, ONE), (TWO, ONE), (ONE, storage("1Gi", 2.0**30, "fast"))])
-def test_the_same_holds_for_volumes_of_sentinels(change: tuple[dict[str, Any], dict[str, Any]]) -> None:
+def test_unsupported_sentinel_storage_change_is_refused(change: tuple[dict[str, Any], dict[str, Any]]) -> None:
     before, after = ({"sentinel_storage": one["storage"] or False} for one in change)
     with pytest.raises(ChangeRefusedError) as raised:
         refuse_storage_change(before, after)
     assert "sentinel.persistence" in str(raised.value)
-    # An instance that has no Sentinels of its own, or had none, has nothing to compare.
+    # There is nothing to compare if either side has no Sentinels of its own.
     refuse_storage_change(before, {"sentinel_storage": None})
     refuse_storage_change({"architecture": "replica"}, after)
 
 
 @pytest.mark.parametrize(
-    ("key", "told", "remedy"),
+    ("key", "message", "remedy"),
     [
         ("namespace", "from namespace former to other", "pulumi destroy"),
         ("instance", "rename the instance from former to other", "Rename the component back to former"),
     ],
 )
-def test_an_instance_is_not_replaced_by_an_empty_one_elsewhere(key: str, told: str, remedy: str) -> None:
-    with pytest.raises(ChangeRefusedError, match=told) as raised:
+def test_namespace_or_instance_name_change_is_refused(key: str, message: str, remedy: str) -> None:
+    with pytest.raises(ChangeRefusedError, match=message) as raised:
         refuse_move({key: "former"}, {key: "other"})
     assert remedy in str(raised.value)
     for olds, news in (({}, {key: "other"}), ({key: "other"}, {key: "other"}), ({key: "former"}, {key: rpc.UNKNOWN})):

@@ -1,49 +1,57 @@
-"""A preview warns of new volumes whose class the Kubernetes cluster hasn't, before `up` waits for them."""
+"""Tests of the preview warning about new PVCs whose StorageClass does not exist."""
 
 from typing import Any
 
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.operations.preflight.test_storage import declared, made
+from tests.unit.operations.preflight.test_storage import create_volumes, storage_inputs
 from valkeyctl.providers.preflight import PreflightProvider
 
 CLASSES = "/apis/storage.k8s.io/v1/storageclasses"
 DEFAULT = {"storageclass.kubernetes.io/is-default-class": "true"}
 
 
-def warned(capsys: pytest.CaptureFixture[str], news: dict[str, Any], olds: dict[str, Any] | None = None) -> list[str]:
+def class_warnings(
+    capsys: pytest.CaptureFixture[str], news: dict[str, Any], olds: dict[str, Any] | None = None
+) -> list[str]:
     assert PreflightProvider().check(olds or {}, news).failures == []
     return [line for line in capsys.readouterr().err.splitlines() if "StorageClass" in line]
 
 
 @pytest.mark.parametrize(("key", "where"), [("storage", "persistence"), ("sentinel_storage", "sentinel.persistence")])
-def test_a_class_that_is_not_there_is_told_with_those_that_are(
+def test_missing_class_warning_lists_available_classes(
     fake: FakeApi, capsys: pytest.CaptureFixture[str], key: str, where: str
 ) -> None:
     fake.put(f"{CLASSES}/gp2", {"metadata": {"annotations": DEFAULT}})
     fake.put(f"{CLASSES}/fast", {})
-    (line,) = warned(capsys, declared(fake, 1, key=key, storage_class="gp3"))
+    (line,) = class_warnings(capsys, storage_inputs(fake, 1, key=key, storage_class="gp3"))
     assert line.startswith(
         f"{where}.storageClassName: the Kubernetes cluster has no StorageClass 'gp3' (available: fast, gp2)"
     )
-    assert warned(capsys, declared(fake, 1, key=key, storage_class="fast")) == []
-    assert warned(capsys, declared(fake, 1, key=key)) == []
+    assert class_warnings(capsys, storage_inputs(fake, 1, key=key, storage_class="fast")) == []
+    assert class_warnings(capsys, storage_inputs(fake, 1, key=key)) == []
 
 
-def test_without_a_name_it_takes_a_default_one(fake: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
-    assert "no default StorageClass, and none is specified (available: none)" in warned(capsys, declared(fake, 1))[0]
+def test_missing_default_class_causes_warning(fake: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+    assert (
+        "no default StorageClass, and none is specified (available: none)"
+        in class_warnings(capsys, storage_inputs(fake, 1))[0]
+    )
     fake.put(f"{CLASSES}/fast", {"metadata": {"annotations": dict.fromkeys(DEFAULT, "false")}})
-    assert "no default StorageClass, and none is specified (available: fast)" in warned(capsys, declared(fake, 1))[0]
+    assert (
+        "no default StorageClass, and none is specified (available: fast)"
+        in class_warnings(capsys, storage_inputs(fake, 1))[0]
+    )
 
 
-def test_who_may_not_list_classes_is_told_nothing(fake: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_warning_without_permission_to_list_classes(fake: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
     fake.fault = lambda _method, path: 403 if "storageclasses" in path else None
-    assert warned(capsys, declared(fake, 1, storage_class="gp3")) == []
+    assert class_warnings(capsys, storage_inputs(fake, 1, storage_class="gp3")) == []
 
 
-def test_volumes_that_are_there_need_no_class_any_more(fake: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
-    made(fake, [1, 1])
-    inputs = declared(fake, 1, storage_class="gp3")
-    assert warned(capsys, inputs, olds=inputs) == []
+def test_class_is_not_checked_for_existing_pvcs(fake: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+    create_volumes(fake, [1, 1])
+    inputs = storage_inputs(fake, 1, storage_class="gp3")
+    assert class_warnings(capsys, inputs, olds=inputs) == []
     assert not any("storageclasses" in path for _, path in fake.seen)

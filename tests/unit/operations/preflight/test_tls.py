@@ -1,4 +1,4 @@
-"""TLS comes, goes and changes its authority only where nobody who runs is cut off by it."""
+"""Tests of the preflight checks that refuse a TLS or CA change that would disconnect running servers."""
 
 from pathlib import Path
 
@@ -11,24 +11,24 @@ from valkeyctl.operations.preflight.tls import PodGroup, refuse_tls_toggle, refu
 
 
 @pytest.mark.parametrize(
-    ("former", "secret", "told"),
+    ("current", "secret", "message"),
     [({""}, "a", "cannot enable TLS"), ({"a"}, "", "cannot disable TLS"), ({"", "a"}, "a", "cannot enable TLS")],
 )
-def test_servers_that_run_do_not_change_over(former: set[str], secret: str, told: str) -> None:
-    with pytest.raises(ChangeRefusedError, match=told) as raised:
-        refuse_tls_toggle(former, secret, PodGroup.SERVERS)
+def test_tls_toggle_is_refused_while_servers_run(current: set[str], secret: str, message: str) -> None:
+    with pytest.raises(ChangeRefusedError, match=message) as raised:
+        refuse_tls_toggle(current, secret, PodGroup.SERVERS)
     assert "`paused: true` first" in str(raised.value)
 
 
-@pytest.mark.parametrize(("former", "secret"), [(set(), "a"), (set(), ""), ({""}, ""), ({"a"}, "a"), ({"a"}, "b")])
-def test_where_nobody_runs_or_all_do_as_declared_nothing_is_refused(former: set[str], secret: str) -> None:
-    refuse_tls_toggle(former, secret, PodGroup.SERVERS)
+@pytest.mark.parametrize(("current", "secret"), [(set(), "a"), (set(), ""), ({""}, ""), ({"a"}, "a"), ({"a"}, "b")])
+def test_tls_is_accepted_if_mode_is_unchanged_or_no_pods_run(current: set[str], secret: str) -> None:
+    refuse_tls_toggle(current, secret, PodGroup.SERVERS)
 
 
-def test_another_authority_comes_beside_the_former_one_first(tmp_path: Path) -> None:
+def test_new_ca_is_refused_until_both_cas_are_trusted(tmp_path: Path) -> None:
     one, other = Authority(tmp_path / "one"), Authority(tmp_path / "other")
-    ours, again, theirs = (Certificates(*by.secret("a").values()) for by in (one, one, other))
-    refuse_untrusted_ca(ours, again, "a")
+    ours, reissued, theirs = (Certificates(*issuer.secret("a").values()) for issuer in (one, one, other))
+    refuse_untrusted_ca(ours, reissued, "a")
     with pytest.raises(ChangeRefusedError, match="do not trust each other: unable to get local issuer certificate"):
         refuse_untrusted_ca(ours, theirs, "a")
     both = ours.ca_bundle + theirs.ca_bundle
@@ -37,14 +37,14 @@ def test_another_authority_comes_beside_the_former_one_first(tmp_path: Path) -> 
     )
 
 
-def test_what_is_wrong_with_one_of_the_two_alone_is_no_lack_of_trust(tmp_path: Path) -> None:
+def test_invalid_certificate_is_not_reported_as_untrusted_ca(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
-    fit, again, ended = (authority.secret("a", hours=hours) for hours in (24, 24, -0.5))
+    valid, reissued, expired = (authority.secret("a", hours=hours) for hours in (24, 24, -0.5))
     with pytest.raises(
         ChangeRefusedError, match="Secret 'a', which is no longer usable: certificate has expired"
     ) as raised:
-        refuse_untrusted_ca(Certificates(*ended.values()), Certificates(*fit.values()), "a")
+        refuse_untrusted_ca(Certificates(*expired.values()), Certificates(*valid.values()), "a")
     assert "Renew the certificate in that Secret first" in str(raised.value)
-    # The declared one is judged elsewhere, by its names, too.
-    for unfit in (ended, {**fit, "tls.key": again["tls.key"]}):
-        refuse_untrusted_ca(Certificates(*fit.values()), Certificates(*unfit.values()), "a")
+    # Another check validates the new certificate, including its host names.
+    for invalid in (expired, {**valid, "tls.key": reissued["tls.key"]}):
+        refuse_untrusted_ca(Certificates(*valid.values()), Certificates(*invalid.values()), "a")

@@ -1,4 +1,4 @@
-"""Changing one setting replaces nothing: each object, each setting, also under a provider of the program's own."""
+"""Tests that no setting change makes Pulumi replace a resource, with the managed or a custom provider."""
 
 from collections.abc import Iterator
 from functools import cache
@@ -13,8 +13,8 @@ from components.args.defaults import INSTANCE_MODELS, to_args
 from tests.unit.components.recording import Program, Registered, record
 from valkeyctl.providers.agent_bundle import Bundle
 
-# What makes Pulumi's Kubernetes provider replace an object of a kind (its source: provider/diff.go), beside name and
-# namespace. A ConfigMap's data does so unless the provider is told otherwise.
+# Fields, besides name and namespace, that make pulumi-kubernetes replace an object (see its provider/diff.go).
+# ConfigMap data is one of them unless `enableConfigMapMutable` is set.
 REPLACING = {
     "StatefulSet": (
         "spec.podManagementPolicy",
@@ -32,7 +32,7 @@ REPLACING = {
     "Role": (),
     "RoleBinding": ("roleRef",),
 }
-# All that the API server lets anybody change of a StatefulSet.
+# The StatefulSet fields that the API server allows to change.
 CHANGEABLE = {
     "replicas",
     "template",
@@ -42,7 +42,7 @@ CHANGEABLE = {
     "persistentVolumeClaimRetentionPolicy",
     "revisionHistoryLimit",
 }
-# What our own resources are found by; a change of anything else is an update.
+# Inputs that identify a dynamic resource. Any other change is an update.
 IDENTITY = ("namespace", "instance", "shard", "secret_name", "config_map", "key")
 
 BASE: dict[str, Any] = {"persistence": {"size": "1Gi"}}
@@ -72,7 +72,7 @@ CHANGES: dict[str, dict[str, Any]] = {
     "paused": {"paused": True},
     "spreadPrimaries": {"spreadPrimaries": True},
 }
-WAYS: dict[str, Connection] = {
+CONNECTIONS: dict[str, Connection] = {
     "context": Connection(context="other"),
     "kubeconfig": Connection(context="prod", kubeconfig="apiVersion: v1\n"),
     "no context": Connection(),
@@ -80,8 +80,8 @@ WAYS: dict[str, Connection] = {
 }
 
 
-#: Of one dataset, whoever fails it over.
-OF_DATASETS: dict[str, dict[str, Any]] = {
+#: Changes that apply to both replication group architectures.
+GROUP_CHANGES: dict[str, dict[str, Any]] = {
     "image": {"image": "valkey/valkey:9.1.1"},
     "replicas": {"replicas": 4},
     "one replica": {"replicas": 1},
@@ -97,16 +97,16 @@ OF_DATASETS: dict[str, dict[str, Any]] = {
     "handover": {"handover": {"token": "today"}},
     "minReplicasToWrite": {"minReplicasToWrite": 1, "minReplicasMaxLagSeconds": 3},
 }
-OF_REPLICA: dict[str, dict[str, Any]] = {
-    **OF_DATASETS,
+REPLICA_CHANGES: dict[str, dict[str, Any]] = {
+    **GROUP_CHANGES,
     "a single server": {"replicas": 0},
     "no automatic failover": {"automaticFailover": False},
-    "another Lease": {"automaticFailover": {"leaseDurationSeconds": 20}},
+    "Lease duration": {"automaticFailover": {"leaseDurationSeconds": 20}},
 }
-OF_FAILOVER: dict[str, dict[str, Any]] = {
-    **OF_DATASETS,
+FAILOVER_CHANGES: dict[str, dict[str, Any]] = {
+    **GROUP_CHANGES,
     "more Sentinels": {"sentinel": {"replicas": 5, "quorum": 4}},
-    "Sentinels in a hurry": {"sentinel": {"downAfterMilliseconds": 2000, "parallelSyncs": 2}},
+    "Sentinel timing": {"sentinel": {"downAfterMilliseconds": 2000, "parallelSyncs": 2}},
     "Sentinels' image": {"sentinel": {"image": "valkey/valkey:9.1.1"}},
     "Sentinels' resources": {"sentinel": {"resources": {"limits": {"memory": "128Mi"}}}},
     "Sentinels' volumes": {"sentinel": {"persistence": {"size": "1Gi"}}},
@@ -114,82 +114,94 @@ OF_FAILOVER: dict[str, dict[str, Any]] = {
 
 
 @cache
-def base(*, own: bool, architecture: str = "cluster") -> Program:
-    return program({}, own=own, architecture=architecture)
+def base(*, custom_provider: bool, architecture: str = "cluster") -> Program:
+    return program({}, custom_provider=custom_provider, architecture=architecture)
 
 
 def program(
-    args: dict[str, Any], connection: Connection | None = None, *, own: bool, architecture: str = "cluster"
+    args: dict[str, Any], connection: Connection | None = None, *, custom_provider: bool, architecture: str = "cluster"
 ) -> Program:
     def run() -> dict[str, pulumi.Output[Any]]:
-        # As most programs make one: it has no entry for ConfigMaps.
-        opts = pulumi.ResourceOptions(provider=kubernetes.Provider("mine", context="prod")) if own else None
+        # A typical custom provider, without `enable_config_map_mutable`.
+        opts = pulumi.ResourceOptions(provider=kubernetes.Provider("mine", context="prod")) if custom_provider else None
         instance = INSTANCE_MODELS[architecture].model_validate(BASE | args | {"architecture": architecture})
-        way = connection or (None if own else Connection(context="prod"))
-        return dict(create_instance("sessions", to_args(instance, connection=way), opts).summary)
+        effective = connection or (None if custom_provider else Connection(context="prod"))
+        return dict(create_instance("sessions", to_args(instance, connection=effective), opts).summary)
 
     return record(run)
 
 
-@pytest.mark.parametrize("own", [False, True], ids=["our provider", "a provider of the program's own"])
+@pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
 @pytest.mark.parametrize("setting", CHANGES)
-def test_setting(setting: str, own: bool) -> None:  # noqa: FBT001
-    before, after = base(own=own), program(CHANGES[setting], own=own)
+def test_cluster_setting_change_replaces_nothing(setting: str, custom_provider: bool) -> None:  # noqa: FBT001
+    before, after = base(custom_provider=custom_provider), program(CHANGES[setting], custom_provider=custom_provider)
     assert list(replaced(before, after)) == []
-    gone = {resource.label for resource in before} - {resource.label for resource in after}
+    deleted = {resource.label for resource in before} - {resource.label for resource in after}
     expected: set[str] = set()
     if setting == "auth":
         expected = {"Password sessions-auth"}
     if setting == "no replicas":
         expected = {f"PersistentVolumeClaim data-sessions-s{shard}-1" for shard in range(3)}
-    assert gone == expected
+    assert deleted == expected
 
 
 @pytest.mark.parametrize(
     ("architecture", "setting", "change"),
     [
-        *(("replica", setting, change) for setting, change in OF_REPLICA.items()),
-        *(("failover", setting, change) for setting, change in OF_FAILOVER.items()),
+        *(("replica", setting, change) for setting, change in REPLICA_CHANGES.items()),
+        *(("failover", setting, change) for setting, change in FAILOVER_CHANGES.items()),
     ],
 )
-def test_setting_of_a_dataset(architecture: str, setting: str, change: dict[str, Any]) -> None:
-    before, after = base(own=False, architecture=architecture), program(change, own=False, architecture=architecture)
+def test_group_setting_change_replaces_nothing(architecture: str, setting: str, change: dict[str, Any]) -> None:
+    before, after = (
+        base(custom_provider=False, architecture=architecture),
+        program(change, custom_provider=False, architecture=architecture),
+    )
     assert list(replaced(before, after)) == []
-    gone = {resource.label for resource in before} - {resource.label for resource in after}
+    deleted = {resource.label for resource in before} - {resource.label for resource in after}
     expected: set[str] = set()
     if setting == "auth":
         expected = {"Password sessions-auth"}
     fewer = {("failover", "one replica"): 2, ("replica", "a single server"): 1}
     if (architecture, setting) in fewer:
         expected = {f"PersistentVolumeClaim data-sessions-s0-{fewer[architecture, setting]}"}
-    assert gone == expected
+    assert deleted == expected
 
 
 @pytest.mark.parametrize("architecture", ["replica", "failover"])
 @pytest.mark.parametrize("setting", ["primary", "handover", "minReplicasToWrite", "more Sentinels", "one replica"])
-def test_what_replaces_no_pod_of_the_servers(architecture: str, setting: str) -> None:
-    change = (OF_FAILOVER if architecture == "failover" else OF_REPLICA).get(setting, {})
-    before, after = base(own=False, architecture=architecture), program(change, own=False, architecture=architecture)
+def test_runtime_setting_keeps_server_pod_template(architecture: str, setting: str) -> None:
+    change = (FAILOVER_CHANGES if architecture == "failover" else REPLICA_CHANGES).get(setting, {})
+    before, after = (
+        base(custom_provider=False, architecture=architecture),
+        program(change, custom_provider=False, architecture=architecture),
+    )
     label = "StatefulSet sessions-s0"
     assert before[label].inputs["spec"]["template"] == after[label].inputs["spec"]["template"]
 
 
-def test_a_first_replica_replaces_no_pod() -> None:
-    single, pair = (program({"replicas": n}, own=False, architecture="replica") for n in (0, 1))
-    templates = [seen["StatefulSet sessions-s0"].inputs["spec"]["template"] for seen in (single, pair)]
+def test_adding_first_replica_keeps_pod_template() -> None:
+    single, pair = (program({"replicas": n}, custom_provider=False, architecture="replica") for n in (0, 1))
+    templates = [stack["StatefulSet sessions-s0"].inputs["spec"]["template"] for stack in (single, pair)]
     assert templates[0] == templates[1]
 
 
-@pytest.mark.parametrize("own", [False, True], ids=["our provider", "a provider of the program's own"])
+@pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
 @pytest.mark.parametrize(("former", "latter"), [("replica", "failover"), ("failover", "replica")])
-def test_from_replica_to_failover_and_back_nothing_is_replaced(former: str, latter: str, own: bool) -> None:  # noqa: FBT001
-    # The same members, so that nothing else changes.
-    before, after = (program({"replicas": 2}, own=own, architecture=name) for name in (former, latter))
+def test_switching_between_replica_and_failover_replaces_nothing(
+    former: str,
+    latter: str,
+    custom_provider: bool,  # noqa: FBT001
+) -> None:
+    # Use the same replica count, so that only the architecture changes.
+    before, after = (
+        program({"replicas": 2}, custom_provider=custom_provider, architecture=name) for name in (former, latter)
+    )
     assert list(replaced(before, after)) == []
     component = f"{latter.title()} sessions"
     assert after[component].also_of_type == (before[f"{former.title()} sessions"].type,)
     kept = {one.label for one in before if one.parent == f"{former.title()} sessions"}
-    # But for the Sentinels, every child is found under the former parent's type: UIDs of StatefulSet, claims, Services.
+    # All children except the Sentinels keep their identity through the parent's type alias.
     found = {one.label for one in after if one.parent == component}
     assert (kept ^ found) == {"Sentinel sessions"}
     assert kept >= {
@@ -201,52 +213,57 @@ def test_from_replica_to_failover_and_back_nothing_is_replaced(former: str, latt
     }
 
 
-@pytest.mark.parametrize("own", [False, True], ids=["our provider", "a provider of the program's own"])
-def test_a_new_version_of_the_agent(own: bool, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: FBT001
-    before = base(own=own)
+@pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
+def test_new_agent_bundle_replaces_nothing(custom_provider: bool, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: FBT001
+    before = base(custom_provider=custom_provider)
     monkeypatch.setattr("components.base.agent_bundle", lambda: Bundle(b"another", {}))
-    after = program({}, own=own)
+    after = program({}, custom_provider=custom_provider)
     assert list(replaced(before, after)) == []
     changed = {one.label for one in after if one.inputs != before[one.label].inputs}
-    # Code, the Pods' template, and who is told that Pods are outdated: nothing else.
+    # Only the bundle, the Pod templates and the workload revision change.
     assert changed == {"AgentCode sessions-agent", "Preflight sessions", "SlotAssignment sessions"} | {
         f"StatefulSet sessions-s{n}" for n in range(3)
     }
 
 
-@pytest.mark.parametrize("own", [False, True], ids=["our provider", "a provider of the program's own"])
-def test_objects_of_a_version_that_did_not_put_back(own: bool, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: FBT001
+@pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
+def test_adding_patch_force_annotation_changes_only_metadata(
+    custom_provider: bool,  # noqa: FBT001
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with monkeypatch.context() as former:
         former.setattr("components.manifests.metadata.FORCE_APPLY", {})
-        before = program({}, own=own)
-    after = base(own=own)
+        before = program({}, custom_provider=custom_provider)
+    after = base(custom_provider=custom_provider)
     assert list(replaced(before, after)) == []
     for new in after:
-        # The annotations of Kubernetes objects, and nothing else: no Pod is rolled, the topology is told of nothing.
+        # No Pod template or dynamic resource changes.
         old = before[new.label].inputs
         changed = [key for key in new.inputs if new.inputs[key] != old[key]]
         assert changed == (["metadata"] if new.type.startswith("kubernetes:") else []), new.label
 
 
-@pytest.mark.parametrize("own", [False, True], ids=["our provider", "a provider of the program's own"])
-@pytest.mark.parametrize("way", WAYS)
-def test_way_to_kubernetes(way: str, own: bool) -> None:  # noqa: FBT001
-    before, after = base(own=own), program({}, WAYS[way], own=own)
+@pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
+@pytest.mark.parametrize("connection", CONNECTIONS)
+def test_connection_change_replaces_nothing(connection: str, custom_provider: bool) -> None:  # noqa: FBT001
+    before, after = (
+        base(custom_provider=custom_provider),
+        program({}, CONNECTIONS[connection], custom_provider=custom_provider),
+    )
     assert list(replaced(before, after)) == []
     assert {resource.label for resource in before} == {resource.label for resource in after}
 
 
-def test_what_kubectl_may_change_of_a_stateful_set_replaces_none() -> None:
-    """`pulumi refresh` takes such a change into the state, and the next `up` would put it back."""
+def test_mutable_statefulset_fields_that_force_replacement_are_ignored() -> None:
+    """`pulumi refresh` would record a kubectl edit, and reverting it would replace the StatefulSet."""
     changeable = {path for path in REPLACING["StatefulSet"] if path.removeprefix("spec.") in CHANGEABLE}
     assert changeable
-    sets = [one for one in base(own=False, architecture="failover") if one.kind == "StatefulSet"]
+    sets = [one for one in base(custom_provider=False, architecture="failover") if one.kind == "StatefulSet"]
     assert [one.label for one in sets if not changeable <= set(one.ignore_changes)] == []
     assert {one.name for one in sets} == {"sessions-s0", "sessions-sentinel"}
 
 
-def test_it_does_find_what_would_be_replaced() -> None:
-    # A test that never fails shows nothing: the same comparison of two instances that differ in what is fixed.
+def test_replacement_detector_finds_immutable_changes() -> None:
     def run(provider: kubernetes.Provider | None, policy: str, data: str) -> Program:
         def inside() -> None:
             opts = pulumi.ResourceOptions(provider=provider or kubernetes.Provider("plain"))
@@ -262,7 +279,7 @@ def test_it_does_find_what_would_be_replaced() -> None:
 
 
 def replaced(before: Program, after: Program) -> Iterator[str]:
-    """What Pulumi would replace to come from one program to the other, and why."""
+    """Yield each resource that Pulumi would replace between two programs, with the reason."""
     known = {resource.label: resource for resource in before}
     for new in after:
         old = known.get(new.label)
@@ -274,7 +291,7 @@ def _reasons(before: Program, after: Program, old: Registered, new: Registered) 
     if (old.type, old.provider) != (new.type, new.provider) or not _same_parent(before, after, old, new):
         yield "another resource in the state"
     if new.kind == "Provider":
-        # One that names its cluster is replaced for nothing else.
+        # A provider with a cluster identifier is replaced only when that identifier changes.
         fixed = ("clusterIdentifier",) if "clusterIdentifier" in new.inputs else ("context", "kubeconfig", "cluster")
         yield from (key for key in fixed if old.inputs.get(key) != new.inputs.get(key))
     elif new.kind in REPLACING:
@@ -290,7 +307,7 @@ def _reasons(before: Program, after: Program, old: Registered, new: Registered) 
 
 
 def _same_parent(before: Program, after: Program, old: Registered, new: Registered) -> bool:
-    """Whether the engine takes one for the other: a parent's alias holds for its children, whose URNs have its type."""
+    """Return whether both parents are the same resource, directly or through a type alias."""
     if old.parent == new.parent:
         return True
     former, latter = before[old.parent], after[new.parent]
