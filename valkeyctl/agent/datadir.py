@@ -111,9 +111,7 @@ class NodeTableError(ValueError):
     """An error raised when `nodes.conf` exists but cannot be parsed, so the member's status is unknown."""
 
 
-def read_disk(
-    folder: Path, member: Member, member_named: MemberNamed, *, appendonly: bool, always: bool
-) -> MemberStatus:
+def read_disk(folder: Path, member: Member, member_of: MemberNamed, *, appendonly: bool, always: bool) -> MemberStatus:
     """Build the status of a member whose server is down from its data directory.
 
     Without a `nodes.conf`, the status is that of a new node. The caller must set `held`.
@@ -121,7 +119,7 @@ def read_disk(
     Args:
         folder: The server's data directory.
         member: The member that owns the directory.
-        member_named: Resolves the host names in `nodes.conf`.
+        member_of: Resolves the host names in `nodes.conf`.
         appendonly: Whether the server will load the AOF rather than the RDB file (see `loads_aof`).
         always: Whether the server runs with `appendfsync always`.
 
@@ -147,8 +145,8 @@ def read_disk(
         config_epoch=myself.config_epoch,
         current_epoch=epoch,
         data=_data(folder, myself.role, appendonly=appendonly, always=always),
-        owners=owners(myself.primary_id, others.values(), member_named),
-        shard_replicas=shard_replicas(myself.primary_id or myself.node_id, others.values(), member_named),
+        owners=owners(myself.primary_id, others.values(), member_of),
+        shard_replicas=shard_replicas(myself.primary_id or myself.node_id, others.values(), member_of),
     )
 
 
@@ -160,19 +158,19 @@ def read_data(folder: Path, *, appendonly: bool, always: bool) -> DataState:
     return _data(folder, Role.REPLICA, appendonly=appendonly, always=always)
 
 
-def owners(primary_id: str, others: Iterable[Peer], member_named: MemberNamed) -> tuple[SlotOwner, ...]:
+def owners(primary_id: str, others: Iterable[Peer], member_of: MemberNamed) -> tuple[SlotOwner, ...]:
     """Return the other nodes that own slots, and the primary `primary_id` ("" for none) even if it owns none."""
     return tuple(
-        SlotOwner(peer.node_id, member_named(peer.host), peer.config_epoch, peer.slots)
+        SlotOwner(peer.node_id, member_of(peer.host), peer.config_epoch, peer.slots)
         for peer in others
         if peer.slots or peer.node_id == primary_id
     )
 
 
-def shard_replicas(shard_id: str, others: Iterable[Peer], member_named: MemberNamed) -> tuple[ShardReplica, ...]:
+def shard_replicas(shard_id: str, others: Iterable[Peer], member_of: MemberNamed) -> tuple[ShardReplica, ...]:
     """Return the other nodes that are replicas of the primary with the node ID `shard_id`."""
     return tuple(
-        ShardReplica(peer.node_id, member_named(peer.host), peer.primary_id)
+        ShardReplica(peer.node_id, member_of(peer.host), peer.primary_id)
         for peer in others
         if peer.role is Role.REPLICA and peer.primary_id == shard_id
     )

@@ -119,10 +119,10 @@ class ShutdownSwitchover(ABC):
     """Seconds that must remain until the deadline to start another attempt."""
 
     def __init__(
-        self, watch: ServerPoller, log: Log, member_at: Callable[[str], Member | None] = lambda _host: None
+        self, monitor: ServerPoller, log: Log, member_at: Callable[[str], Member | None] = lambda _host: None
     ) -> None:
         """Create the switchover. `member_at` maps the address under which a replica is listed to its member."""
-        self._watch = watch
+        self._monitor = monitor
         self._member_at = member_at
         self._log = log
 
@@ -132,7 +132,7 @@ class ShutdownSwitchover(ABC):
         `deadline` is a monotonic time. Never raises.
         """
         tried: set[Address] = set()
-        while (state := self._watch.refresh(POLL_TIMEOUT_S)).serving:
+        while (state := self._monitor.refresh(POLL_TIMEOUT_S)).serving:
             if state.is_replica:
                 return (
                     "switchover complete: the server is a replica now"
@@ -170,9 +170,9 @@ class ClusterShutdown(ShutdownSwitchover):
     """Seconds allowed per replica. The server abandons a manual failover after five seconds."""
     _POLL_S = 0.05
 
-    def __init__(self, watch: ServerPoller, connect: Callable[[str, int], ServerConnection], log: Log) -> None:
+    def __init__(self, monitor: ServerPoller, connect: Callable[[str, int], ServerConnection], log: Log) -> None:
         """Create the switchover. `connect` returns an authenticated connection to a server, or raises OSError."""
-        super().__init__(watch, log)
+        super().__init__(monitor, log)
         self._connect = connect
 
     def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
@@ -197,7 +197,7 @@ class ClusterShutdown(ShutdownSwitchover):
             time.sleep(self._POLL_S)
 
     def _is_over(self) -> bool:
-        state = self._watch.refresh(POLL_TIMEOUT_S)
+        state = self._monitor.refresh(POLL_TIMEOUT_S)
         return state.is_replica or not state.serving
 
 
@@ -211,14 +211,14 @@ class ReplicationShutdown(ShutdownSwitchover):
 
     def __init__(
         self,
-        watch: ServerPoller,
+        monitor: ServerPoller,
         connect_local: Callable[[], ServerConnection],
         server_of: Callable[[Member], ServerConnection],
         member_at: Callable[[str], Member | None],
         log: Log,
     ) -> None:
         """Create the switchover. `connect_local` and `server_of` return authenticated connections, or raise OSError."""
-        super().__init__(watch, log, member_at)
+        super().__init__(monitor, log, member_at)
         self._connect_local = connect_local
         self._server_of = server_of
 
@@ -238,7 +238,7 @@ class ReplicationShutdown(ShutdownSwitchover):
         threading.Thread(target=self._request_acks, args=(member,), name="request-acks", daemon=True).start()
         deadline = min(deadline, time.monotonic() + self._CATCH_UP_MS / 1000 + 1.0)
         while time.monotonic() < deadline:
-            state = self._watch.refresh(POLL_TIMEOUT_S)
+            state = self._monitor.refresh(POLL_TIMEOUT_S)
             if not state.serving or switchover_result(state.fields) is not None:
                 return
             time.sleep(self._POLL_S)
@@ -265,7 +265,7 @@ class SentinelShutdown(ShutdownSwitchover):
 
     def __init__(
         self,
-        watch: ServerPoller,
+        monitor: ServerPoller,
         member_at: Callable[[str], Member | None],
         log: Log,
         *,
@@ -279,7 +279,7 @@ class SentinelShutdown(ShutdownSwitchover):
                 calls its third argument between steps, which raises Interrupted to end it.
             reported_primary: Queries the Sentinels for the primary.
         """
-        super().__init__(watch, log, member_at)
+        super().__init__(monitor, log, member_at)
         self._reconcile = reconcile
         self._reported_primary = reported_primary
 
@@ -295,7 +295,7 @@ class SentinelShutdown(ShutdownSwitchover):
             self._log.warning(SOURCE, f"switchover to {member} through the Sentinels failed: {_problem(error)}")
 
     def _interrupt_when_done(self, target: Member) -> None:
-        state = self._watch.refresh(0.2)
+        state = self._monitor.refresh(0.2)
         if not state.serving or (state.is_replica and self._reported_primary() == target):
             raise ReconcileInterruptedError("the switchover is complete")
 

@@ -149,12 +149,12 @@ class StatusReporter(ABC):
     """The data to report in place of that on a disk that cannot be read."""
 
     def __init__(
-        self, endpoint: Endpoint, watch: ServerPoller, disk: Callable[[], MemberStatus], held: Callable[[], bool]
+        self, endpoint: Endpoint, monitor: ServerPoller, disk: Callable[[], MemberStatus], held: Callable[[], bool]
     ) -> None:
         """Create the reporter. `disk` reads the status from disk, and `held` returns `MemberStatus.held`."""
         self.endpoint = endpoint
         self.stopping = False
-        self._watch = watch
+        self._monitor = monitor
         self._disk = disk
         self._held = held
         self._lock = threading.Lock()
@@ -207,7 +207,7 @@ class StatusReporter(ABC):
 
     def current(self) -> MemberStatus:
         """Return the status of the latest poll. Raises OSError or NodeTableError if the disk is unreadable."""
-        return self._status_from(self._watch.state)
+        return self._status_from(self._monitor.state)
 
     def poll_for(self, requester: MemberStatus, timeout_s: float = 0.2) -> MemberStatus:
         """Poll the server and return the status for the peer `requester`, with `knows_requester` set.
@@ -215,7 +215,7 @@ class StatusReporter(ABC):
         Falls back to the latest poll after `timeout_s` seconds. Raises as `now`.
         """
         requested_at = time.monotonic()
-        state = self._watch.refresh(timeout_s)
+        state = self._monitor.refresh(timeout_s)
         return replace(
             self._status_from(state), knows_requester=_is_in_node_table(state, requester.node_id, requested_at)
         )
@@ -282,13 +282,17 @@ class ClusterStatusReporter(StatusReporter):
     _UNREADABLE_DATA = DataState(DataKind.UNKNOWN)
 
     def __init__(
-        self, environment: Environment, watch: ServerPoller, disk: Callable[[], MemberStatus], held: Callable[[], bool]
+        self,
+        environment: Environment,
+        monitor: ServerPoller,
+        disk: Callable[[], MemberStatus],
+        held: Callable[[], bool],
     ) -> None:
         """Create the reporter; see `StatusReporter`."""
         env = environment
         endpoint = Endpoint(env.member, env.pod, env.host, env.address, env.client_port, env.bus_port)
-        super().__init__(endpoint, watch, disk, held)
-        self._member_named = env.member_of
+        super().__init__(endpoint, monitor, disk, held)
+        self._member_of = env.member_of
         self._primary_id = ""
 
     def _serving(self, state: ServerState) -> MemberStatus:
@@ -307,8 +311,8 @@ class ClusterStatusReporter(StatusReporter):
             importing=SlotSet.of(node.importing),
             config_epoch=node.config_epoch,
             current_epoch=node.current_epoch,
-            owners=owners(node.primary_id, peers, self._member_named),
-            shard_replicas=shard_replicas(node.primary_id or node.node_id, peers, self._member_named),
+            owners=owners(node.primary_id, peers, self._member_of),
+            shard_replicas=shard_replicas(node.primary_id or node.node_id, peers, self._member_of),
         )
 
     def _without_server(self) -> MemberStatus:
@@ -328,7 +332,7 @@ class ReplicationStatusReporter(StatusReporter):
     def __init__(
         self,
         environment: Environment,
-        watch: ServerPoller,
+        monitor: ServerPoller,
         disk: Callable[[], DataState],
         *,
         held: Callable[[], bool],
@@ -345,7 +349,7 @@ class ReplicationStatusReporter(StatusReporter):
         """
         env = environment
         endpoint = Endpoint(env.member, env.pod, env.host, env.address, env.client_port)
-        super().__init__(endpoint, watch, lambda: MemberStatus(env.member, data=disk()), held)
+        super().__init__(endpoint, monitor, lambda: MemberStatus(env.member, data=disk()), held)
         self._primary = primary
         self._member_at = member_at
         self._upstream: Address | None = None

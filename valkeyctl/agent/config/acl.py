@@ -104,7 +104,7 @@ def desired_sentinel_hashes(environment: Environment) -> tuple[str, ...]:
 
 
 def with_previous_passwords(current: Password, known: tuple[Password, ...]) -> tuple[Password, ...]:
-    """Return the password `current` followed by the `known` ones, limited to `MOST` entries.
+    """Return the password `current` followed by the `known` ones, limited to `MAX_SENTINEL_PASSWORDS` entries.
 
     The oldest is always kept, because Sentinels that have not restarted still use it.
     """
@@ -213,14 +213,14 @@ class ReplicationUserSync:
     def __init__(
         self,
         environment: Environment,
-        watch: ServerPoller,
+        monitor: ServerPoller,
         member_at: Callable[[str], Member | None],
         server_at: Callable[[str, int], ServerConnection],
         log: Log,
     ) -> None:
         """Create the loop. `server_at` returns a connection as the `default` user, or raises OSError."""
         self._environment = environment
-        self._watch = watch
+        self._monitor = monitor
         self._member_at = member_at
         self._server_at = server_at
         self._log = log
@@ -236,7 +236,7 @@ class ReplicationUserSync:
 
         Connection errors are ignored.
         """
-        live = replication_state(self._watch.state)
+        live = replication_state(self._monitor.state)
         if live is None or live.upstream is None or live.link_up:
             return
         primary = self._member_at(live.upstream.host)
@@ -314,7 +314,7 @@ class Rotation:
             now: A monotonic clock in seconds.
         """
         self._applied, self._apply_to_server, self._missing, self._log = applied, apply, members_without, log
-        self._pace, self._now = timeouts, now
+        self._timeouts, self._now = timeouts, now
         self._began_at = now()
         self._agreed_at: float | None = None
         self._pending: Collection[str] = ()
@@ -341,20 +341,20 @@ class Rotation:
             self._log("password rotation started: the server accepts the new and the previous password")
 
     def advance(self) -> None:
-        """Take the next step of the rotation if it is due. Call it about once a second while `open`."""
+        """Take the next step of the rotation if it is due. Call it about once a second while `in_progress`."""
         if not self.in_progress:
             return
         applied, now = self._applied, self._now()
         waited_s = now - self._began_at
         pending = self._pending_members(applied.current, now)
         if applied.primary != applied.current:
-            if (not pending or waited_s >= self._pace.switch_s) and self._apply(
+            if (not pending or waited_s >= self._timeouts.switch_s) and self._apply(
                 Passwords(applied.current, applied.previous, applied.current)
             ):
                 self._log("password rotation: set primaryauth to the new password")
             return
         agreed_s = None if self._agreed_at is None else now - self._agreed_at
-        if (agreed_s is not None and agreed_s >= self._pace.grace_s) or waited_s >= self._pace.deadline_s:
+        if (agreed_s is not None and agreed_s >= self._timeouts.grace_s) or waited_s >= self._timeouts.deadline_s:
             unconfirmed = f"; {', '.join(pending)} never confirmed the new one" if pending else ""
             if self._apply(Passwords(applied.current, (), applied.current)):
                 self._log(f"password rotation finished: removed the previous password{unconfirmed}")

@@ -107,7 +107,7 @@ def desired_config(
     """
     desired, before = read_directives(text), read_directives(applied)
     removed = {name: defaults[name] for name in before if name not in desired and name in defaults}
-    forgotten = tuple(sorted(name for name in before if name not in desired and name not in defaults))
+    without_default = tuple(sorted(name for name in before if name not in desired and name not in defaults))
     settings = {**removed, **desired}
     postponed = {
         name: f"{value!r} needs a newer server version; it applies when the Pod is replaced"
@@ -134,7 +134,7 @@ def desired_config(
         settings = {name: value for name, value in settings.items() if name not in postponed}
         settings |= {name: before[name] for name in postponed if name in before}
         text = _with_previous_values(text, applied, postponed)
-    return DesiredConfig(settings, text, postponed, forgotten, awaited)
+    return DesiredConfig(settings, text, postponed, without_default, awaited)
 
 
 def _with_previous_values(text: str, applied: str, names: Collection[str]) -> str:

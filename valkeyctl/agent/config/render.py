@@ -52,8 +52,8 @@ def write(environment: Environment) -> None:
 def set_start_role(environment: Environment, upstream: Address | None, *, writable: bool = False) -> None:
     """Record the role with which the server of a replication group starts next.
 
-    The server starts as the primary if `writable`, and otherwise as a replica of `upstream`, or of `NOBODY` if that is
-    None. Idempotent. Raises NotRendered.
+    The server starts as the primary if `writable`, and otherwise as a replica of `upstream`, or of `NO_PRIMARY`
+    if that is None. Idempotent. Raises NotRendered.
     """
     primary = upstream or NO_PRIMARY
     line = "" if writable else f'replicaof "{primary.host}" {primary.port}'

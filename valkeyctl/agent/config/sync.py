@@ -107,7 +107,7 @@ class ConfigSync:
         timeouts: RotationTimeouts = DEFAULT_TIMEOUTS,
         check_s: float = CHECK_S,
     ) -> None:
-        self._runtime, self._connect_api, self._pace, self._check_s = runtime, api, timeouts, check_s
+        self._runtime, self._connect_api, self._timeouts, self._check_s = runtime, api, timeouts, check_s
         self._api: Api | None = None
         self._environment = runtime.environment
         self._secret = variables.get("PASSWORD_SECRET", "")
@@ -204,13 +204,13 @@ class ConfigSync:
         now = time.monotonic()
         check_due = now - self._checked_at >= self._check_s
         info = self._runtime.server.state.fields
-        run_id, in_touch = info.get("run_id", ""), count_in_sync_replicas(info)
+        run_id, in_sync = info.get("run_id", ""), count_in_sync_replicas(info)
         try:
             self._rotate_password()
             started = run_id != self._run_id
             spec_changed = self._config_map is not None and self._config_map != self._tried
             refused = bool(self._last_logged.get(LIVE)) and now - self._tried_at >= RETRY_S
-            retry = self._config_map == self._tried and (refused or 0 < self._awaited_replicas <= in_touch)
+            retry = self._config_map == self._tried and (refused or 0 < self._awaited_replicas <= in_sync)
             if spec_changed or retry or check_due or started:
                 with self._link() as link:
                     if started:
@@ -218,7 +218,7 @@ class ConfigSync:
                         self._run_id = run_id
                     if spec_changed or retry:
                         self._tried_at = now
-                        self._apply_directives(link, in_touch)
+                        self._apply_directives(link, in_sync)
                     elif check_due:
                         self._revert_drift(link)
                         self._resync_if_needed(link)
@@ -239,7 +239,7 @@ class ConfigSync:
     def _link(self) -> ServerConnection:
         return connect_authenticated(*self._environment.local_server, self._applied.passwords.accepted, REPLY_TIMEOUT_S)
 
-    def _apply_directives(self, link: ServerConnection, in_touch: float) -> None:
+    def _apply_directives(self, link: ServerConnection, in_sync: float) -> None:
         """Apply all directives of the ConfigMap that this Pod supports, or none if the server rejects one."""
         data = self._config_map or {}
         desired = desired_config(
@@ -249,7 +249,7 @@ class ConfigSync:
             memory_limit=self._memory_limit,
             new_memory_limit=int(data.get(MEMORY) or 0),
             too_new=unsupported_directives(version_of(link), _parse_string_map(data.get(NEWER, ""))),
-            in_sync=in_touch,
+            in_sync=in_sync,
         )
         try:
             changed = config_set(link, desired.settings)
@@ -331,7 +331,7 @@ class ConfigSync:
                 apply=self._apply_passwords,
                 members_without=self._members_without,
                 log=lambda line: self._runtime.log.info(SOURCE, line),
-                timeouts=self._pace,
+                timeouts=self._timeouts,
             )
         if self._password is not None:
             self._rotation.change(self._password)

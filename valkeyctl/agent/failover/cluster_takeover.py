@@ -279,7 +279,7 @@ class TakeoverLoop:
 
     def __init__(
         self,
-        watch: ServerPoller,
+        monitor: ServerPoller,
         reporter: StatusReporter,
         peers: Peers,
         log: Log,
@@ -289,7 +289,7 @@ class TakeoverLoop:
     ) -> None:
         """Store the dependencies. `connect` returns a new connection to the local server or raises OSError."""
         self._timeouts = timeouts
-        self._watch = watch
+        self._monitor = monitor
         self._reporter = reporter
         self._peers = peers
         self._connect = connect
@@ -314,7 +314,7 @@ class TakeoverLoop:
             beat()
             hinted = self._hint.wait(pause_s)
             self._hint.clear()
-            state = self._watch.refresh(PEER_TIMEOUT_S) if hinted else self._watch.state
+            state = self._monitor.refresh(PEER_TIMEOUT_S) if hinted else self._monitor.state
             if state.serving and state.is_replica and not state.link_up and self._evaluate():
                 pause_s = RETRY_INTERVAL_S
             else:
@@ -338,13 +338,13 @@ class TakeoverLoop:
         primary = next((status for status in statuses.values() if status.node_id == me.primary_id), None)
         if primary is not None and primary.running:
             # The primary is running. If a poll made after its answer still shows the link down, writes are missed.
-            if not self._watch.refresh(PEER_TIMEOUT_S).link_up:
+            if not self._monitor.refresh(PEER_TIMEOUT_S).link_up:
                 self._reporter.mark_out_of_sync()
             return False
         self._record_primary_answer(me, statuses, queried_at)
         down_s = queried_at - (self._down_at or queried_at)
         forced_s = None if self._forced_at is None else queried_at - self._forced_at
-        self._watch.refresh(PEER_TIMEOUT_S)
+        self._monitor.refresh(PEER_TIMEOUT_S)
         me, rules, with_silent = (
             self._reporter.current_or_placeholder(),
             self._timeouts(),
@@ -390,7 +390,7 @@ class TakeoverLoop:
             return
         if isinstance(reply, RawErrorReply):
             self._log.error("failover", f"the local server rejected CLUSTER FAILOVER: {reply.text}")
-        self._watch.request_poll()
+        self._monitor.request_poll()
 
     def _log_once(self, text: str) -> None:
         if text != self._last_message:
@@ -422,7 +422,7 @@ class UpstreamVerifier:
     def __init__(
         self,
         config: AppliedConfig,
-        watch: ServerPoller,
+        monitor: ServerPoller,
         connect: Callable[[str, int], ServerConnection],
         connect_local: Callable[[], ServerConnection],
         log: Log,
@@ -433,7 +433,7 @@ class UpstreamVerifier:
         the local server. Both may raise OSError.
         """
         self._config = config
-        self._watch = watch
+        self._monitor = monitor
         self._connect = connect
         self._connect_local = connect_local
         self._own: ServerConnection | None = None
@@ -441,10 +441,10 @@ class UpstreamVerifier:
 
     def check_before_start(self, nodes_conf: str) -> None:
         """Block or allow replication before a start, given the node table ("" for a new node). Raises OSError."""
-        apart = not self._finds_primary(nodes_conf)
-        if apart:
+        isolated = not self._finds_primary(nodes_conf)
+        if isolated:
             self._log.info("upstream", BLOCKED_MESSAGE)
-        self._config.set_isolated(isolated=apart)
+        self._config.set_isolated(isolated=isolated)
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Call `check` periodically until `stopping` is set."""
@@ -454,7 +454,7 @@ class UpstreamVerifier:
 
     def check(self) -> None:
         """Block replication once the primary is lost, and allow it again when the expected node answers."""
-        state, blocked = self._watch.state, self._config.is_isolated
+        state, blocked = self._monitor.state, self._config.is_isolated
         if state.serving and state.is_replica:
             with suppress(OSError, MalformedReplyError):
                 self._own_link()
@@ -463,8 +463,8 @@ class UpstreamVerifier:
         expected = self._upstream_is_expected(state)
         # The check can take seconds. If the server exited meanwhile, `check_before_start` decides before its next
         # start.
-        if expected == blocked and self._watch.state.serving:
-            self._set_blocked(apart=not expected)
+        if expected == blocked and self._monitor.state.serving:
+            self._set_blocked(isolated=not expected)
 
     def _finds_primary(self, nodes_conf: str) -> bool:
         """Return whether a server with this node table would replicate from the expected node, or not at all."""
@@ -492,17 +492,17 @@ class UpstreamVerifier:
         except (OSError, MalformedReplyError):
             return False
 
-    def _set_blocked(self, *, apart: bool) -> None:
-        self._config.set_isolated(isolated=apart)
+    def _set_blocked(self, *, isolated: bool) -> None:
+        self._config.set_isolated(isolated=isolated)
         try:
             self._own_link().execute(("CONFIG", "SET", "primaryauth", self._config.primary_auth))
         except (OSError, MalformedReplyError) as error:
             self._disconnect()
-            self._config.set_isolated(isolated=not apart)
+            self._config.set_isolated(isolated=not isolated)
             self._log.warning("upstream", f"cannot set primaryauth on the local server: {error}")
             return
         self._log.info(
-            "upstream", BLOCKED_MESSAGE if apart else "allowing replication: the primary's node ID is verified"
+            "upstream", BLOCKED_MESSAGE if isolated else "allowing replication: the primary's node ID is verified"
         )
 
     def _own_link(self) -> ServerConnection:

@@ -307,7 +307,7 @@ class StuckFailovers:
         )
 
     def reset(self) -> None:
-        """Reset the timer of `begin`, because there is a primary again."""
+        """Reset the timer of `start_if_overdue`, because there is a primary again."""
         self._overdue_since = None
 
     def _send(self, at: Address, why: str, *commands: Command) -> None:

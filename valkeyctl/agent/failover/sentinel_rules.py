@@ -142,7 +142,7 @@ def _comes_first(state: StartupState, ranking: CandidateRanking, member: Member,
 
 
 def _start_as_replica(state: StartupState, reported: Member) -> StartAs | DelayStart:
-    """Start as a replica of `reported`. If no other replica is running, wait for `named` to start first."""
+    """Start as a replica of `reported`. If no other replica is running, wait for `reported` to start first."""
     as_replica = StartAs("the Sentinels report it as the primary", reported)
     if any(status.running for member, status in state.peers.items() if member != reported):
         return as_replica

@@ -2,7 +2,7 @@
 
 An agent uses the same planner as `pulumi up`, with two restrictions: it never accepts data loss, and it only moves
 toward the state that `pulumi up` published. The flow is the same for all topologies; what differs is behind
-`Reconciler`. This module is slow to import, so it is loaded on demand.
+`Healer`. This module is slow to import, so it is loaded on demand.
 """
 
 from __future__ import annotations
@@ -264,7 +264,7 @@ CLUSTER_TIMEOUT_S = 90.0
 
 
 class ClusterHealer:
-    """The `Reconciler` of a cluster."""
+    """The `Healer` of a cluster."""
 
     _view: View
 
@@ -274,7 +274,7 @@ class ClusterHealer:
         self._spec = replace(state.spec, formed=state.spec.formed or reporter.status.formed, allow_migration=False)
 
     def find_problems(self) -> Sequence[str] | None:
-        """Observe the nodes and describe the next pass. See `Reconciler`."""
+        """Observe the nodes and describe the next pass. See `Healer`."""
         self._view = observe(self._spec, self._reporter.endpoints(), self._dialer)
         next_plan = self._plan(self._spec, self._view)
         if isinstance(next_plan, Done):
@@ -282,7 +282,7 @@ class ClusterHealer:
         return (next_plan.reason,) if isinstance(next_plan, Blocked) else next_plan.describe()
 
     def reconcile(self) -> None:
-        """Run the cluster's reconcile loop. See `Reconciler`."""
+        """Run the cluster's reconcile loop. See `Healer`."""
         reporter = self._reporter
         self._view = reconcile_cluster(
             self._spec,
@@ -301,7 +301,7 @@ class ClusterHealer:
             self._view = view
 
     def status(self, *, failed: bool) -> tuple[InstanceStatus, str]:
-        """Return the status as observed, which does not depend on `failed`. See `Reconciler`."""
+        """Return the status as observed, which does not depend on `failed`. See `Healer`."""
         del failed
         observed, previous = report(self._spec, self._view), self._reporter.status
         # Only `pulumi up` sees the slots of a departing shard. Previews need them, so keep the last complete layout.

@@ -81,9 +81,9 @@ def _is_alive(peer: Peer) -> bool:
 
 
 def cluster_problems(
-    me: NodeView, member_named: Callable[[str], Member | None], desired: Collection[Member]
+    me: NodeView, member_of: Callable[[str], Member | None], desired: Collection[Member]
 ) -> Iterator[str]:
-    """Yield one line per problem in a node's view of the cluster. `member_named` maps a host name to its member."""
+    """Yield one line per problem in a node's view of the cluster. `member_of` maps a host name to its member."""
     if not me.state_ok:
         yield "cluster_state is not ok"
     missing = SlotSet.all() - union((me.slots, *(peer.slots for peer in me.peers.values())))
@@ -91,7 +91,7 @@ def cluster_problems(
         yield f"slots {missing} have no owner"
     if me.migrating or me.importing:
         yield f"slots {', '.join(map(str, sorted({*me.migrating, *me.importing})))} are migrating or importing"
-    member_by_id = {peer.node_id: member_named(peer.host) for peer in me.peers.values()}
+    member_by_id = {peer.node_id: member_of(peer.host) for peer in me.peers.values()}
     for peer in sorted(me.peers.values(), key=lambda peer: (peer.host, peer.node_id)):
         yield from _peer_problems(peer, member_by_id[peer.node_id])
     member_by_id[me.node_id] = me.member

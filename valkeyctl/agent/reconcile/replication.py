@@ -152,7 +152,7 @@ def _last_primary(status: InstanceStatus, state: DesiredState) -> int | None:
 
 @dataclass
 class ReplicationHealer:
-    """The `Reconciler` of a replication group and its Sentinels."""
+    """The `Healer` of a replication group and its Sentinels."""
 
     _reporter: ReconcileReporter
     _state: DesiredState
@@ -164,7 +164,7 @@ class ReplicationHealer:
     _sentinel_report: SentinelReport | None = field(init=False, default=None)
 
     def find_problems(self) -> Sequence[str] | None:
-        """Observe the servers and the Sentinels, and describe the next pass. See `Reconciler`."""
+        """Observe the servers and the Sentinels, and describe the next pass. See `Healer`."""
         self._view = observe(self._spec, self._reporter.endpoints(), self._dialer)
         next_plan = self._plan(self._spec, self._view)
         if self._failover.sentinels is not None:
@@ -176,7 +176,7 @@ class ReplicationHealer:
         return [*([next_plan.reason] if isinstance(next_plan, Blocked) else next_plan.describe()), *problems]
 
     def reconcile(self) -> None:
-        """Reconcile the servers, and then the Sentinels. See `Reconciler`."""
+        """Reconcile the servers, and then the Sentinels. See `Healer`."""
         reporter = self._reporter
         self._view = reconcile_replication(
             self._spec,
@@ -201,7 +201,7 @@ class ReplicationHealer:
                 self._reconcile_sentinels(SENTINEL_FALLBACK_TIMEOUT_S)
 
     def status(self, *, failed: bool) -> tuple[InstanceStatus, str]:
-        """Return the combined status of the servers, the Sentinels and the EndpointSlices. See `Reconciler`."""
+        """Return the combined status of the servers, the Sentinels and the EndpointSlices. See `Healer`."""
         spec, view, previous = self._with_current_primary(self._spec), self._view, self._reporter.status
         endpoints = self._endpoints_condition(spec, view)
         observed = combined_report(report(spec, view), self._sentinel_report, endpoints, formed=spec.formed)
@@ -242,11 +242,11 @@ class ReplicationHealer:
             self._spec = replace(self._spec, last_primary=primary.ordinal)
         self._endpoint_updater.update(spec, view)
         directory = self._reporter.directory
-        withheld = set(directory.forbidden_members)
+        forbidden = set(directory.forbidden_members)
         # A Pod that this agent may not read may still exist and hold data, even without a PVC.
-        next_plan = plan(replace(spec, persistent=spec.persistent or bool(withheld)), view)
+        next_plan = plan(replace(spec, persistent=spec.persistent or bool(forbidden)), view)
         if self._failover.unfenced:
-            return block_unfenced_promotion(next_plan, spec, view, directory.terminating_members() | withheld)
+            return block_unfenced_promotion(next_plan, spec, view, directory.terminating_members() | forbidden)
         if not self._failover.changes_roles or not isinstance(next_plan, Steps):
             return next_plan
         kept = tuple(step for step in next_plan.actions if not isinstance(step, Promote | Demote | Switchover))

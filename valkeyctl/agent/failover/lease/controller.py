@@ -293,15 +293,17 @@ class LeaseController:
         observed = self.lease_client.observed
         holder = observed.lease.holder if observed is not None else None
         remaining_s = 0.0 if until is None else min(MAX_WRITABLE_S, max(0.0, until - now))
-        kept = bool(self._persisted.synced_run_id) and state.fields.get("run_id") == self._persisted.synced_run_id
-        loaded = DataState() if kept else self._loaded()
+        has_current_data = (
+            bool(self._persisted.synced_run_id) and state.fields.get("run_id") == self._persisted.synced_run_id
+        )
+        loaded = DataState() if has_current_data else self._loaded()
         stream, baseline = self._offsets.baseline
         return LeaseSection(
             member=self.me.member,
             token=self.me.token,
             phase=str(state.phase),
             held=state.phase is ServerPhase.DOWN and self._held(),
-            has_current_data=kept,
+            has_current_data=has_current_data,
             info=shared_info(state.fields) if state.serving else None,
             writable_s=remaining_s,
             api_reachable=self.lease_client.api_reachable,

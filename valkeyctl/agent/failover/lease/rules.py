@@ -302,10 +302,10 @@ def as_holder(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> 
         return QueryPeers()
     if state.own.is_settled_replica:
         return _promote_or_transfer(state, spec, state.peers)
-    may_give = state.own.held and not state.rolled_back
+    may_transfer = state.own.held and not state.rolled_back
     return (
         _transfer_after_exit(state, lease, spec, state.peers)
-        if may_give
+        if may_transfer
         else Idle(f"not promoting: the local server is {state.own.phase}")
     )
 
@@ -495,11 +495,14 @@ def _choose(state: LeaseState, spec: ReplicationSpec, peers: PeerStatuses, *, la
     """Choose the next primary, accepting data loss if the Lease records the user's consent."""
     consent = state.lease is not None and state.lease.data_loss_accepted_for is not None
     last = _last_primary(state.lease, peers, last)
-    full_log = (
+    aof_is_complete = (
         state.lease is not None and state.lease.last_primary == last and last in peers and peers[last].aof_is_complete
     )
     spec = replace(
-        spec, last_primary=last.ordinal, aof_is_complete=full_log, accept_data_loss=spec.accept_data_loss or consent
+        spec,
+        last_primary=last.ordinal,
+        aof_is_complete=aof_is_complete,
+        accept_data_loss=spec.accept_data_loss or consent,
     )
     return choose(spec, peers, state.endpoint_of)
 
@@ -511,10 +514,10 @@ def _last_primary(lease: PrimaryLease | None, peers: PeerStatuses, holder: Membe
     another member and both have only their AOFs, the later modification time decides: a promoted replica appended to
     its own AOF, whereas one that was never promoted stopped writing first.
     """
-    served_by = lease.last_primary if lease is not None else None
-    if served_by is None or served_by == holder or not {served_by, holder} <= set(peers):
+    recorded = lease.last_primary if lease is not None else None
+    if recorded is None or recorded == holder or not {recorded, holder} <= set(peers):
         return holder
-    return served_by if peers[served_by].aof_written_at > peers[holder].aof_written_at > 0 else holder
+    return recorded if peers[recorded].aof_written_at > peers[holder].aof_written_at > 0 else holder
 
 
 # ----------------------------------------------------------------------------------------------------------------------
