@@ -233,7 +233,7 @@ class ConfigUnderTest:
 
 
 def dry_run(ref: InstanceRef, desired: ConfigUnderTest, *, live: bool, at_start: bool, engine: Engine) -> None:
-    """Test the desired directives, and raise SettingRefused with the server's message if it rejects one.
+    """Test the desired directives, and raise ConfigRejectedError with the server's message if it rejects one.
 
     If the dry-run Job cannot run, that is logged and the update continues.
 

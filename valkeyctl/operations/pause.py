@@ -26,7 +26,7 @@ from valkeyctl.dataplane.info import DiskProblem
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.plan import Done, Plan, Steps
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.replication.apply import reconcile_replication as converge_group
+from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Action
@@ -186,9 +186,8 @@ def pause(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: C
             # The agents revert the directives, because they differ from the ConfigMap.
             with suppress(ValkeyctlError):  # A failed cleanup must not hide the original error.
                 unpause_writes(live.dialer, live.directory())
-                if not isinstance(
-                    error, ReconcileInterruptedError
-                ):  # After an interruption, the Lease may have a new holder.
+                # After an interruption, the Lease may have a new holder.
+                if not isinstance(error, ReconcileInterruptedError):
                     _publish_paused(live.api, ref, paused=False)
             raise
     engine.info(f"paused writes; in-sync replicas have caught up: {_describe_pods(len(instance.members))} can stop")
@@ -198,7 +197,7 @@ def resume(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: 
     """Clear the pause flag before the Pods start, so that their agents may reconcile again. Idempotent.
 
     Servers that are still running after an interrupted pause resume accepting writes. Raises LeaseHeldError,
-    Interrupted or KubeError.
+    ReconcileInterruptedError or KubeError.
     """
     published = read_published_state(kube_client(ref), ref)
     if published is None or not published.paused:
@@ -438,7 +437,7 @@ class _GroupPause:
     def wait_for_sync(
         self, members: frozenset[Member], *, exactly: bool, timeout_s: float, check_interrupted: Callable[[], None]
     ) -> ReplicationView:
-        return converge_group(
+        return reconcile_replication(
             self.live.spec,
             self.live.directory,
             self.live.dialer,

@@ -374,7 +374,7 @@ class ProgressReporter:
     def fail(self, error: ValkeyctlError, phase: Phase, pods: Sequence[PodState], risk: str = "") -> ValkeyctlError:
         """Record a failure in the status and in an Event, and return the error to show to the user.
 
-        LeaseHeldError and Interrupted are returned unchanged; any other error becomes UpdateFailedError.
+        LeaseHeldError and ReconcileInterruptedError are returned unchanged; any other becomes UpdateFailedError.
 
         Args:
             phase: The last observed phase.

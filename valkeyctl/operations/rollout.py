@@ -87,7 +87,7 @@ class Evictor:
         """Evict one Pod of `step`, or delete it if it runs no server. Return None if it was removed.
 
         `may_bypass` receives the API server's reason for a refusal, and returns whether to delete the Pod anyway.
-        Raises KubeError, or Blocked after `EVICTION_TIMEOUT_S` seconds of refusals or at `deadline` (monotonic time).
+        Raises KubeError, or BlockedError after `EVICTION_TIMEOUT_S` seconds of refusals or at the monotonic `deadline`.
         """
         if not step.not_running:
             reason = evict(self.api, self.namespace, pod.pod, uid=pod.uid)

@@ -19,7 +19,7 @@ from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, Valk
 from valkeyctl.dataplane.model import Member, Spec, member_of_host, one_line
 from valkeyctl.dataplane.plan import Done, Plan, Steps
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.replication.apply import reconcile_replication as converge_group
+from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Action, plan
@@ -164,7 +164,7 @@ class _ScaleInTopology(Protocol):
         ...
 
     def move_primaries(self, context: _Context) -> None:
-        """Switch over until every primary is a remaining member. Raises DeadlineExceededError or Blocked."""
+        """Switch over until every primary is a remaining member. Raises DeadlineExceededError or BlockedError."""
         ...
 
 
@@ -268,7 +268,7 @@ def _switchover_context(group: LiveGroup, mode: SwitchoverStrategy, context: _Co
     def reconcile(
         decide: GroupPlanner, at_most_s: float = float("inf"), *, wanted: Member | None = None
     ) -> ReplicationView:
-        return converge_group(
+        return reconcile_replication(
             group.spec if wanted is None else replace(group.spec, primary=wanted.ordinal),
             group.directory,
             group.dialer,
@@ -327,7 +327,7 @@ def deregister_departing_sentinels(
     """Make departing Sentinels stop monitoring, and the remaining ones forget them. Idempotent.
 
     The agents receive the smaller set first, so that they do not register the group with those Sentinels again. Raises
-    LeaseHeldError, Blocked, DeadlineExceededError, Interrupted or KubeError.
+    LeaseHeldError, BlockedError, DeadlineExceededError, ReconcileInterruptedError or KubeError.
     """
     if all(member.ordinal < sentinels.replicas for member in _own_sentinels(sentinels, ref)):
         return

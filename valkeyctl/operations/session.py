@@ -112,7 +112,7 @@ def hold_update_lease(
     """Return a context manager that holds the instance's Lease on behalf of `pulumi up`.
 
     The callback shows progress while another holder has the Lease. Entering the context raises LeaseHeldError if the
-    Lease cannot be acquired, and Interrupted if the Pulumi CLI exits.
+    Lease cannot be acquired, and ReconcileInterruptedError if the Pulumi CLI exits.
     """
     return hold(
         api,

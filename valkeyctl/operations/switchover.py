@@ -166,7 +166,7 @@ class ManualStrategy:
 class LeaseStrategy:
     """The failover mode in which the agents promote the holder of the primary Lease.
 
-    It behaves like `ManualMode` while the Lease has no holder. The update appoints the first holder, whose agent then
+    It acts like `ManualStrategy` while the Lease has no holder. The update appoints the first holder, whose agent then
     promotes it; the update itself promotes a member whose agent does not use the Lease. If the last holder is lost with
     writes that no other member has, the agents wait for it until the user sets `allowDataLoss: true`.
     """
@@ -341,7 +341,7 @@ class LeaseStrategy:
 class SentinelStrategy:
     """The failover mode in which the Sentinels promote a server.
 
-    It behaves like `ManualMode` while no Sentinel monitors the group. Sentinels that can no longer fail over are made
+    It acts like `ManualStrategy` while no Sentinel monitors the group. Sentinels that can no longer fail over are made
     to stop monitoring it, which has the same effect.
     """
 
@@ -371,11 +371,11 @@ class SentinelStrategy:
         """If the plan waits for the Sentinels' decision, make those that cannot reach one stop monitoring."""
         if not isinstance(planned, Steps) or WaitReason.PRIMARY_UNDECIDED not in {w.reason for w in planned.waits}:
             return planned
-        stand_down_waits = [
+        stop_waits = [
             Wait(step.member, f"it has stopped monitoring {step.name}, which it cannot fail over")
-            for step in self._stand_down_stalled()
+            for step in self._stop_stalled_sentinels()
         ]
-        return replace(planned, waits=(*stand_down_waits, *planned.waits))
+        return replace(planned, waits=(*stop_waits, *planned.waits))
 
     def switch_over(self, to: Member, current: Member, context: SwitchoverContext) -> None:
         """Switch over through a Sentinel.
@@ -424,7 +424,7 @@ class SentinelStrategy:
         pools = self.sentinel_pool, self.server_pool
         return kind(spec, self.access.directory, self.servers, pools, self.access.monitor_as)
 
-    def _stand_down_stalled(self) -> Sequence[StopMonitoring]:
+    def _stop_stalled_sentinels(self) -> Sequence[StopMonitoring]:
         """Execute the `StopMonitoring` steps that were planned for `confirm_after_s`. Return all planned ones."""
         work = self.work()
         planned, now = work.plan(work.observe()), time.monotonic()
@@ -516,9 +516,9 @@ def reconcile_sentinels(sentinels: SentinelStrategy, context: SwitchoverContext)
     Afterward they monitor the primary with the desired parameters, know each other, and have forgotten removed members.
     Raises BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`.
     """
-    left_s = context.remaining_s(float("inf"))
+    remaining_s = context.remaining_s(float("inf"))
     return run_loop(
-        sentinels.work(), deadline_s=left_s, progress=context.progress, check_interrupted=context.check_interrupted
+        sentinels.work(), deadline_s=remaining_s, progress=context.progress, check_interrupted=context.check_interrupted
     )
 
 

@@ -86,14 +86,14 @@ def _has_finished(status: InstanceStatus | None) -> bool:
 
 
 def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
-    reconciler, reporter, engine = topology.start_update(context), context.reporter, context.engine
-    session, previous, spec = reconciler.session, context.previous, topology.desired.published(formed=False)
+    updater, reporter, engine = topology.start_update(context), context.reporter, context.engine
+    session, previous, spec = updater.session, context.previous, topology.desired.published(formed=False)
     # Keep the previous spec in the status until `prepare` has passed: a cluster's capacity check may refuse the change,
     # and a replication group must first leave the Sentinels that this spec names.
     previous_spec = previous.desired if previous else None
     reporter.begin(previous, previous_spec or spec, formed=context.formed, finished=context.finished)
     try:
-        reconciler.prepare()
+        updater.prepare()
         if reporter.status.desired != spec:
             reporter.write(replace(reporter.status, desired=spec))
         _publish(topology.desired, context.api, formed=context.formed)
@@ -102,17 +102,17 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         reporter.record_steps(
             restore_selector_labels(context.api, read_pod_states(session.directory, session.spec.all_members))
         )
-        reconciler.reconcile()
+        updater.reconcile()
         for warning in verify_config(
             session,
             deadline=reporter.deadline.at,
             show_progress=engine.progress,
-            check_interrupted=reconciler.check_continue,
+            check_interrupted=updater.check_continue,
         ):
             engine.warn(warning)
-        result = reconciler.finish()
+        result = updater.finish()
     except ValkeyctlError as error:
-        raise _report_failure(error, reconciler, reporter) from error
+        raise _report_failure(error, updater, reporter) from error
     for condition in result.health.conditions:
         if condition.type == PERSISTENCE_HEALTHY and condition.status is Status.FALSE:
             engine.warn(condition.message)
@@ -122,11 +122,11 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
     return {**result.outputs, "formed": True}
 
 
-def _report_failure(error: ValkeyctlError, reconciler: Updater, reporter: ProgressReporter) -> ValkeyctlError:
+def _report_failure(error: ValkeyctlError, updater: Updater, reporter: ProgressReporter) -> ValkeyctlError:
     """Record the failure in the status, and return the error to show to the user."""
-    pods = reconciler.watch.read_pods(reconciler.session.spec.all_members)
+    pods = updater.watch.read_pods(updater.session.spec.all_members)
     try:
-        health, risk = reconciler.diagnose(error)
+        health, risk = updater.diagnose(error)
     except ValkeyctlError:
         return reporter.fail(error, Phase.UNREACHABLE, pods)
     reporter.record_health(health)

@@ -60,9 +60,8 @@ class PreflightProvider(Provider):
             checks.check_tls_change(inputs, running)  # Before the checks that `allow_data_loss` can override.
             if checks.has_servers(inputs):
                 checks.check_architecture(inputs)  # Before the volume checks, whose fix would not help.
-            checks.refuse_orphan_removal(
-                olds, inputs, engine()
-            )  # Before the checks that treat orphaned Pods as missing.
+            # Before the checks that treat orphaned Pods as missing.
+            checks.refuse_orphan_removal(olds, inputs, engine())
             if not olds:
                 checks.check_existing_volumes(inputs, found)
                 if not urns.is_in_state(requested_urn()):
@@ -198,7 +197,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         cluster_identifier: pulumi.Input[str] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
-        """Declare the checks. See `SlotAssignment` for the shared arguments.
+        """Declare the checks. See `AssignmentInputs` for the shared arguments.
 
         Args:
             objects: `{"kind", "apiVersion", "name"}` of each object that the instance writes in `namespace`. The names

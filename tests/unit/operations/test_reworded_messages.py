@@ -104,9 +104,9 @@ def test_the_agent_marks_only_its_own_failures(agent_reporter: Any, monkeypatch:
 
 @pytest.mark.parametrize("reason", [WaitReason.PRIMARY_UNDECIDED, WaitReason.OTHER])
 def test_sentinels_are_checked_only_while_the_primary_is_undecided(reason: WaitReason) -> None:
-    sentinels = Mock(**{"_stand_down_stalled.return_value": []})
+    sentinels = Mock(**{"_stop_stalled_sentinels.return_value": []})
     SentinelStrategy.adapt_plan(sentinels, Steps((), (Wait(FIRST, TEXT, reason),)))
-    assert sentinels._stand_down_stalled.called is (reason is WaitReason.PRIMARY_UNDECIDED)
+    assert sentinels._stop_stalled_sentinels.called is (reason is WaitReason.PRIMARY_UNDECIDED)
 
 
 @pytest.mark.parametrize("reason", [WaitReason.PRIMARY_UNDECIDED, WaitReason.OTHER])

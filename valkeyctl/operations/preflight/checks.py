@@ -174,8 +174,8 @@ def _is_declared(orphan: Orphan, props: Props) -> bool:
         return False
     if shard_of(orphan.workload, str(props["instance"])) is not None:
         return orphan.ordinal <= int(props.get("replicas") or 0)
-    watch = sentinels_of(props)
-    return watch is None or orphan.ordinal < watch.replicas
+    sentinels = sentinels_of(props)
+    return sentinels is None or orphan.ordinal < sentinels.replicas
 
 
 def _pod_names(orphans: Sequence[Orphan], separator: str) -> str:
@@ -283,8 +283,8 @@ def check_tls_change(props: Props, running: Sequence[Object]) -> None:
     """Reject enabling or disabling TLS, or changing the CA, while servers or Sentinels are running."""
     ref, secret = instance_ref_of(props), str((props.get("tls") or {}).get("secretName") or "")
     refuse_incompatible_tls(ref, secret, running, PodGroup.SERVERS if has_servers(props) else PodGroup.SHARED_SENTINELS)
-    if (watch := sentinels_of(props)) is not None and watch.own and watch.set_name:
-        refuse_incompatible_tls(ref, secret, _running_sentinels(ref, watch.set_name), PodGroup.OWN_SENTINELS)
+    if (sentinels := sentinels_of(props)) is not None and sentinels.own and sentinels.set_name:
+        refuse_incompatible_tls(ref, secret, _running_sentinels(ref, sentinels.set_name), PodGroup.OWN_SENTINELS)
 
 
 def check_version_change(olds: Props, props: Props) -> None:

@@ -49,8 +49,8 @@ def preview_scale_in(props: Props) -> list[str]:
 
 def preview_pause(props: Props) -> list[str]:
     """Return the preview line for a pending pause or resume, if there is one."""
-    watch = sentinels_of(props)
-    suffix = f" and their {watch.replicas} Sentinels" if watch is not None and watch.own else ""
+    sentinels = sentinels_of(props)
+    suffix = f" and their {sentinels.replicas} Sentinels" if sentinels is not None and sentinels.own else ""
     line = describe_pause(
         instance_ref_of(props), paused=bool(props.get("paused")), shards=shards_of(props), pods_suffix=suffix
     )
@@ -70,7 +70,7 @@ def release_field_managers(props: Props, found: Mapping[ObjectRef, Object]) -> N
 
 
 def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
-    """Dry-run the settings if they or the image changed. Raises SettingRefused if a server rejects one."""
+    """Dry-run the settings if they or the image changed. Raises ConfigRejectedError if a server rejects one."""
     start: Mapping[str, Any] = news.get("start") or {}
     live, at_start = (bool(news.get(key) and changed(olds, news, (key,))) for key in ("settings", "start"))
     if not live and not at_start:
@@ -96,8 +96,8 @@ def ensure_shared_objects(props: Props) -> None:
     ref = instance_ref_of(props)
     api, architecture = kube_client(ref, retry_s=WRITE_RETRY_S), architecture_of(props)
     status_missing = read_status(api, ref.namespace, ref.instance) is None
-    remembered = read_retained_state(api, ref.namespace, claims_of(props)) if status_missing else None
-    ensure_status(api, ref.namespace, ref.instance, ref.owner, architecture=architecture, initial=remembered)
+    retained = read_retained_state(api, ref.namespace, claims_of(props)) if status_missing else None
+    ensure_status(api, ref.namespace, ref.instance, ref.owner, architecture=architecture, initial=retained)
     for ensure in (ensure_desired_state, ensure_lease):
         ensure(api, ref.namespace, ref.instance, ref.owner, architecture=architecture)
 
@@ -128,8 +128,8 @@ def prepare_scale_in(props: Props, engine: Engine) -> None:
     )
     if removed:
         scale_in.move_primaries_off_departing_members(ref, spec, engine, engine.progress)
-    if (watch := sentinels_of(props)) is not None:
-        scale_in.deregister_departing_sentinels(watch, ref, spec, engine, engine.progress)
+    if (sentinels := sentinels_of(props)) is not None:
+        scale_in.deregister_departing_sentinels(sentinels, ref, spec, engine, engine.progress)
 
 
 def _replica_scale_in(props: Props) -> ReplicaScaleIn:

@@ -150,7 +150,7 @@ def health_outputs(phase: Phase, conditions: Sequence[Condition], server_version
 
 @dataclass
 class UpdateContext:
-    """The state that the update flow shares with a `Reconciler` while it holds the instance's Lease.
+    """The state that the update flow shares with an `Updater` while it holds the instance's Lease.
 
     Attributes:
         previous: The status before this update, or None if there was none.
@@ -265,7 +265,7 @@ class Topology(Protocol):
         ...
 
     def start_update(self, context: UpdateContext) -> Updater:
-        """Open a session, and return the reconciler of one update. Raises SecretMissingError or another KubeError."""
+        """Open a session, and return the updater of one update. Raises SecretMissingError or another KubeError."""
         ...
 
     def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:

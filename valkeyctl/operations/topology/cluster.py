@@ -124,7 +124,7 @@ class ClusterTopology:
         )
 
     def start_update(self, context: UpdateContext) -> ClusterUpdater:
-        """Open a session, and return the reconciler of one update."""
+        """Open a session, and return the updater of one update."""
         return ClusterUpdater(self, context)
 
     def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:  # noqa: ARG002
@@ -182,7 +182,7 @@ def _measure_slots(
 
 
 class ClusterUpdater:
-    """The `Reconciler` of one update of a cluster."""
+    """The `Updater` of one update of a cluster."""
 
     def __init__(self, topology: ClusterTopology, context: UpdateContext) -> None:
         """Open a session. Raises SecretMissingError or another KubeError."""
@@ -190,8 +190,8 @@ class ClusterUpdater:
         self.watch, self._pods = context.track_pods(session, self.check_continue)
         self._topology, self._desired = topology, topology.desired
         self._context, self._reporter = context, context.reporter
-        terms = RolloutOptions(self._desired.parallel_shards, minor_version_tuple(self._desired.version))
-        self._rollout = ClusterRollout(session, terms, self._pods, self._run_loop)
+        options = RolloutOptions(self._desired.parallel_shards, minor_version_tuple(self._desired.version))
+        self._rollout = ClusterRollout(session, options, self._pods, self._run_loop)
         self._capacity = CapacityCheck(session.dialer, session.live_settings, context.engine.warn)
         self._migrate_after_rollout = False
         self._pods_lack_capacity = False

@@ -91,7 +91,7 @@ class ReplicationTopology:
     def connect(self, api: Api, status: InstanceStatus | None, *, formed: bool) -> ReplicationSession:
         """Open a session whose spec includes the members that are being removed. Raises a KubeError.
 
-        The spec does not yet include the failover mode's choice of primary; `FailoverMode.with_primary` adds it.
+        The spec does not yet include the failover mode's choice of primary; `SwitchoverStrategy` adds it.
         """
         desired = self.desired
         spec = ReplicationSpec(
@@ -175,7 +175,7 @@ class ReplicationTopology:
         return None if candidate is None else candidate.ordinal
 
     def start_update(self, context: UpdateContext) -> ReplicationUpdater:
-        """Open a session, and return the reconciler of one update."""
+        """Open a session, and return the updater of one update."""
         return ReplicationUpdater(self, context)
 
     def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:
@@ -234,7 +234,7 @@ def target_disk_problem(view: ReplicationView, primary: Member, target: Member) 
 
 
 class ReplicationUpdater:
-    """The `Reconciler` of one update of a replication group."""
+    """The `Updater` of one update of a replication group."""
 
     def __init__(self, topology: ReplicationTopology, context: UpdateContext) -> None:
         """Open a session and select the failover mode. Raises SecretMissingError or another KubeError."""
@@ -261,8 +261,8 @@ class ReplicationUpdater:
             self._on_new_primary,
             self._reporter.deadline.at,
         )
-        terms = RolloutOptions(version=minor_version_tuple(self._desired.version))
-        self._rollout = GroupRollout(session.spec, terms, self._pods, self._mode, self._switchover)
+        options = RolloutOptions(version=minor_version_tuple(self._desired.version))
+        self._rollout = GroupRollout(session.spec, options, self._pods, self._mode, self._switchover)
         self._rollout.desired_primary = self._desired.primary
         self._endpoints = EndpointUpdater(session.api, self._ref.namespace, self._ref.instance, context.engine.progress)
         self._last_view: ReplicationView | None = None
@@ -465,7 +465,7 @@ class ReplicationUpdater:
         return candidate
 
     def _await_writable_disk(self, view: ReplicationView, primary: Member, target: Member) -> None:
-        """Wait until the target can write to its volume, which may still be growing. Raises Blocked on timeout."""
+        """Wait until the target can write to its volume, which may still be growing. Raises BlockedError on timeout."""
         deadline = time.monotonic() + self._switchover.remaining_s(SWITCHOVER_TIMEOUT_S)
         while problem := target_disk_problem(view, primary, target):
             if time.monotonic() >= deadline:
