@@ -124,7 +124,7 @@ def read_disk(folder: Path, member: Member, member_of: MemberNamed, *, appendonl
         always: Whether the server runs with `appendfsync always`.
 
     Raises:
-        Unreadable: `nodes.conf` is malformed.
+        NodeTableError: `nodes.conf` is malformed.
         OSError: The disk cannot be read.
     """
     table = read_text(folder / NODE_TABLE)

@@ -85,14 +85,14 @@ class PeerApi:
     topic: str = ""
 
     def build_request(self, to: Member, nonce: str, own: MemberStatus) -> http.Request:
-        """Build a request that sends the local status `own` to the member `to`. Raises NotOurs without a password."""
+        """Build a request that sends the status `own` to `to`. Raises InvalidMessageError without a password."""
         body = own.encode()
         signed = self._sign("request", str(self.environment.member), str(to), nonce, body)
         headers = {_FROM: str(self.environment.member), _NONCE: nonce, _SIGNATURE: signed}
         return http.Request("POST", self.path, {"host": self.environment.host_of(to), **headers}, body)
 
     def verify_request(self, request: http.Request) -> tuple[MemberStatus, str]:
-        """Verify a request, and return the sender's status and the nonce for the response. Raises NotOurs.
+        """Verify a request, and return the sender's status and the nonce for the response. Raises InvalidMessageError.
 
         The request may be a replay. The only action that it may trigger is a request back to the sender.
         """
@@ -104,13 +104,13 @@ class PeerApi:
         return self._decode_status(request.body, sender), nonce
 
     def build_response(self, to: Member, nonce: str, own: MemberStatus) -> http.Response:
-        """Build the signed response with the local status `own`. Raises NotOurs without a password."""
+        """Build the signed response with the local status `own`. Raises InvalidMessageError without a password."""
         body = own.encode()
         signed = self._sign("response", str(self.environment.member), str(to), nonce, body)
         return http.Response(200, body, {_SIGNATURE: signed, "Content-Type": "application/json"})
 
     def verify_response(self, sender: Member, nonce: str, response: http.Response) -> MemberStatus:
-        """Verify a response and return the status of `sender`. Raises NotOurs."""
+        """Verify a response and return the status of `sender`. Raises InvalidMessageError."""
         if response.status != 200:
             raise InvalidMessageError(f"the agent responded with HTTP {response.status}")
         self._verify("response", str(sender), str(self.environment.member), nonce, response)

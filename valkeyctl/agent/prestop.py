@@ -276,7 +276,7 @@ class SentinelShutdown(ShutdownSwitchover):
 
         Args:
             reconcile: Reconciles the Sentinels with a member as the desired primary, within a timeout in seconds. It
-                calls its third argument between steps, which raises Interrupted to end it.
+                calls its third argument between steps, which raises ReconcileInterruptedError to end it.
             reported_primary: Queries the Sentinels for the primary.
         """
         super().__init__(monitor, log, member_at)

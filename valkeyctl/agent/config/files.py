@@ -27,7 +27,7 @@ class MountChangedError(OSError):
 def read_consistent(paths: Iterable[Path], *, timeout_s: float = READ_TIMEOUT_S) -> dict[Path, bytes]:
     """Read the files as one consistent snapshot, retrying for up to `timeout_s` seconds.
 
-    Raises Swapped if the files keep changing, and another OSError, such as FileNotFoundError, if one cannot be read.
+    Raises MountChangedError if the files keep changing, and another OSError if one cannot be read.
     """
     all_paths, deadline = tuple(paths), time.monotonic() + timeout_s
     while True:

@@ -33,7 +33,7 @@ class RenderError(Exception):
 def write(environment: Environment) -> None:
     """Write valkey.conf and the ACL file from the `AppliedConfig`, which is first initialized in a new Pod.
 
-    Idempotent and thread-safe. Raises NotRendered.
+    Idempotent and thread-safe. Raises RenderError.
     """
     applied = AppliedConfig(environment.run)
     with _lock:
@@ -53,7 +53,7 @@ def set_start_role(environment: Environment, upstream: Address | None, *, writab
     """Record the role with which the server of a replication group starts next.
 
     The server starts as the primary if `writable`, and otherwise as a replica of `upstream`, or of `NO_PRIMARY`
-    if that is None. Idempotent. Raises NotRendered.
+    if that is None. Idempotent. Raises RenderError.
     """
     primary = upstream or NO_PRIMARY
     line = "" if writable else f'replicaof "{primary.host}" {primary.port}'
