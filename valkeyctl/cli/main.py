@@ -150,6 +150,7 @@ def _as_json(overview: Overview) -> Any:
     """Return an instance as `status --json` prints it, without the fields that only select what to display."""
     fields = {**asdict(overview), "todo": [line.text for line in overview.todo]}
     del fields["failure_by_agent"]
+    fields["failure_of"] = fields.pop("failed_process")  # The documented key, as in the status ConfigMap.
     return _camel(fields)
 
 

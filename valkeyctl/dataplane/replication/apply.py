@@ -193,4 +193,4 @@ class _ReplicationReconciler:
         return apply_all(self.pool, steps, self.tracker.endpoints)
 
     def summarize(self, view: ReplicationView) -> str:
-        return f"{len(view.nodes)} of {len(view.outcomes)} members are reachable"
+        return f"{len(view.nodes)} of {len(view.outcomes)} members reachable"
