@@ -49,7 +49,7 @@ def _faults(kube: Kube, namespace: str, replicas: int, sentinels: int) -> list[s
     except probe.NoResponseError as error:
         return [str(error)]
     faults = replication_probe.faults(observed, INSTANCE, replicas, sentinels)
-    return [fault for fault in faults if not fault.startswith("behind ")]
+    return [fault for fault in faults if not fault.startswith(replication_probe.ENDPOINTS_FAULT)]
 
 
 def _without_lease_failover(manifest: dict[str, Any]) -> dict[str, Any]:

@@ -15,6 +15,8 @@ from tests.e2e.harness.probe import NoResponseError, command, parse_info
 ROLE = "valkeyctl/role"
 _SERVER_QUERIES = ("INFO replication", "INFO server")
 _SENTINEL_QUERIES = ("MYID", "MASTER NAME", "REPLICAS NAME", "SENTINELS NAME", "CKQUORUM NAME")
+#: Prefix of the faults of the `rw` and `ro` EndpointSlices. The benchmark baseline has no agents and ignores them.
+ENDPOINTS_FAULT = "endpoints of"
 _BAD_FLAGS = frozenset({"s_down", "o_down", "disconnected", "failover_in_progress", "none"})
 
 
@@ -108,7 +110,7 @@ def faults(state: GroupState, instance: str, replicas: int, sentinels: int = 0) 
         problems += [f"{server.pod}: {text}" for text in _faults_of_replica(server, primary)]
     expected = {"rw": {primary.ip}, "ro": {server.ip for server in state.replicas} or {primary.ip}}
     problems += [
-        f"endpoints of -{suffix}: {sorted(state.endpoints[suffix])} instead of {sorted(addresses)}"
+        f"{ENDPOINTS_FAULT} -{suffix}: {sorted(state.endpoints[suffix])} instead of {sorted(addresses)}"
         for suffix, addresses in expected.items()
         if state.endpoints[suffix] != addresses
     ]
