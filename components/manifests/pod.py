@@ -398,7 +398,7 @@ def _lifecycle(pod: ServerPod) -> LifecycleArgsDict:
     is not restricted to the kubelet.
     """
     if pod.cluster and is_9_or_newer(pod.image):
-        return {"pre_stop": {"http_get": agent_http_get("/may-end")}}
+        return {"pre_stop": {"http_get": agent_http_get("/prestop")}}
     return {"pre_stop": {"exec_": {"command": ["sh", f"{CONFIG_DIR}/prestop.sh"]}}}
 
 

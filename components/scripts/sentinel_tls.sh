@@ -10,7 +10,7 @@ set -eu
 script_dir="${0%/*}"
 tls="$VALKEY_TLS"
 state_file="${VALKEY_DATA:-/data}/sentinel.conf"
-slot_s="${VALKEY_TURN_S:-10}"
+slot_s="${VALKEY_RESTART_SLOT_S:-10}"
 
 tls_hash() {
   cat "$tls/ca.crt" "$tls/tls.crt" "$tls/tls.key" 2>/dev/null | sha256sum
@@ -50,7 +50,7 @@ while :; do
   # Forward a signal that arrived before the Sentinel was started.
   if [ -n "$terminating" ]; then kill -TERM "$server" 2>/dev/null || :; fi
   while [ -z "$terminating$renewed" ] && kill -0 "$server" 2>/dev/null; do
-    sleep "${VALKEY_LOOK_S:-2}" &
+    sleep "${VALKEY_POLL_S:-2}" &
     wait "$!" || :
     if [ -z "$terminating" ] && [ "$(tls_hash)" != "$loaded_hash" ] && in_restart_slot && can_restart; then
       echo "sentinel_tls.sh: restarting the Sentinel: the certificate was renewed"

@@ -121,7 +121,7 @@ RETRY_S = 0.1
 EXIT_CHECK_S = 0.02
 """Seconds between checks of whether the monitor has noticed the server's exit."""
 PEER_TIMEOUT_S = 0.5
-GUARANTEE_FILE = "promised"
+GUARANTEE_FILE = "failsafe-granted"
 """The file that preserves the time of the last failsafe guarantee across agent restarts."""
 
 

@@ -193,7 +193,7 @@ class ClusterAgentTopology:
 
     def routes(self) -> Mapping[str, http.Route]:
         """Return the peer API and the HTTP preStop hook."""
-        return {peers.PATH: _peer_route(self._peer_api, self._status_for), "/may-end": self._last_copy.handle_request}
+        return {peers.PATH: _peer_route(self._peer_api, self._status_for), "/prestop": self._last_copy.handle_request}
 
     def start(self, threads: Threads) -> None:
         """Start the threads that handle takeover and the preStop hook."""

@@ -208,17 +208,17 @@ def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
 def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
     """Observe one instance. A failure to reach it is reported in `Overview.problem` instead of being raised."""
     recorded = _recorded(api, found)
-    directory = MemberDiscovery(api, found.namespace, found.instance, found.desired.port)
+    discovery = MemberDiscovery(api, found.namespace, found.instance, found.desired.port)
     if found.architecture not in _OBSERVERS:
         problem = f"this version of valkeyctl does not support the architecture {found.architecture}"
         result = replace(recorded, problem=f"{problem}; use the version that created the instance")
     elif found.desired.paused:
-        result = _paused(recorded, directory)
+        result = _paused(recorded, discovery)
     else:
         try:
-            observation = _OBSERVERS[found.architecture](directory, found, transport)
+            observation = _OBSERVERS[found.architecture](discovery, found, transport)
         except ValkeyctlError as error:
-            result = _unreachable(recorded, directory, found, error)
+            result = _unreachable(recorded, discovery, found, error)
         else:
             result = _current(recorded, found.status, observation)
     secret = (found.desired.credentials or {}).get("tls")
@@ -275,23 +275,23 @@ def _current(recorded: Overview, status: InstanceStatus | None, observation: _Ob
 
 
 def _unreachable(
-    recorded: Overview, directory: MemberDiscovery, found: FoundInstance, error: ValkeyctlError
+    recorded: Overview, discovery: MemberDiscovery, found: FoundInstance, error: ValkeyctlError
 ) -> Overview:
     """Build the overview of an instance whose servers cannot be queried, from its Pods if those can be read."""
     pods: Sequence[PodState] = ()
     with suppress(ValkeyctlError):
-        pods = read_pod_states(directory, (*found.desired.members, *directory.members_from_shard(found.desired.shards)))
-        pods = mark_orphans(directory.api, found.namespace, found.instance, pods)
+        pods = read_pod_states(discovery, (*found.desired.members, *discovery.members_from_shard(found.desired.shards)))
+        pods = mark_orphans(discovery.api, found.namespace, found.instance, pods)
     members = [MemberOverview(pod.pod, "unknown", node=pod.node, problem="; ".join(pod_remarks(pod))) for pod in pods]
     return replace(
         recorded, phase=str(Phase.UNREACHABLE), members=members, advice=suggest_fixes(pods), problem=str(error)
     )
 
 
-def _paused(recorded: Overview, directory: MemberDiscovery) -> Overview:
+def _paused(recorded: Overview, discovery: MemberDiscovery) -> Overview:
     """Build the overview of a paused instance. No server is queried, and no Pod is expected."""
     try:
-        running = running_pods(directory)
+        running = running_pods(discovery)
     except ValkeyctlError as error:
         return replace(recorded, phase=str(Phase.UNREACHABLE), problem=str(error))
     current = replace(recorded, conditions=(paused_condition(running),), observed_at="")
@@ -333,8 +333,8 @@ class _Observation:
     sentinels: Sequence[SentinelOverview] = ()
 
 
-def _observe_cluster(directory: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
-    desired, detailed = found.desired, _desired_spec(directory.api, found)
+def _observe_cluster(discovery: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
+    desired, detailed = found.desired, _desired_spec(discovery.api, found)
     spec = Spec(
         found.instance,
         desired.shards,
@@ -343,20 +343,20 @@ def _observe_cluster(directory: MemberDiscovery, found: FoundInstance, transport
         explicit=detailed is not None and detailed.explicit,
         formed=bool(found.status and found.status.formed),
         persistent=desired.persistent,
-        leaving=directory.members_from_shard(desired.shards),
+        leaving=discovery.members_from_shard(desired.shards),
         takeover_after_s=None if detailed is None else detailed.takeover_after_s,
     )
-    dialer = dialer_for(transport, directory.api, found.namespace, _credentials(directory.api, found))
-    view = observe(spec, directory(), dialer, timeout_s=STATUS_TIMEOUT_S)
-    pods, zones = _with_nodes(directory, read_pod_states(directory, spec.all_members))
+    dialer = dialer_for(transport, discovery.api, found.namespace, _credentials(discovery.api, found))
+    view = observe(spec, discovery(), dialer, timeout_s=STATUS_TIMEOUT_S)
+    pods, zones = _with_nodes(discovery, read_pod_states(discovery, spec.all_members))
     # Plan as `pulumi up` does, which may replace outdated Pods before it migrates slots.
     outdated = any(pod.outdated for pod in pods if pod.member in spec.members)
     todo = lines_of(plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view))
     return _Observation(report(spec, view), pods, view.outcomes, todo, cluster_rows(spec, view, pods, zones))
 
 
-def _observe_replication_group(directory: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
-    api, namespace, instance = directory.api, found.namespace, found.instance
+def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
+    api, namespace, instance = discovery.api, found.namespace, found.instance
     desired, status, credentials = found.desired, found.status, _credentials(api, found)
     spec = ReplicationSpec(
         instance,
@@ -369,7 +369,7 @@ def _observe_replication_group(directory: MemberDiscovery, found: FoundInstance,
     members = GroupMembers(namespace, instance, desired.replicas, desired.port)
     observed = observe_replication_group(
         spec,
-        directory,
+        discovery,
         dialer_for(transport, api, namespace, credentials),
         timeout_s=STATUS_TIMEOUT_S,
         sentinel_access=None if watch is None else sentinel_access_of(watch, members, api, transport, credentials),
@@ -377,7 +377,7 @@ def _observe_replication_group(directory: MemberDiscovery, found: FoundInstance,
         recorded=recorded_primary(status),
     )
     pods, zones = _with_nodes(
-        directory, [*read_pod_states(directory, observed.spec.members), *_sentinel_pods(observed)]
+        discovery, [*read_pod_states(discovery, observed.spec.members), *_sentinel_pods(observed)]
     )
     return _Observation(
         observed.report,
@@ -397,20 +397,20 @@ def _credentials(api: Api, found: FoundInstance) -> Credentials:
     return read_credentials(api, found.namespace, reference, "status ConfigMap", instance=found.instance)
 
 
-def _with_nodes(directory: MemberDiscovery, pods: Sequence[PodState]) -> tuple[Sequence[PodState], Mapping[str, str]]:
+def _with_nodes(discovery: MemberDiscovery, pods: Sequence[PodState]) -> tuple[Sequence[PodState], Mapping[str, str]]:
     """Mark the Pods that are orphaned or on a lost Kubernetes node, and return them with the zone of each node."""
-    pods = mark_orphans(directory.api, directory.namespace, directory.instance, pods)
+    pods = mark_orphans(discovery.api, discovery.namespace, discovery.instance, pods)
     nodes: Sequence[Object] = []
     with suppress(KubeError):  # RBAC may not allow reading nodes.
-        nodes = read_nodes(directory.api, (pod.node for pod in pods if pod.node))
+        nodes = read_nodes(discovery.api, (pod.node for pod in pods if pod.node))
     return mark_lost_nodes(pods, nodes), zones_of(nodes)
 
 
 def _sentinel_pods(observed: ReplicationObservation) -> list[PodState]:
     """Read the Pod state of the desired Sentinels. Returns [] if they have no known StatefulSet. Raises KubeError."""
-    if observed.sentinel_access is None or not isinstance(observed.sentinel_access.directory, SentinelDiscovery):
+    if observed.sentinel_access is None or not isinstance(observed.sentinel_access.discovery, SentinelDiscovery):
         return []
-    pods = read_pod_states(observed.sentinel_access.directory, observed.sentinel_access.spec.members)
+    pods = read_pod_states(observed.sentinel_access.discovery, observed.sentinel_access.spec.members)
     # This instance's `pulumi up` does not replace the Pods of a shared Sentinel set, so do not report them as outdated.
     return pods if observed.sentinel_access.config.own else [replace(pod, outdated=False) for pod in pods]
 

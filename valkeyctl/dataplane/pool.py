@@ -297,7 +297,7 @@ class MemberTracker(Generic[NodeT]):
 
     def __init__(
         self,
-        directory: EndpointSource,
+        discovery: EndpointSource,
         query: Callable[[Mapping[Member, Endpoint]], Mapping[Member, NodeT | Unreachable | Absent]],
         *,
         missing_since: Mapping[Member, float] | None = None,
@@ -305,12 +305,12 @@ class MemberTracker(Generic[NodeT]):
         """Create a tracker.
 
         Args:
-            directory: Discovers the endpoints.
+            discovery: Discovers the endpoints.
             query: Observes the given endpoints once and returns an outcome for every relevant member.
             missing_since: The monotonic time since which the caller knows members to be continuously missing. Applies
                 to those that are still missing in the first observation.
         """
-        self._directory = directory
+        self._discovery = discovery
         self._query = query
         self._missing_since = dict(missing_since or {})
         self._timed_out: dict[Member, tuple[Unreachable, float]] = {}
@@ -322,7 +322,7 @@ class MemberTracker(Generic[NodeT]):
         """Observe all members once and set `for_s` on the missing ones. Raises what `directory` raises."""
         now = time.monotonic()
         if now - self._discovered_at >= (DISCOVERY_TTL_WHEN_MISSING_S if self._missing_since else DISCOVERY_TTL_S):
-            self.endpoints, self._discovered_at = self._directory(), now
+            self.endpoints, self._discovered_at = self._discovery(), now
         skipped = {
             member: outcome
             for member, (outcome, until) in self._timed_out.items()

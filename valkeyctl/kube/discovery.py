@@ -130,10 +130,10 @@ class MemberDiscovery(PodDiscovery[Member]):
         return found if is_server_running(pod.get("status") or {}) else None
 
 
-def running_pods(directory: MemberDiscovery) -> tuple[str, ...]:
+def running_pods(discovery: MemberDiscovery) -> tuple[str, ...]:
     """Return the sorted names of the Pods that exist in any state or that a StatefulSet requests."""
-    requested = _requested_pods(directory.workloads())
-    return tuple(sorted({str(pod["metadata"]["name"]) for pod in directory.pods()} | requested))
+    requested = _requested_pods(discovery.workloads())
+    return tuple(sorted({str(pod["metadata"]["name"]) for pod in discovery.pods()} | requested))
 
 
 def shard_of(workload: str, instance: str) -> int | None:
@@ -387,7 +387,7 @@ def _sentinel_endpoint(ordinal: int, address: str) -> Endpoint:
 # Unresponsive members that cannot hold data. Without volumes, data is lost with the Pod.
 
 
-def mark_members_without_data(spec: Spec, view: View, directory: MemberDiscovery) -> View:
+def mark_members_without_data(spec: Spec, view: View, discovery: MemberDiscovery) -> View:
     """Return the view with `without_data` set to the unresponsive members that cannot hold data.
 
     These are the members whose Pod is gone or has never started its server. A terminating Pod does not qualify: its
@@ -399,8 +399,8 @@ def mark_members_without_data(spec: Spec, view: View, directory: MemberDiscovery
     """
     if spec.persistent or not view.missing or not ClusterState(spec, view).must_wait_for:
         return view
-    pods = directory.pods()
+    pods = discovery.pods()
     may_have_data = {
-        directory.member_of(pod) for pod in pods if terminating(pod) or server_has_run(pod.get("status") or {})
+        discovery.member_of(pod) for pod in pods if terminating(pod) or server_has_run(pod.get("status") or {})
     }
     return replace(view, without_data=frozenset(view.missing.keys() - may_have_data))

@@ -160,7 +160,7 @@ def _statefulset_advice(state: PodState) -> Iterator[str]:
 
 def _termination_advice(group: Sequence[PodState]) -> Iterator[str]:
     """Yield advice for the first Pod that is stuck terminating. Pods that are not overdue need none."""
-    for state in [pod for pod in group if pod.overdue][:1]:
+    for state in [pod for pod in group if pod.stuck_terminating][:1]:
         kubectl = f"`kubectl -n {state.namespace}"
         yield (
             f"find out why the Pod is stuck terminating: {kubectl} describe pod {state.pod}`; once you are sure that "

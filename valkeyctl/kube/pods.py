@@ -78,7 +78,7 @@ class PodState:
         template_revision: The revision annotation of the StatefulSet's template, or "".
         missing_labels: The selector labels that the Pod lacks, each as `name=value`, if its StatefulSet has released
             it.
-        overdue: The Pod is still terminating well after its grace period.
+        stuck_terminating: The Pod is still terminating well after its grace period.
         recent_oom_kill: The time and restart count of a recent OOM kill, if the container is running again.
         created_at: The Pod's `creationTimestamp`.
         orphaned: The Pod exists without its StatefulSet. See `mark_orphans`.
@@ -105,7 +105,7 @@ class PodState:
     template_revision: str = ""
     namespace: str = ""
     missing_labels: tuple[str, ...] = ()
-    overdue: bool = False
+    stuck_terminating: bool = False
     recent_oom_kill: str = ""
     created_at: str = ""
     orphaned: bool = False
@@ -117,15 +117,15 @@ class PodState:
         return self.reason in STUCK_REASONS
 
 
-def read_pod_states(directory: PodDiscovery[M], members: Iterable[M]) -> list[PodState]:
+def read_pod_states(discovery: PodDiscovery[M], members: Iterable[M]) -> list[PodState]:
     """Read the Pod state of each member or Sentinel, in the given order. Raises KubeError if a request fails."""
-    pods = {directory.member_of(pod): pod for pod in directory.pods()}
-    workloads = {str(workload["metadata"]["name"]): workload for workload in directory.workloads()}
+    pods = {discovery.member_of(pod): pod for pod in discovery.pods()}
+    workloads = {str(workload["metadata"]["name"]): workload for workload in discovery.workloads()}
     members = list(members)
-    missing = _MissingPods(directory.api, directory.namespace, members)
+    missing = _MissingPods(discovery.api, discovery.namespace, members)
     states: list[PodState] = []
     for member in members:
-        name = directory.workload_of(member)
+        name = discovery.workload_of(member)
         workload, pod = workloads.get(name), pods.get(member)
         states.append(missing.state_of(member, name, workload) if pod is None else pod_state_of(member, pod, workload))
     return states
@@ -164,7 +164,7 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         template_revision=_revision_of(((workload or {}).get("spec") or {}).get("template", {}).get("metadata") or {}),
         namespace=str(metadata.get("namespace") or ""),
         # `deletionTimestamp` is the end of the grace period.
-        overdue=terminating(pod) and age_s(metadata["deletionTimestamp"]) > _OVERDUE_S,
+        stuck_terminating=terminating(pod) and age_s(metadata["deletionTimestamp"]) > _OVERDUE_S,
         recent_oom_kill="" if reason else problem.killed,
         created_at=str(metadata.get("creationTimestamp") or ""),
         out_of_memory=problem.out_of_memory,
@@ -183,15 +183,15 @@ class PodFailoverMode(NamedTuple):
         return bool(self.architecture) and not self.uses_lease
 
 
-def read_failover_modes(directory: MemberDiscovery) -> Mapping[Member, PodFailoverMode]:
+def read_failover_modes(discovery: MemberDiscovery) -> Mapping[Member, PodFailoverMode]:
     """Read the failover mode of each Pod in a replication group from its environment variables.
 
     The mode is part of the Pod template, so Pods differ during a change of architecture. Raises KubeError if the
     request fails.
     """
     modes: dict[Member, PodFailoverMode] = {}
-    for pod in directory.pods():
-        member = directory.member_of(pod)
+    for pod in discovery.pods():
+        member = discovery.member_of(pod)
         if member is not None:
             containers = (pod.get("spec") or {}).get("containers") or []
             env = {variable.get("name"): variable.get("value") for c in containers for variable in c.get("env") or []}

@@ -27,7 +27,7 @@ PREVIOUS_HOLDER_ANNOTATION = "valkeyctl/primary-from"
 #: The ordinals of the members that may acquire the Lease after it expires. Failsafe mode needs a reply from each.
 CANDIDATES_ANNOTATION = "valkeyctl/primary-candidates"
 #: A switchover request: the target Pod, or `any` for any other member. Removed when the holder changes.
-SWITCHOVER_REQUEST_ANNOTATION = "valkeyctl/primary-wish"
+SWITCHOVER_REQUEST_ANNOTATION = "valkeyctl/switchover-request"
 ANY = "any"
 #: The Pod of a lost holder whose unreplicated data the user has agreed to lose. Removed once there is a primary again.
 DATA_LOSS_ANNOTATION = "valkeyctl/primary-given-up"

@@ -74,7 +74,7 @@ class SentinelAccess:
 
     config: SentinelConfig
     spec: SentinelSpec
-    directory: MemberDirectory
+    discovery: MemberDirectory
     dialer: Dialer
     monitor_as: Credentials
 
@@ -89,11 +89,11 @@ def sentinel_access_of(
     """
     credentials = _sentinel_credentials(config, api, members.namespace, servers)
     monitor_as = servers if config.monitor_as is None else read_credentials(api, members.namespace, config.monitor_as)
-    directory: MemberDirectory = SentinelHosts(config.hosts)
+    discovery: MemberDirectory = SentinelHosts(config.hosts)
     # Sentinels without a known StatefulSet cannot be port-forwarded, so they must be reachable directly.
     sentinel_transport, leaving = DIRECT, ()
     if config.set_name:
-        directory = pods = SentinelDiscovery(api, config.namespace, config.set_name, config.port)
+        discovery = pods = SentinelDiscovery(api, config.namespace, config.set_name, config.port)
         sentinel_transport, leaving = (
             transport,
             tuple(member for member in pods.existing_members() if member.ordinal >= config.replicas),
@@ -101,7 +101,7 @@ def sentinel_access_of(
     return SentinelAccess(
         config=config,
         spec=sentinel_spec(config, members, monitor_as, leaving),
-        directory=directory,
+        discovery=discovery,
         dialer=dialer_for(sentinel_transport, api, config.namespace, credentials),
         monitor_as=monitor_as,
     )
@@ -187,7 +187,7 @@ class ReplicationObservation:
 
 def observe_replication_group(
     spec: ReplicationSpec,
-    directory: MemberDiscovery,
+    discovery: MemberDiscovery,
     dialer: Dialer,
     *,
     timeout_s: float,
@@ -202,15 +202,15 @@ def observe_replication_group(
         uses_lease: The group uses Lease failover.
         recorded: The ordinal of the last primary according to the status.
     """
-    api, namespace, instance = directory.api, directory.namespace, directory.instance
-    endpoints = directory()
+    api, namespace, instance = discovery.api, discovery.namespace, discovery.instance
+    endpoints = discovery()
     view = observe(spec, endpoints, dialer, timeout_s=timeout_s)
     sentinels_view: SentinelsView | None = None
     decided = replace(spec, last_primary=recorded)
     if sentinel_access is not None:
         sentinels_view = observe_sentinels(
             sentinel_access.spec,
-            sentinel_access.directory(),
+            sentinel_access.discovery(),
             endpoints,
             sentinel_access.dialer,
             dialer,

@@ -392,7 +392,7 @@ class VerifySession(Protocol):
         ...
 
     @property
-    def directory(self) -> MemberDiscovery:
+    def discovery(self) -> MemberDiscovery:
         """Return the discovery of the members' endpoints."""
         ...
 
@@ -443,7 +443,7 @@ def verify_config(
 
 def differences(session: VerifySession, pool: ConnectionPool, desired: Mapping[str, str]) -> list[Difference]:
     """Run `CONFIG GET` on every member, and return the directives that differ from `desired`."""
-    endpoints = session.directory()
+    endpoints = session.discovery()
     wanted = {member: endpoints[member] for member in session.members if member in endpoints}
 
     def config_get(connection: Client) -> Mapping[str, str]:
@@ -465,7 +465,7 @@ def differences(session: VerifySession, pool: ConnectionPool, desired: Mapping[s
 
 
 def _report_mismatches(session: VerifySession, found: list[Difference]) -> list[str]:
-    states = {pod_state.member: pod_state for pod_state in read_pod_states(session.directory, session.members)}
+    states = {pod_state.member: pod_state for pod_state in read_pod_states(session.discovery, session.members)}
     deferred = [diff for diff in found if diff.member in states and states[diff.member].outdated]
     wrong = [diff for diff in found if diff not in deferred]
     if not wrong:

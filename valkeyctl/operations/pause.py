@@ -42,7 +42,7 @@ from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import DesiredStateError
 from valkeyctl.kube.pods import read_pod_states
 from valkeyctl.kube.status import read_status, write_status
-from valkeyctl.operations.drift import LiveCluster, LiveGroup, find_cluster, find_group, statefulset_sizes
+from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, statefulset_sizes
 from valkeyctl.operations.pod_wait import restore_selector_labels
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import InstanceRef
@@ -130,16 +130,16 @@ def describe_pause(ref: InstanceRef, *, paused: bool, shards: int | None = None,
     """
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
         api = kube_client(ref)
-        directory = MemberDiscovery(api, ref.namespace, ref.instance)
+        discovery = MemberDiscovery(api, ref.namespace, ref.instance)
         if paused:
-            pods = sum(statefulset_sizes(ref, directory, shards))
+            pods = sum(statefulset_sizes(ref, discovery, shards))
             return (
                 f"stop {_describe_pods(pods)}{pods_suffix}; the data stays on {_describe_volumes(pods)}" if pods else ""
             )
         published = read_published_state(api, ref)
         if published is not None and published.paused:
             pods = len(published.members)
-            if sum(statefulset_sizes(ref, directory, shards)) == pods:
+            if sum(statefulset_sizes(ref, discovery, shards)) == pods:
                 return "cancel an unfinished pause: no Pod was stopped, and blocked writes resume"
             return f"start {_describe_pods(pods)}{pods_suffix} with the data on {_describe_volumes(pods)}"
     return ""
@@ -170,7 +170,7 @@ def pause(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: C
             return
         live = instance.live
         # A Pod that its StatefulSet does not select would keep running and accepting writes.
-        for step in restore_selector_labels(live.api, read_pod_states(live.directory, sorted(instance.members))):
+        for step in restore_selector_labels(live.api, read_pod_states(live.discovery, sorted(instance.members))):
             engine.info(step.message)
         in_sync = _await_in_sync(instance, engine)
         lease = stack.enter_context(hold_update_lease(live.api, ref, engine, show_progress))
@@ -185,7 +185,7 @@ def pause(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: C
         except ValkeyctlError as error:
             # The agents revert the directives, because they differ from the ConfigMap.
             with suppress(ValkeyctlError):  # A failed cleanup must not hide the original error.
-                unpause_writes(live.dialer, live.directory())
+                unpause_writes(live.dialer, live.discovery())
                 # After an interruption, the Lease may have a new holder.
                 if not isinstance(error, ReconcileInterruptedError):
                     _publish_paused(live.api, ref, paused=False)
@@ -203,11 +203,11 @@ def resume(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: 
     if published is None or not published.paused:
         return
     api = kube_client(ref, retry_s=_API_RETRY_S)
-    live = find_cluster(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    live = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
     with hold_update_lease(api, ref, engine, show_progress):
         _publish_paused(api, ref, paused=False)
         if live is not None:
-            unpause_writes(live.dialer, live.directory())
+            unpause_writes(live.dialer, live.discovery())
 
 
 def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine) -> frozenset[Member]:
@@ -223,7 +223,7 @@ def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine) -> frozenset
     except DeadlineExceededError as error:
         view = instance.observe()
         shards = instance.shards_without_primary(view)
-        pods = read_pod_states(instance.live.directory, sorted(m for m in instance.members if m.shard in shards))
+        pods = read_pod_states(instance.live.discovery, sorted(m for m in instance.members if m.shard in shards))
         if running := [pod.pod for pod in pods if pod.server_running or pod.missing_labels]:
             raise BlockedError(
                 _CANNOT_PAUSE,
@@ -247,7 +247,7 @@ def _quiesce(
     live = instance.live
 
     def endpoints() -> dict[Member, Endpoint]:
-        return {member: endpoint for member, endpoint in live.directory().items() if member in members}
+        return {member: endpoint for member, endpoint in live.discovery().items() if member in members}
 
     check_interrupted()
     if settings.get("appendonly") == "yes":
@@ -338,7 +338,7 @@ class _PauseTopology(Protocol[ViewT]):
     may_promote_on_shutdown: ClassVar[bool]
 
     @property
-    def live(self) -> LiveCluster | LiveGroup:
+    def live(self) -> LiveInstance | LiveGroup:
         """Return the instance's clients."""
         ...
 
@@ -377,11 +377,11 @@ def _connect(
     if not desired.is_cluster:
         group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
         return group and _GroupPause(group, frozenset(group.spec.members), progress, group.failover_mode(stack))
-    cluster = find_cluster(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    cluster = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
     if cluster is None:
         return None
     # A shard that is already scaled to zero has no members to stop.
-    sizes = statefulset_sizes(ref, cluster.directory, desired.shards)
+    sizes = statefulset_sizes(ref, cluster.discovery, desired.shards)
     members = frozenset(Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(size))
     return _ClusterPause(cluster, members, progress)
 
@@ -391,7 +391,7 @@ class _ClusterPause:
     """The `_PauseTopology` of a cluster, where `cluster-replica-no-failover` prevents promotions."""
 
     may_promote_on_shutdown: ClassVar[bool] = False
-    live: LiveCluster
+    live: LiveInstance
     members: frozenset[Member]
     progress: Callable[[Progress], None]
 
@@ -403,7 +403,7 @@ class _ClusterPause:
     ) -> View:
         return reconcile_cluster(
             self.live.spec,
-            self.live.directory,
+            self.live.discovery,
             self.live.dialer,
             deadline_s=timeout_s,
             progress=self.progress,
@@ -439,7 +439,7 @@ class _GroupPause:
     ) -> ReplicationView:
         return reconcile_replication(
             self.live.spec,
-            self.live.directory,
+            self.live.discovery,
             self.live.dialer,
             deadline_s=timeout_s,
             progress=self.progress,

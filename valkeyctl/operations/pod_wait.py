@@ -123,7 +123,7 @@ POD_CHECK_INTERVAL_S = 2.0
 class PodWatch:
     """A rate-limited check of the Pods that one update waits for. `show_progress` receives progress lines."""
 
-    directory: MemberDiscovery
+    discovery: MemberDiscovery
     show_progress: Callable[[str], None]
     start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
     _checked_at: float = 0.0
@@ -168,7 +168,7 @@ class PodWatch:
     def read_pods(self, members: Collection[Member]) -> list[PodState]:
         """Return the state of these members' Pods, or an empty list if the Kubernetes request fails."""
         try:
-            return read_pod_states(self.directory, members)
+            return read_pod_states(self.discovery, members)
         except KubeError:
             return []
 
@@ -203,24 +203,24 @@ def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[Complete
 # Callers that scale must hold the instance's Lease. Failed requests raise KubeError.
 
 
-def restore_replica_counts(directory: MemberDiscovery, members: Collection[Member]) -> list[CompletedStep]:
+def restore_replica_counts(discovery: MemberDiscovery, members: Collection[Member]) -> list[CompletedStep]:
     """Scale up every StatefulSet that has fewer replicas than `members`, and return one step for each. Idempotent.
 
     Pulumi updates the StatefulSets before this runs, but only if they differ from its state. After an interrupted pause
     or a `kubectl scale`, that state is stale until the next refresh.
     """
     steps: list[CompletedStep] = []
-    for name, shard, current in _replica_counts(directory):
+    for name, shard, current in _replica_counts(discovery):
         desired = sum(1 for member in members if member.shard == shard)
         if current is not None and current < desired:
-            _set_replicas(directory, name, desired)
+            _set_replicas(discovery, name, desired)
             message = f"scaled StatefulSet {name} from {current} back to {pluralize(desired, 'Pod')}"
-            steps.append(_scale_step(directory, name, message))
+            steps.append(_scale_step(discovery, name, message))
     return steps
 
 
 def scale_down_drained_shards(
-    directory: MemberDiscovery, state: ClusterState, *, unreachable_after_s: float = MISSING_MEMBER_TIMEOUT_S
+    discovery: MemberDiscovery, state: ClusterState, *, unreachable_after_s: float = MISSING_MEMBER_TIMEOUT_S
 ) -> list[CompletedStep]:
     """Scale the StatefulSets of drained shards to zero, and return one step for each. Idempotent.
 
@@ -235,16 +235,16 @@ def scale_down_drained_shards(
     `drained_shards`.
     """
     steps: list[CompletedStep] = []
-    for name in drained_statefulsets(directory, state, unreachable_after_s=unreachable_after_s):
-        _set_replicas(directory, name, 0)
-        steps.append(_scale_step(directory, name, f"scaled StatefulSet {name} to 0: its shard is drained"))
+    for name in drained_statefulsets(discovery, state, unreachable_after_s=unreachable_after_s):
+        _set_replicas(discovery, name, 0)
+        steps.append(_scale_step(discovery, name, f"scaled StatefulSet {name} to 0: its shard is drained"))
     return steps
 
 
-def drained_statefulsets(directory: MemberDiscovery, state: ClusterState, *, unreachable_after_s: float) -> list[str]:
+def drained_statefulsets(discovery: MemberDiscovery, state: ClusterState, *, unreachable_after_s: float) -> list[str]:
     """Return the names of the StatefulSets of drained shards that are not yet scaled to zero."""
     shards = drained_shards(state, unreachable_after_s)
-    return [name for name, shard, current in _replica_counts(directory) if shard in shards and current != 0]
+    return [name for name, shard, current in _replica_counts(discovery) if shard in shards and current != 0]
 
 
 def drained_shards(state: ClusterState, unreachable_after_s: float = MISSING_MEMBER_TIMEOUT_S) -> tuple[int, ...]:
@@ -265,20 +265,20 @@ def drained_shards(state: ClusterState, unreachable_after_s: float = MISSING_MEM
     return tuple(shard for shard in state.spec.leaving_shards if shard not in staying)
 
 
-def _replica_counts(directory: MemberDiscovery) -> list[tuple[str, int | None, int | None]]:
+def _replica_counts(discovery: MemberDiscovery) -> list[tuple[str, int | None, int | None]]:
     """Return (name, shard, `spec.replicas`) for each StatefulSet, with None for an unknown value."""
     counts: list[tuple[str, int | None, int | None]] = []
-    for workload in directory.workloads():
+    for workload in discovery.workloads():
         name, current = str(workload["metadata"]["name"]), (workload.get("spec") or {}).get("replicas")
-        counts.append((name, shard_of(name, directory.instance), None if current is None else int(current)))
+        counts.append((name, shard_of(name, discovery.instance), None if current is None else int(current)))
     return counts
 
 
-def _scale_step(directory: MemberDiscovery, name: str, message: str) -> CompletedStep:
+def _scale_step(discovery: MemberDiscovery, name: str, message: str) -> CompletedStep:
     """Return the record that reports a change of the replica count of the StatefulSet `name`."""
-    shard = shard_of(name, directory.instance)
+    shard = shard_of(name, discovery.instance)
     return CompletedStep(message, frozenset(() if shard is None else (shard,)))
 
 
-def _set_replicas(directory: MemberDiscovery, name: str, replicas: int) -> None:
-    directory.api.merge(path_of("apps/v1", "statefulsets", directory.namespace, name), {"spec": {"replicas": replicas}})
+def _set_replicas(discovery: MemberDiscovery, name: str, replicas: int) -> None:
+    discovery.api.merge(path_of("apps/v1", "statefulsets", discovery.namespace, name), {"spec": {"replicas": replicas}})

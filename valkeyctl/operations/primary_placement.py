@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.replicas import is_eligible, owner_of
+from valkeyctl.dataplane.cluster.replicas import is_switchover_candidate, owner_of
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member, Spec
@@ -257,7 +257,7 @@ def with_spread_primaries(spec: Spec, view: View, placement: Placement, *, prefe
     roles = ShardRoles(
         primaries={shard.index: owner.member.ordinal for shard, owner in owners},
         eligible={
-            shard.index: [node.member.ordinal for node in shard.nodes if is_eligible(node, owner)]
+            shard.index: [node.member.ordinal for node in shard.nodes if is_switchover_candidate(node, owner)]
             for shard, owner in owners
         },
         pinned=spec.primaries,

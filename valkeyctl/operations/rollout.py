@@ -164,7 +164,7 @@ class PodReplacer:
 
     api: Api
     ref: InstanceRef
-    directory: MemberDiscovery
+    discovery: MemberDiscovery
     members: Sequence[Member]
     leaving: Sequence[Member]
     context: RolloutContext
@@ -193,7 +193,7 @@ class PodReplacer:
             return
         self.pods = [
             replace(pod, outdated=True) if _crashes_on_old_config(pod, self._config_changed_at) else pod
-            for pod in read_pod_states(self.directory, self.members)
+            for pod in read_pod_states(self.discovery, self.members)
         ]
         self._refreshed_at = time.monotonic()
         self._total = max(self._total, len(self.outdated))
@@ -213,7 +213,7 @@ class PodReplacer:
         the deadline.
         """
         until = min(time.monotonic() + CONTROLLER_TIMEOUT_S, self.context.deadline.at)
-        while names := [str(item["metadata"]["name"]) for item in self.directory.workloads() if not is_observed(item)]:
+        while names := [str(item["metadata"]["name"]) for item in self.discovery.workloads() if not is_observed(item)]:
             self.context.check_interrupted()
             if time.monotonic() >= until:
                 raise BlockedError(
@@ -279,7 +279,7 @@ class PodReplacer:
         return refusal is None
 
     def _has_unready_departing_pod(self) -> bool:
-        return bool(self.leaving) and any(not pod.ready for pod in read_pod_states(self.directory, self.leaving))
+        return bool(self.leaving) and any(not pod.ready for pod in read_pod_states(self.discovery, self.leaving))
 
 
 def is_observed(workload: Object) -> bool:

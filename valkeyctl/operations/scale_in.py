@@ -38,7 +38,7 @@ from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.replication import sentinel_access_of
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status
-from valkeyctl.operations.drift import LiveCluster, LiveGroup, find_cluster, find_group, statefulset_sizes
+from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, statefulset_sizes
 from valkeyctl.operations.pause import holds_data
 from valkeyctl.operations.progress import Engine, log_step
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
@@ -172,7 +172,7 @@ def _connect(ref: InstanceRef, desired: ReplicaScaleIn, *, api_retry_s: float = 
     """Return the existing instance, or None if it has no StatefulSet."""
     keep = 1 + desired.replicas
     if desired.is_cluster:
-        cluster = find_cluster(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
+        cluster = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
         return cluster and _ClusterScaleIn(cluster.api, cluster, keep)
     group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
     return group and _GroupScaleIn(group.api, group, keep)
@@ -183,7 +183,7 @@ class _ClusterScaleIn:
     """The `_ScaleInTopology` of a cluster. The first `keep` members of each shard remain."""
 
     api: Api
-    cluster: LiveCluster
+    cluster: LiveInstance
     keep: int
 
     def switchovers(self) -> Mapping[Member, Member | None]:
@@ -193,7 +193,7 @@ class _ClusterScaleIn:
     def move_primaries(self, context: _Context) -> None:
         reconcile_cluster(
             self.cluster.spec,
-            self.cluster.directory,
+            self.cluster.discovery,
             self.cluster.dialer,
             # Switchovers run sequentially, and after a rollout every shard may need one.
             deadline_s=SCALE_IN_TIMEOUT_S + max(0, len(self.switchovers()) - 1) * EXTRA_SWITCHOVER_S,
@@ -231,7 +231,7 @@ class _GroupScaleIn:
             if primary is None or primary.member.ordinal < self.keep:
                 return
             # A member whose agent runs another failover mode would not accept the role.
-            agent_modes = read_failover_modes(group.directory)
+            agent_modes = read_failover_modes(group.discovery)
             remaining = group.spec.members[: self.keep]
             eligible = [member for member in remaining if agent_modes.get(member) == agent_modes.get(primary.member)]
             target = group_switchover_candidate(state, primary, among=eligible)
@@ -270,7 +270,7 @@ def _switchover_context(group: LiveGroup, mode: SwitchoverStrategy, context: _Co
     ) -> ReplicationView:
         return reconcile_replication(
             group.spec if wanted is None else replace(group.spec, primary=wanted.ordinal),
-            group.directory,
+            group.discovery,
             group.dialer,
             deadline_s=min(at_most_s, SCALE_IN_TIMEOUT_S),
             progress=context.progress,
@@ -280,7 +280,7 @@ def _switchover_context(group: LiveGroup, mode: SwitchoverStrategy, context: _Co
 
     def route_writes_to(primary: Member) -> None:
         with suppress(KubeError):  # The agents also write the EndpointSlices.
-            if (endpoint := group.directory().get(primary)) is not None:
+            if (endpoint := group.discovery().get(primary)) is not None:
                 write_endpoints(group.api, group.ref.namespace, group.ref.instance, DesiredEndpoints(rw=(endpoint,)))
 
     return SwitchoverContext(
@@ -377,7 +377,7 @@ def require_shard_capacity(ref: InstanceRef, desired: ShardScaleIn, engine: Engi
     # The count is 0 if no `up` has finished since the status was created; `SlotAssignment` then checks the capacity.
     if status is None or not status.formed or status.shards in (0, desired.shards):
         return
-    cluster = find_cluster(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
+    cluster = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
     if cluster is None:
         return
     spec = Spec(
@@ -391,7 +391,7 @@ def require_shard_capacity(ref: InstanceRef, desired: ShardScaleIn, engine: Engi
     )
     try:
         CapacityCheck(cluster.dialer, desired.settings, engine.warn).needs_more_memory(
-            spec, observe(spec, cluster.directory(), cluster.dialer)
+            spec, observe(spec, cluster.discovery(), cluster.dialer)
         )
     except BlockedError as error:
         raise BlockedError(
@@ -538,21 +538,21 @@ def _observe_shard(
     credentials: Mapping[str, str | None] | None,
     status: InstanceStatus | None,
 ) -> ShardState:
-    directory = MemberDiscovery(api, ref.namespace, ref.instance, _port(status))
+    discovery = MemberDiscovery(api, ref.namespace, ref.instance, _port(status))
     replica_counts = {
         str(workload["metadata"]["name"]): int(workload["spec"].get("replicas") or 0)
-        for workload in directory.workloads()
+        for workload in discovery.workloads()
     }
     name = workload_name(ref.instance, shard)
     if name not in replica_counts:
         return ShardState({}, exists=False)
-    pods = [member for member in map(directory.member_of, directory.pods()) if member is not None]
+    pods = [member for member in map(discovery.member_of, discovery.pods()) if member is not None]
     shard_members = {member for member in pods if member.shard == shard}
     # Count at least one member even if no Pod exists, because the content of the volumes is then unknown.
     shard_members |= {Member(shard, ordinal) for ordinal in range(max(replica_counts[name], 0 if shard_members else 1))}
     resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
     dialer = dialer_for(ref.transport, api, ref.namespace, resolved)
-    endpoints = directory()
+    endpoints = discovery()
     spec = _observation_spec(ref.instance, [*pods, *shard_members])
     shard_endpoints = {member: endpoint for member, endpoint in endpoints.items() if member.shard == shard}
     state = shard_state_of(shard, shard_members, observe(spec, shard_endpoints, dialer))

@@ -103,12 +103,12 @@ Reference = Mapping[str, str | None]
 class SentinelAuthCheck:
     """A context manager with connections to a Sentinel set, authenticated both as the operator and as a client."""
 
-    def __init__(self, directory: SentinelDiscovery, transport: str, reference: Reference | None) -> None:
+    def __init__(self, discovery: SentinelDiscovery, transport: str, reference: Reference | None) -> None:
         """Read the credentials. Raises SecretMissingError or another KubeError.
 
         `reference` locates the operator's credentials, as `{"user": ..., "secretName": ..., "key": ...}`.
         """
-        self._directory, self._transport, self._reference = directory, transport, reference
+        self._discovery, self._transport, self._reference = discovery, transport, reference
         self._exit_stack = ExitStack()
         self._operator_pool, self._client_pool = (
             self._new_pool(reference),
@@ -120,7 +120,7 @@ class SentinelAuthCheck:
 
         Raises KubeError.
         """
-        endpoints = self._directory()
+        endpoints = self._discovery()
         replies = self._operator_pool.each(endpoints, _query_monitored)
         pings = self._client_pool.each(endpoints, lambda session: session.execute([PING])[0])
         rejecting = frozenset(
@@ -138,9 +138,9 @@ class SentinelAuthCheck:
         A set serves instances in its own namespace, whose Pods mount its Secret. Raises SecretMissingError or another
         KubeError.
         """
-        api, namespace = self._directory.api, self._directory.namespace
+        api, namespace = self._discovery.api, self._discovery.namespace
         pods = api.items(path_of("v1", "pods", namespace), {"labelSelector": f"{NAME_LABEL}=valkey"})
-        endpoints = monitored_servers(self._directory.set_name, pods)
+        endpoints = monitored_servers(self._discovery.set_name, pods)
         with self._new_pool(self._reference_for(SENTINEL, OPERATOR_KEY), keep=False) as pool:
             pings = pool.each(endpoints, lambda session: session.execute([PING])[0])
         return sorted(endpoints[member].pod for member, result in pings.items() if isinstance(result, AuthFailedError))
@@ -155,7 +155,7 @@ class SentinelAuthCheck:
         return None if self._reference is None else {**self._reference, "user": user, "key": key}
 
     def _new_pool(self, reference: Reference | None, *, keep: bool = True) -> ConnectionPool:
-        api, namespace = self._directory.api, self._directory.namespace
+        api, namespace = self._discovery.api, self._discovery.namespace
         credentials: Credentials = read_credentials(api, namespace, reference, "sentinel")
         dialer: Dialer = dialer_for(self._transport, api, namespace, credentials)
         pool = ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL)
@@ -296,7 +296,7 @@ class SentinelSet:
     """The desired state of a `SentinelMonitor`. `credentials` locates the operator's password for the Sentinels."""
 
     ref: InstanceRef
-    directory: SentinelDiscovery
+    discovery: SentinelDiscovery
     credentials: Mapping[str, str | None] | None
     replicas: int
     timeout_s: float
@@ -308,11 +308,11 @@ class SentinelSet:
 
     def connect(self) -> SentinelAuthCheck:
         """Return connections to the Sentinels. Raises SecretMissingError or another KubeError."""
-        return SentinelAuthCheck(self.directory, self.ref.transport, self.credentials)
+        return SentinelAuthCheck(self.discovery, self.ref.transport, self.credentials)
 
     def pods(self) -> list[PodState]:
         """Return the state of the desired Sentinels' Pods. Raises KubeError."""
-        return read_pod_states(self.directory, self.desired)
+        return read_pod_states(self.discovery, self.desired)
 
 
 def sentinel_set_of(props: Props) -> SentinelSet:
@@ -322,7 +322,7 @@ def sentinel_set_of(props: Props) -> SentinelSet:
     port = int(props.get("port") or SENTINEL_PORT)
     return SentinelSet(
         ref=ref,
-        directory=SentinelDiscovery(api, ref.namespace, str(props["set_name"]), port),
+        discovery=SentinelDiscovery(api, ref.namespace, str(props["set_name"]), port),
         credentials=props.get("credentials"),
         replicas=int(props["replicas"]),
         timeout_s=float(props.get("timeout_s") or 600),
@@ -365,10 +365,10 @@ def roll_out_sentinels(props: Props, engine: Engine, show_progress: Callable[[st
     if props.get("paused"):
         return
     sentinels = sentinel_set_of(props)
-    directory = sentinels.directory
-    for step in restore_selector_labels(directory.api, sentinels.pods()):
+    discovery = sentinels.discovery
+    for step in restore_selector_labels(discovery.api, sentinels.pods()):
         engine.info(step.message)
-    evictor = Evictor(directory.api, directory.namespace, directory.set_name)
+    evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name)
     with sentinels.connect() as connections:
         _SentinelRollout(
             sentinels, connections, evictor, engine, show_progress, time.monotonic() + sentinels.timeout_s
@@ -401,7 +401,7 @@ class _SentinelRollout:
             step = plan_sentinel_rollout(
                 self.sentinels.desired, _rollout_pods(pods), reports, stale_password, self._ignored_names
             )
-            workload = self.sentinels.directory.workload()
+            workload = self.sentinels.discovery.workload()
             if workload is None or not is_observed(workload):
                 self._wait("waiting for the StatefulSet controller to observe the update", pods)
             elif isinstance(step, Finished):
@@ -440,7 +440,7 @@ class _SentinelRollout:
         if time.monotonic() >= self.deadline:
             raise DeadlineExceededError(
                 "the Sentinel rollout timed out",
-                where=self.sentinels.directory.set_name,
+                where=self.sentinels.discovery.set_name,
                 cause=line,
                 remedy=f"{fix[0].upper()}{fix[1:]}. {TIMEOUT_REMEDY}"
                 if (fix := "; ".join(suggest_fixes(pods)))

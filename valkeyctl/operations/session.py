@@ -135,7 +135,7 @@ class Session(Generic[SpecT]):
     desired: AssignmentInputs
     api: Api
     dialer: Dialer
-    directory: MemberDiscovery
+    discovery: MemberDiscovery
     spec: SpecT
 
     @property
@@ -165,6 +165,6 @@ def open_session(desired: AssignmentInputs, api: Api, spec_of: Callable[[MemberD
     Raises SecretMissingError or another KubeError.
     """
     ref = desired.ref
-    directory = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
+    discovery = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
     dialer = dialer_by_secret(ref.transport, api, ref.namespace, desired.credentials, instance=ref.instance)
-    return Session(desired, api, dialer, directory, spec_of(directory))
+    return Session(desired, api, dialer, discovery, spec_of(discovery))

@@ -422,7 +422,7 @@ class SentinelStrategy:
 
     def _work(self, kind: type[MonitorReconciler], spec: SentinelSpec) -> MonitorReconciler:
         pools = self.sentinel_pool, self.server_pool
-        return kind(spec, self.access.directory, self.servers, pools, self.access.monitor_as)
+        return kind(spec, self.access.discovery, self.servers, pools, self.access.monitor_as)
 
     def _stop_stalled_sentinels(self) -> Sequence[StopMonitoring]:
         """Execute the `StopMonitoring` steps that were planned for `confirm_after_s`. Return all planned ones."""
@@ -439,7 +439,7 @@ class SentinelStrategy:
         return steps
 
     def _query_sentinels(self) -> Mapping[Member, SentinelOutcome]:
-        return query_sentinels(self.sentinel_pool, self.access.spec, self.access.directory())
+        return query_sentinels(self.sentinel_pool, self.access.spec, self.access.discovery())
 
 
 def _until_switched(to: Member, previous: Member) -> GroupPlanner:
@@ -458,8 +458,8 @@ def _until_switched(to: Member, previous: Member) -> GroupPlanner:
     return decide
 
 
-def open_failover_mode(
-    directory: MemberDiscovery,
+def open_strategy(
+    discovery: MemberDiscovery,
     ref: InstanceRef,
     dialer: Dialer,
     members: Sequence[Member],
@@ -475,8 +475,8 @@ def open_failover_mode(
         sentinel_pool = stack.enter_context(
             ConnectionPool(access.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL)
         )
-        return SentinelStrategy(access, directory, server_pool, sentinel_pool, recorded)
-    return LeaseStrategy(directory.api, ref, members, recorded) if uses_lease else ManualStrategy(recorded)
+        return SentinelStrategy(access, discovery, server_pool, sentinel_pool, recorded)
+    return LeaseStrategy(discovery.api, ref, members, recorded) if uses_lease else ManualStrategy(recorded)
 
 
 class _PrimaryChange(MonitorReconciler):

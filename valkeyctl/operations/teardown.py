@@ -149,7 +149,7 @@ def _remove_from_sentinels(
         return True
 
     with ConnectionPool(sentinels.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
-        outcomes = pool.each(sentinels.directory(), remove)
+        outcomes = pool.each(sentinels.discovery(), remove)
     failed = {member: outcome.problem for member, outcome in outcomes.items() if isinstance(outcome, ValkeyctlError)}
     if require_all:
         failed |= {member: "its Pod is not running" for member in sentinels.spec.members if member not in outcomes}

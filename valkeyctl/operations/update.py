@@ -49,12 +49,12 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
     deadline = Deadline(time.monotonic() + desired.timeout_s, desired.timeout_s)
     engine.require()
     api = kube_client(ref, retry_s=API_RETRY_S)
-    directory = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
+    discovery = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
     with ExitStack() as cleanup:
         lease = cleanup.enter_context(hold_update_lease(api, ref, engine, engine.progress))
         # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
         previous = read_status(api, ref.namespace, ref.instance)
-        recorder = EventRecorder(api, ref.namespace, ref.instance, directory.workloads())
+        recorder = EventRecorder(api, ref.namespace, ref.instance, discovery.workloads())
         context = UpdateContext(
             api,
             engine,
@@ -65,7 +65,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
             reporter=ProgressReporter(api, ref, engine, recorder, deadline),
             cleanup=cleanup,
         )
-        return _pause(topology, context, directory) if desired.paused else _reconcile(topology, context)
+        return _pause(topology, context, discovery) if desired.paused else _reconcile(topology, context)
 
 
 def _publish(desired: AssignmentInputs, api: Api, *, formed: bool) -> None:
@@ -97,10 +97,10 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         if reporter.status.desired != spec:
             reporter.write(replace(reporter.status, desired=spec))
         _publish(topology.desired, context.api, formed=context.formed)
-        prune_stale_managed_fields(context.api, session.ref.namespace, session.directory.workloads())
-        reporter.record_steps(restore_replica_counts(session.directory, session.spec.members))
+        prune_stale_managed_fields(context.api, session.ref.namespace, session.discovery.workloads())
+        reporter.record_steps(restore_replica_counts(session.discovery, session.spec.members))
         reporter.record_steps(
-            restore_selector_labels(context.api, read_pod_states(session.directory, session.spec.all_members))
+            restore_selector_labels(context.api, read_pod_states(session.discovery, session.spec.all_members))
         )
         updater.reconcile()
         for warning in verify_config(
@@ -137,7 +137,7 @@ def _report_failure(error: ValkeyctlError, updater: Updater, reporter: ProgressR
 # A paused instance. `Preflight` has quiesced the servers, and Pulumi has scaled the StatefulSets to zero.
 
 
-def _pause(topology: Topology, context: UpdateContext, directory: MemberDiscovery) -> dict[str, Any]:
+def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscovery) -> dict[str, Any]:
     """Publish the paused spec, wait until all Pods are gone, and return the outputs."""
     api, previous, ref = context.api, context.previous, topology.desired.ref
     recorder, spec = context.reporter.recorder, topology.desired.published(formed=False)
@@ -162,7 +162,7 @@ def _pause(topology: Topology, context: UpdateContext, directory: MemberDiscover
     write(status)
     _publish(topology.desired, api, formed=context.formed)
     try:
-        _await_pods_gone(context, directory, spec.shards)
+        _await_pods_gone(context, discovery, spec.shards)
     except UpdateFailedError as error:
         with suppress(KubeError):  # A failed status write must not hide the original error.
             write(replace(status, phase=str(Phase.DEGRADED), failure=error.problem, failed_process=status.observer))
@@ -180,27 +180,27 @@ def _pause(topology: Topology, context: UpdateContext, directory: MemberDiscover
     }
 
 
-def _await_pods_gone(context: UpdateContext, directory: MemberDiscovery, shards: int) -> None:
+def _await_pods_gone(context: UpdateContext, discovery: MemberDiscovery, shards: int) -> None:
     """Wait for the Pods of the desired shards. Pulumi deletes leftover Pods of removed shards only after this step."""
-    while pods := [pod for pod in directory.pods() if (member := directory.member_of(pod)) and member.shard < shards]:
+    while pods := [pod for pod in discovery.pods() if (member := discovery.member_of(pod)) and member.shard < shards]:
         context.check_interrupted()
         if time.monotonic() >= context.reporter.deadline.at:
-            raise _pause_timed_out(directory, pods)
+            raise _pause_timed_out(discovery, pods)
         # No total is shown, because some Pods may have stopped before the first poll.
         context.engine.waiting(f"{pluralize(len(pods), 'Pod')} still stopping")
         time.sleep(_POLL_INTERVAL_S)
 
 
-def _pause_timed_out(directory: MemberDiscovery, pods: Sequence[Object]) -> UpdateFailedError:
+def _pause_timed_out(discovery: MemberDiscovery, pods: Sequence[Object]) -> UpdateFailedError:
     names = sorted(str(pod["metadata"]["name"]) for pod in pods)
-    members = [member for pod in pods if (member := directory.member_of(pod)) is not None]
+    members = [member for pod in pods if (member := discovery.member_of(pod)) is not None]
     problems = describe_pod_problems(
-        [pod_state for pod_state in read_pod_states(directory, sorted(members)) if pod_state.reason != TERMINATING]
+        [pod_state for pod_state in read_pod_states(discovery, sorted(members)) if pod_state.reason != TERMINATING]
     )
     more = f" and {len(names) - _MAX_LISTED_PODS} more" if len(names) > _MAX_LISTED_PODS else ""
     return UpdateFailedError(
-        f"{directory.instance} is not paused",
+        f"{discovery.instance} is not paused",
         cause="; ".join((f"{', '.join(names[:_MAX_LISTED_PODS])}{more} did not stop in time", *problems)),
-        remedy=f"Find the cause with `kubectl -n {directory.namespace} describe pod {names[0]}`, then run `pulumi up` "
+        remedy=f"Find the cause with `kubectl -n {discovery.namespace} describe pod {names[0]}`, then run `pulumi up` "
         "again; it resumes where it stopped.",
     )

@@ -71,7 +71,7 @@ class AssignmentProvider(Provider):
 
         Only a new namespace or instance name is a replacement. A change between `replica` and `failover` is an update.
         """
-        from valkeyctl.operations.drift import read_drift, read_drift_briefly
+        from valkeyctl.operations.drift import read_drift, read_drift_with_timeout
         from valkeyctl.operations.topology.base import DriftQuery
 
         replaces = changed(olds, news, ("namespace", "instance"))
@@ -86,7 +86,7 @@ class AssignmentProvider(Provider):
         if not spec_changed or allow_data_loss or changed(olds, news, self.rollout_keys):
             observed = read_drift(self.topology(olds, news), query, was_ready=_is_ready(olds) and not spec_changed)
         elif moving:
-            observed = read_drift_briefly(self.topology(olds, news), replace(query, revision=""))
+            observed = read_drift_with_timeout(self.topology(olds, news), replace(query, revision=""))
         else:
             return dynamic.DiffResult(changes=True, replaces=replaces)
         if observed.problem:

@@ -408,7 +408,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: dbcb166b2da73101
-        valkeyctl/revision: 4b4b9df0faa8df22
+        valkeyctl/revision: 765d7fc82ecca815
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -469,7 +469,7 @@ spec:
         lifecycle:
           preStop:
             httpGet:
-              path: /may-end
+              path: /prestop
               port: 9379
               scheme: HTTP
         livenessProbe:

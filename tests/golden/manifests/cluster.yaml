@@ -327,7 +327,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6df8261db11b2aec
-        valkeyctl/revision: adb71e2f7a3a936f
+        valkeyctl/revision: b0e1b6576b878fdf
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -386,7 +386,7 @@ spec:
         lifecycle:
           preStop:
             httpGet:
-              path: /may-end
+              path: /prestop
               port: 9379
               scheme: HTTP
         livenessProbe:
@@ -644,7 +644,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6df8261db11b2aec
-        valkeyctl/revision: adb71e2f7a3a936f
+        valkeyctl/revision: b0e1b6576b878fdf
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -703,7 +703,7 @@ spec:
         lifecycle:
           preStop:
             httpGet:
-              path: /may-end
+              path: /prestop
               port: 9379
               scheme: HTTP
         livenessProbe:
@@ -961,7 +961,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6df8261db11b2aec
-        valkeyctl/revision: adb71e2f7a3a936f
+        valkeyctl/revision: b0e1b6576b878fdf
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1020,7 +1020,7 @@ spec:
         lifecycle:
           preStop:
             httpGet:
-              path: /may-end
+              path: /prestop
               port: 9379
               scheme: HTTP
         livenessProbe:

@@ -93,7 +93,7 @@ data:
   sentinel.sh: <sha256:56f45a5884d489fd>
   sentinel_names.sh: <sha256:00ef13b9042862c3>
   sentinel_probe.sh: <sha256:242ea91040426475>
-  sentinel_tls.sh: <sha256:a668c208bd780a7b>
+  sentinel_tls.sh: <sha256:407f66ea972bfe08>
 kind: ConfigMap
 metadata:
   annotations:
@@ -1011,8 +1011,8 @@ spec:
     metadata:
       annotations:
         linkerd.io/inject: disabled
-        valkeyctl/config: 2977bc3115397223
-        valkeyctl/revision: acf772aa91f3671a
+        valkeyctl/config: 01a6247053b840e1
+        valkeyctl/revision: 30e25ff199b7bf18
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue

@@ -100,7 +100,7 @@ def test_pods_are_replaced_first_only_if_migration_needs_their_memory(
     assert outs["phase"] == "Ready"
     assert outs["layout"] == {f"s{shard}": own for shard, own in slots.items()}
     done = env.applied_steps()
-    moved = [number for number, line in enumerate(done) if "slots" in line and " to s0" in line]
+    moved = [number for number, line in enumerate(done) if "migrate slots" in line and " to s0" in line]
     replaced = [number for number, line in enumerate(done) if "replaced Pod" in line]
     assert len(replaced) == 6
     assert moved

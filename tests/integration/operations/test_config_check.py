@@ -43,7 +43,7 @@ class UpdateEnv:
             ),
             api=api,
             dialer=fleet.dialer,
-            directory=MemberDiscovery(api, "valkey", "sessions", next(iter(fleet.directory().values())).port),
+            discovery=MemberDiscovery(api, "valkey", "sessions", next(iter(fleet.directory().values())).port),
             spec=SPEC,
         )
         created = workload(0)

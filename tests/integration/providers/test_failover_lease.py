@@ -221,7 +221,7 @@ def test_unanswered_switchover_request_is_withdrawn_and_fails(env: GroupEnv, mon
         env.create()
     with pytest.raises(UpdateFailedError, match="switchover from s0-0 to s0-1 did not finish"):
         env.update(primary_ordinal=1.0)
-    assert "valkeyctl/primary-wish" not in env.fake.objects[LEASE]["metadata"]["annotations"]
+    assert "valkeyctl/switchover-request" not in env.fake.objects[LEASE]["metadata"]["annotations"]
 
 
 def test_primary_without_lease_support_is_switched_over_directly(env: GroupEnv) -> None:

@@ -35,7 +35,7 @@ class Agents(RuleBasedStateMachine):
         self._start_agent()
 
     def _start_agent(self) -> None:
-        file = Path(self.folder.name) / "promised"
+        file = Path(self.folder.name) / "failsafe-granted"
         self.failsafe = Failsafe(file, permitted=self.permit, now=lambda: self.now)
 
     def teardown(self) -> None:
@@ -115,20 +115,20 @@ class TestAgents(Agents.TestCase):
 @pytest.mark.parametrize("recorded", ["", "nonsense\n", "1e9\n"], ids=["empty", "malformed", "in the future"])
 def test_invalid_guarantee_file_counts_as_fresh_guarantee(tmp_path: Path, recorded: str) -> None:
     """The monotonic clock restarts from zero after a reboot."""
-    (tmp_path / "promised").write_text(recorded)
+    (tmp_path / "failsafe-granted").write_text(recorded)
     now = 50.0
-    failsafe = Failsafe(tmp_path / "promised", permitted=False, now=lambda: now)
+    failsafe = Failsafe(tmp_path / "failsafe-granted", permitted=False, now=lambda: now)
     assert not failsafe.intend(start=True)
     now += GUARANTEE_S + 0.1
     assert failsafe.intend(start=True)
 
 
 def test_start_is_immediate_without_guarantee(tmp_path: Path) -> None:
-    assert Failsafe(tmp_path / "promised", permitted=False).intend(start=True)
+    assert Failsafe(tmp_path / "failsafe-granted", permitted=False).intend(start=True)
 
 
 def test_withdrawn_start_is_held_again(tmp_path: Path) -> None:
-    failsafe = Failsafe(tmp_path / "promised", permitted=False)
+    failsafe = Failsafe(tmp_path / "failsafe-granted", permitted=False)
     failsafe.intend(start=True)
     assert not failsafe.held
     assert not failsafe.guarantee()

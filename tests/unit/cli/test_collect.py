@@ -15,7 +15,8 @@ from tests.unit.agent.servers import Scripted
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, workload
 from valkeyctl.cli.collect import Overview, find_instances, unhealthy_conditions
-from valkeyctl.cli.main import _condition_lines, _detail_lines, app, exit_code_of
+from valkeyctl.cli.main import app, exit_code_of
+from valkeyctl.cli.tables import _condition_lines, _detail_lines
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Steps, lines_of

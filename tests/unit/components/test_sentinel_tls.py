@@ -35,8 +35,8 @@ class Pod:
             "VALKEY_DATA": str(folder),
             "VALKEY_START": str(folder / "start"),
             "VALKEY_CLI": str(folder / "cli"),
-            "VALKEY_TURN_S": "1",
-            "VALKEY_LOOK_S": "0.1",
+            "VALKEY_RESTART_SLOT_S": "1",
+            "VALKEY_POLL_S": "0.1",
         }
         self.process = subprocess.Popen(["sh", str(SCRIPT)], env=environment, stdout=subprocess.DEVNULL)
 

@@ -52,7 +52,7 @@ class ReconcileReporter:
     """
 
     context: ReconcileContext
-    directory: NamedMemberDiscovery
+    discovery: NamedMemberDiscovery
     state: DesiredState
     status: InstanceStatus
     completed: tuple[str, ...] = ()
@@ -65,7 +65,7 @@ class ReconcileReporter:
         While the agent reconciles, this is its only source of addresses from the API server, and its startup gate may
         be waiting for a peer whose address has just changed.
         """
-        endpoints = self.directory()
+        endpoints = self.discovery()
         self.context.runtime.peers.update_addresses(
             {member: endpoint.address for member, endpoint in endpoints.items()}
         )
@@ -74,7 +74,7 @@ class ReconcileReporter:
     @property
     def hidden_members_note(self) -> str:
         """Return a message about members that an interrupted scale-in has hidden from this agent, or ""."""
-        names = ", ".join(map(str, self.directory.forbidden_members))
+        names = ", ".join(map(str, self.discovery.forbidden_members))
         return f"{names} may be healthy: an unfinished scale-in revoked the agents' access to them." if names else ""
 
     def check_canceled(self) -> None:
@@ -150,7 +150,7 @@ class ReconcileReporter:
     def _conditions(self, conditions: tuple[Condition, ...], failure: str) -> tuple[Condition, ...]:
         """Return the given Valkey conditions plus the Pod conditions, and log Pod problems after a failure."""
         try:
-            pods = read_pod_states(self.directory, self.directory.members)
+            pods = read_pod_states(self.discovery, self.discovery.members)
         except KubeError:
             return conditions
         if failure and (lines := describe_pod_problems(pods)):
@@ -160,7 +160,7 @@ class ReconcileReporter:
     def _events(self) -> EventRecorder:
         if self._recorder is None:
             try:
-                workloads = self.directory.workloads()
+                workloads = self.discovery.workloads()
             except KubeError:
                 workloads = []
             env = self.context.runtime.environment
@@ -216,10 +216,10 @@ def heal(
         return skipped(state)
     if not _has_desired_mode(env, state):
         return ReconcileResult(Outcome.OUTDATED)
-    directory = NamedMemberDiscovery(
+    discovery = NamedMemberDiscovery(
         context.api, env.namespace, env.instance, state.members, state.port, skip_forbidden=True
     )
-    reporter = ReconcileReporter(context, directory, state, status)
+    reporter = ReconcileReporter(context, discovery, state, status)
     dialer = DirectDialer(Credentials(None, context.runtime.password().decode(), mounted_certificates(env)))
     return _run(create(state, reporter, dialer), reporter)
 
@@ -318,8 +318,8 @@ class ClusterHealer:
         return status, observed.condition("Ready").message
 
     def _plan(self, spec: Spec, view: View) -> ClusterPlan:
-        directory = self._reporter.directory
-        if directory.forbidden_members:
+        discovery = self._reporter.discovery
+        if discovery.forbidden_members:
             # Members that this agent cannot see may be alive and hold data, so never take over from them.
             return plan(replace(spec, takeover_after_s=None), view)
-        return plan(spec, mark_members_without_data(spec, view, directory))
+        return plan(spec, mark_members_without_data(spec, view, discovery))

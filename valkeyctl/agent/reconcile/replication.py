@@ -241,12 +241,12 @@ class ReplicationHealer:
             # Adopt a manual promotion, so that the former primary returns as a replica.
             self._spec = replace(self._spec, last_primary=primary.ordinal)
         self._endpoint_updater.update(spec, view)
-        directory = self._reporter.directory
-        forbidden = set(directory.forbidden_members)
+        discovery = self._reporter.discovery
+        forbidden = set(discovery.forbidden_members)
         # A Pod that this agent may not read may still exist and hold data, even without a PVC.
         next_plan = plan(replace(spec, persistent=spec.persistent or bool(forbidden)), view)
         if self._failover.unfenced:
-            return block_unfenced_promotion(next_plan, spec, view, directory.terminating_members() | forbidden)
+            return block_unfenced_promotion(next_plan, spec, view, discovery.terminating_members() | forbidden)
         if not self._failover.changes_roles or not isinstance(next_plan, Steps):
             return next_plan
         kept = tuple(step for step in next_plan.actions if not isinstance(step, Promote | Demote | Switchover))

@@ -43,7 +43,7 @@ _REPORTED_ONCE = MigrateKeys | Meet | Announce
 
 def reconcile_cluster(
     spec: Spec,
-    directory: EndpointSource,
+    discovery: EndpointSource,
     dialer: Dialer,
     *,
     deadline_s: float,
@@ -57,12 +57,12 @@ def reconcile_cluster(
 ) -> View:
     """Reconcile a cluster to the desired state and return the final observation.
 
-    `directory` and `missing_since` are passed to `MemberTracker`, and `planner` is the planner. `deadline` is extended
+    `discovery` and `missing_since` are passed to `MemberTracker`, and `planner` is the planner. `deadline` is extended
     while slots migrate. See `dataplane.reconcile.run` for the other arguments and the errors.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=max_parallel) as pool:
         members = MemberTracker[NodeView](
-            directory, lambda at: observe_over(pool, spec, at).outcomes, missing_since=missing_since
+            discovery, lambda at: observe_over(pool, spec, at).outcomes, missing_since=missing_since
         )
         work = _ClusterReconciler(spec, pool, members, NewNodeTracker(ping_cycle_s(spec)), planner, deadline)
         return run(

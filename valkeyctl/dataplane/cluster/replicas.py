@@ -202,7 +202,7 @@ def _sees_as_replica(node: NodeView, candidate: NodeView, primary: NodeView) -> 
 
 
 def _announce(sender: NodeView, other: NodeView, builder: PlanBuilder[Action]) -> None:
-    """Plan a `Announce` from `sender` to `other`, since the next regular ping may take half the node timeout."""
+    """Plan an `Announce` from `sender` to `other`, since the next regular ping may take half the node timeout."""
     step = Announce(sender.member, other.member)
     if knows(sender, other) and knows(other, sender) and step not in builder.actions:
         builder.add(step)
@@ -250,7 +250,7 @@ def owner_of(state: ClusterState, shard: Shard) -> NodeView | None:
     return owners[0] if len(owners) == 1 and shard.primary is owners[0] else None
 
 
-def is_eligible(candidate: NodeView, primary: NodeView) -> bool:
+def is_switchover_candidate(candidate: NodeView, primary: NodeView) -> bool:
     """Return whether `candidate` is in sync and has no disk problem, unless the primary has one too."""
     return in_sync(candidate, primary) and not candidate_disk_problem(candidate.disk_problem, primary.disk_problem)
 
@@ -263,7 +263,7 @@ def can_switch_over(state: ClusterState, shards: Sequence[Shard], primary: NodeV
     """
     if any(shard.candidates for shard in shards) or not state.majority_reachable:
         return False
-    if not is_eligible(candidate, primary) or not (knows(candidate, primary) and knows(primary, candidate)):
+    if not is_switchover_candidate(candidate, primary) or not (knows(candidate, primary) and knows(primary, candidate)):
         return False
     if primary.is_migrating_slots or any(node.migrating or node.importing for node in (primary, candidate)):
         return False

@@ -9,7 +9,7 @@ from valkeyctl.dataplane.cluster.membership import announce_slots
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.replicas import (
     can_switch_over,
-    is_eligible,
+    is_switchover_candidate,
     owner_of,
     plan_switchovers,
     start_switchover,
@@ -85,7 +85,7 @@ def _plan_shard_scale_in(
             if node.member.ordinal >= keep and node.slots:
                 builder.wait(node.member, f"it learns that {primary.member} has taken over")
         return
-    candidates = [node for node in shard.nodes if node.member.ordinal < keep and is_eligible(node, primary)]
+    candidates = [node for node in shard.nodes if node.member.ordinal < keep and is_switchover_candidate(node, primary)]
     best = switchover_target(
         candidates, lambda node: Candidate(node.member, node.offset), primary_offset=primary.offset
     )

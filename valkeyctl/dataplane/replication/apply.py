@@ -144,7 +144,7 @@ Planner = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
 
 def reconcile_replication(
     spec: ReplicationSpec,
-    directory: EndpointSource,
+    discovery: EndpointSource,
     dialer: Dialer,
     *,
     deadline_s: float,
@@ -157,12 +157,12 @@ def reconcile_replication(
 ) -> ReplicationView:
     """Reconcile the replication group to `spec`, and return the observation that shows the desired state.
 
-    `directory` supplies the endpoints for the observations, `missing_since` is passed to `MemberTracker`, and `planner`
+    `discovery` supplies the endpoints for the observations, `missing_since` is passed to `MemberTracker`, and `planner`
     is the planner. See `reconcile.run` for the other arguments and the errors.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as pool:
         tracker = MemberTracker[ServerView](
-            directory, lambda at: query_members(pool, spec, at), missing_since=missing_since
+            discovery, lambda at: query_members(pool, spec, at), missing_since=missing_since
         )
         work = _ReplicationReconciler(spec, pool, tracker, planner)
         return reconcile.run(

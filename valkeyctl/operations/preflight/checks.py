@@ -39,7 +39,7 @@ from valkeyctl.kube.secrets import (
     running_servers,
 )
 from valkeyctl.kube.status import InstanceStatus, parse_status, read_status
-from valkeyctl.operations.drift import SecretReference, find_cluster
+from valkeyctl.operations.live_instance import SecretReference, find_instance
 from valkeyctl.operations.preflight.immutable import (
     ChangeRefusedError,
     owners,
@@ -442,7 +442,7 @@ def _refuse_downgrade(
         return
     servers: Collection[VersionedServer] = ()
     with suppress(ValkeyctlError):
-        cluster = find_cluster(ref, port=port, credentials=credentials)
+        cluster = find_instance(ref, port=port, credentials=credentials)
         servers = cluster.servers(shards) if cluster else ()
     if servers:
         newer = nodes_blocking_downgrade(persistent, servers, desired)

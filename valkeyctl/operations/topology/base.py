@@ -180,7 +180,7 @@ class UpdateContext:
             watch.start_deadline.reset_replaced(members)
             self.reporter.phases.add_replaced(members)
 
-        watch = PodWatch(session.directory, lambda line: self.engine.progress(f"{pods.progress_prefix}{line}"))
+        watch = PodWatch(session.discovery, lambda line: self.engine.progress(f"{pods.progress_prefix}{line}"))
         context = RolloutContext(
             check_interrupted=check_continue,
             record_step=lambda step: self.reporter.record_steps((step,)),
@@ -190,7 +190,7 @@ class UpdateContext:
             deadline=self.reporter.deadline,
         )
         pods = PodReplacer(
-            session.api, session.ref, session.directory, session.spec.members, session.spec.leaving, context
+            session.api, session.ref, session.discovery, session.spec.members, session.spec.leaving, context
         )
         return watch, pods
 

@@ -74,11 +74,11 @@ class ClusterTopology:
             desired,
             api,
             # Agents get none of these fields: they never accept data loss, migrate slots or move a healthy primary.
-            lambda directory: replace(
+            lambda discovery: replace(
                 desired.published(formed=formed).spec,
                 accept_data_loss=desired.allow_data_loss,
                 primaries=desired.primaries,
-                leaving=directory.members_from_shard(desired.shards),
+                leaving=discovery.members_from_shard(desired.shards),
                 migration=desired.migration,
             ),
         )
@@ -95,9 +95,9 @@ class ClusterTopology:
     def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:  # noqa: ARG002
         """Compare the cluster with the desired state, and estimate the slot migration."""
         session = self.connect(kube_client(self.desired.ref), formed=query.formed)
-        endpoints = session.directory()
+        endpoints = session.discovery()
         view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
-        pod_states = read_pod_states(session.directory, session.spec.members)
+        pod_states = read_pod_states(session.discovery, session.spec.members)
         spec = with_placed_primaries(session, view, pod_states)
         pods = rollout_pods(pod_states, revision=query.revision)
         outdated = any(pod.outdated for pod in pods.values())
@@ -105,7 +105,7 @@ class ClusterTopology:
         drained: list[str] = []
         if isinstance(planned, Done) and spec.leaving:
             with suppress(ValkeyctlError):  # A failure here would also fail the refresh and `pulumi destroy`.
-                drained = drained_statefulsets(session.directory, ClusterState(spec, view), unreachable_after_s=0.0)
+                drained = drained_statefulsets(session.discovery, ClusterState(spec, view), unreachable_after_s=0.0)
         scale_downs = (PlanLine(f"scale StatefulSet {name} to 0: its shard has been removed") for name in drained)
         migration, lacks_memory_now = _estimate_migration(session, view, endpoints, query.moving)
         # As in the update itself: memory that the running servers lack arrives with their new Pods.
@@ -223,7 +223,7 @@ class ClusterUpdater:
             state = ClusterState(spec, view)
             if self.watch.check(missing, spec.all_members, lambda: state.awaited, spec.leaving):
                 self._pods_lack_capacity = True
-                self._reporter.record_steps(scale_down_drained_shards(self.session.directory, state))
+                self._reporter.record_steps(scale_down_drained_shards(self.session.discovery, state))
 
     def finish(self) -> UpdateResult:
         """Scale down leftover shards, and return the final state."""
@@ -234,7 +234,7 @@ class ClusterUpdater:
             with suppress(ValkeyctlError):
                 state = ClusterState(spec, view)
                 self._reporter.record_steps(
-                    scale_down_drained_shards(self.session.directory, state, unreachable_after_s=0.0)
+                    scale_down_drained_shards(self.session.discovery, state, unreachable_after_s=0.0)
                 )
         health, pods = report(spec, view), self.watch.read_pods(spec.members)
         covered = len(union(health.layout))
@@ -252,7 +252,7 @@ class ClusterUpdater:
         return _health(report(spec, view), pods), restart_warning(ObservedCluster(spec, view), rollout_pods(pods))
 
     def _observe(self) -> View:
-        return observe(self.session.spec, self.session.directory(), self.session.dialer)
+        return observe(self.session.spec, self.session.discovery(), self.session.dialer)
 
     def _run_loop(self, spec: Spec, decide: ClusterPlanner, timeout_s: float) -> View:
         """Run the reconcile loop for at most `timeout_s` seconds, within the update's deadline.
@@ -261,7 +261,7 @@ class ClusterUpdater:
         """
         return reconcile_cluster(
             spec,
-            self.session.directory,
+            self.session.discovery,
             self.session.dialer,
             deadline_s=timeout_s,
             deadline=self._reporter.deadline,
@@ -276,7 +276,7 @@ class ClusterUpdater:
         self._reporter.phases.observe(view)
         spec = replace(spec, no_spare_capacity=self._pods_lack_capacity)
         self.watch.start_deadline.reset_responding(view.nodes)
-        planned = decide(spec, mark_members_without_data(spec, view, self.session.directory))
+        planned = decide(spec, mark_members_without_data(spec, view, self.session.discovery))
         # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
         return self._capacity.filter_plan(spec, view, planned) if self._desired.layout_changed else planned
 

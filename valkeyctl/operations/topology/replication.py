@@ -54,7 +54,7 @@ from valkeyctl.operations.switchover import (
     GroupPlanner,
     SentinelStrategy,
     SwitchoverContext,
-    open_failover_mode,
+    open_strategy,
     reconcile_sentinels,
     spec_with_fresh_primary,
     vacate_stale_lease,
@@ -104,9 +104,9 @@ class ReplicationTopology:
             empty=bool(status and status.empty),
         )
 
-        def with_leaving(directory: MemberDiscovery) -> ReplicationSpec:
+        def with_leaving(discovery: MemberDiscovery) -> ReplicationSpec:
             leaving = (
-                member for member in directory.existing_members() if member.shard == 0 and member not in spec.members
+                member for member in discovery.existing_members() if member.shard == 0 and member not in spec.members
             )
             return replace(spec, leaving=tuple(sorted(leaving)))
 
@@ -140,7 +140,7 @@ class ReplicationTopology:
         with suppress(SecretMissingError):  # The update that is being previewed may create the Sentinels.
             sentinels = self.connect_sentinels(session)
         observed = _observe(session, sentinels, status, query.timeout_s)
-        pod_states = read_pod_states(session.directory, session.spec.members)
+        pod_states = read_pod_states(session.discovery, session.spec.members)
         pods = rollout_pods(pod_states, revision=query.revision)
         final_spec = replace(observed.spec, primary=self._final_primary(observed, status))
         rollout = preview_rollout(ObservedGroup(final_spec, observed.view), pods)
@@ -208,7 +208,7 @@ def _observe(
 ) -> ReplicationObservation:
     return observe_replication_group(
         session.spec,
-        session.directory,
+        session.discovery,
         session.dialer,
         timeout_s=timeout_s,
         sentinel_access=sentinels,
@@ -243,8 +243,8 @@ class ReplicationUpdater:
         self._topology, self._desired, self._ref = topology, topology.desired, session.ref
         self._context, self._reporter = context, context.reporter
         self._sentinels = topology.connect_sentinels(session)
-        self._mode = open_failover_mode(
-            session.directory,
+        self._mode = open_strategy(
+            session.discovery,
             session.ref,
             session.dialer,
             session.spec.members,
@@ -349,7 +349,7 @@ class ReplicationUpdater:
         spec = self.session.spec if wanted is None else replace(self.session.spec, primary=wanted.ordinal)
         return reconcile_replication(
             spec,
-            self.session.directory,
+            self.session.discovery,
             self.session.dialer,
             deadline_s=self._switchover.remaining_s(at_most_s),
             progress=self._on_progress,
@@ -383,7 +383,7 @@ class ReplicationUpdater:
         self._primary_moved = True
         self._record_primary(primary)
         with suppress(KubeError):
-            if (endpoint := self.session.directory().get(primary)) is not None:
+            if (endpoint := self.session.discovery().get(primary)) is not None:
                 write_endpoints(
                     self.session.api, self._ref.namespace, self._ref.instance, DesiredEndpoints(rw=(endpoint,))
                 )
@@ -400,7 +400,7 @@ class ReplicationUpdater:
     def _write_endpoints(self, view: ReplicationView) -> None:
         """Write the EndpointSlices. Agents write them too when the role moves, so observe again after a conflict."""
         for attempt in range(ENDPOINT_WRITE_ATTEMPTS):
-            endpoints = self.session.directory()
+            endpoints = self.session.discovery()
             wanted = desired_endpoints_of(self._mode.with_primary(self.session.spec), view, endpoints)
             try:
                 changes = write_endpoints(self.session.api, self._ref.namespace, self._ref.instance, wanted)

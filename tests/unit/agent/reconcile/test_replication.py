@@ -20,7 +20,7 @@ def plan_for(failover: Any, view: ReplicationView, *forbidden: Member) -> Plan[A
     """Return the plan of an agent that RBAC forbids to read the Pods of `forbidden`."""
     stub: Any = SimpleNamespace(update=lambda _spec, _view: None)
     reporter: Any = SimpleNamespace(
-        directory=SimpleNamespace(forbidden_members=forbidden, terminating_members=frozenset)
+        discovery=SimpleNamespace(forbidden_members=forbidden, terminating_members=frozenset)
     )
     return ReplicationHealer(reporter, stub, SPEC, stub, failover, stub)._plan(SPEC, view)
 

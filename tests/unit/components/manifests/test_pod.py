@@ -126,7 +126,7 @@ def test_server_has_startup_readiness_and_liveness_probes() -> None:
 )
 def test_pre_stop_hook_requests_switchover_before_valkey_9(image: str, switches_over: bool) -> None:  # noqa: FBT001
     switchover_hook = {"exec": {"command": ["sh", "/etc/valkey/prestop.sh"]}}
-    wait_hook = {"httpGet": {"path": "/may-end", "port": 9379, "scheme": "HTTP"}}
+    wait_hook = {"httpGet": {"path": "/prestop", "port": 9379, "scheme": "HTTP"}}
     assert server(ClusterArgs(image=image))["lifecycle"] == {"preStop": switchover_hook if switches_over else wait_hook}
 
 

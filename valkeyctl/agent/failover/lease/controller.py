@@ -16,7 +16,7 @@ from valkeyctl.agent.failover.lease.state import (
     DEMOTE_MARGIN_S,
     KILL_MARGIN_S,
     Action,
-    ArmFence,
+    AllowWritesUntil,
     DemoteSelf,
     EndpointOf,
     HoldLease,
@@ -145,7 +145,7 @@ class LeaseController:
         if lease_state.now - self._queried_at > STATUS_MAX_AGE_S:
             self._peer_statuses = None
         action = rules.decide(replace(lease_state, peers=self._peer_statuses))
-        if not lease_state.busy:
+        if not lease_state.lease_write_in_flight:
             self._peer_statuses = None
         if isinstance(action, QueryPeers):
             statuses = self._query_peers(lease_state)
@@ -278,10 +278,10 @@ class LeaseController:
                 upstream_io_at=self._upstream_io_at,
                 min_replicas=live.min_replicas if live is not None else 0,
                 acked_at=self._acked_at,
-                busy=client.busy,
+                lease_write_in_flight=client.busy,
                 in_sync=self.in_sync,
                 candidates=self._persisted.candidates,
-                failsafe_until=self._persisted.failsafe_until,
+                no_takeover_until=self._persisted.failsafe_until,
                 switchover_on_stop=self._now() < self.switchover_deadline,
                 shutting_down=self.shutting_down,
                 retry_switchover_at=self._retry_switchover_at,
@@ -317,7 +317,7 @@ class LeaseController:
 
     def _query_peers(self, lease_state: LeaseState, failsafe_s: float = 0.0) -> Mapping[Member, LeaseSection]:
         return self._others.query(
-            replace(self._status(self._watch.state), failsafe_request_s=failsafe_s), lease_state.members
+            replace(self._status(self._watch.state), failsafe_request_s=failsafe_s), lease_state.peers_to_query
         )
 
     def _with_loading_peers(self, peers: Mapping[Member, LeaseSection]) -> Mapping[Member, LeaseSection]:
@@ -385,7 +385,7 @@ class LeaseController:
             case RequestFailsafe():
                 self._request_failsafe(lease_state)
                 return
-            case ArmFence(until=until):
+            case AllowWritesUntil(until=until):
                 self.fence.arm(until)
             case PromoteSelf():
                 if self._local.promote(self._may_promote):
@@ -413,7 +413,7 @@ class LeaseController:
 
     def _hold_lease(self, lease_state: LeaseState, action: HoldLease) -> None:
         """Write the Lease with this Pod as the holder, and arm the fence if the write succeeds."""
-        lease, spec, after = lease_state.lease, lease_state.spec, action.after
+        lease, spec, after = lease_state.lease, lease_state.spec, action.previous_holder
         if lease_state.replacement is not None and lease_state.own.is_primary and lease_state.remaining_s > 0:
             # Only a primary within its deadline recreates a deleted Lease, because no other server can be writable
             # then. The request could be applied after that deadline, when another primary exists. Naming this Pod as
@@ -452,7 +452,7 @@ class LeaseController:
         lease, spec = lease_state.lease, lease_state.spec
         if lease is None or spec is None:
             return
-        if not action.yielding:
+        if not action.stay_primary:
             ended = lease_state.own.phase == ServerPhase.DOWN and lease_state.own.held
             if ended:
                 self.fence.disarm()
@@ -462,7 +462,7 @@ class LeaseController:
             lease,
             action.to,
             candidates=spec.members,
-            previous_holder=self.me if action.yielding else None,
+            previous_holder=self.me if action.stay_primary else None,
             duration_s=self.timing.duration_s,
         )
         self.lease_client.submit(LeaseWrite(body, lambda _at, _written: None))
@@ -473,7 +473,7 @@ class LeaseController:
         The new deadline counts from before the request and ends `KILL_MARGIN_S` before the shortest grant does.
         """
         requested_at = self._failsafe_at = self._now()
-        others = lease_state.others
+        others = lease_state.other_candidates
         statuses = self._query_peers(lease_state, self.timing.failsafe_s) if others else {}
         granted = [statuses[member].failsafe_granted_s if member in statuses else 0.0 for member in others]
         shortest_s = min(granted, default=self.timing.failsafe_s)
@@ -540,7 +540,7 @@ class LeaseController:
                 text = f"demoting self to a replica of {to}: {why}" if to else f"demoting self: {why}"
             case ReplicateFrom(to=to):
                 text = f"replicating from {to}: it holds the Lease"
-            case ArmFence():
+            case AllowWritesUntil():
                 text = "allowing writes without a Lease renewal: no other member can acquire the Lease now"
             case SwitchToHolder(to=to):
                 text = f"switching over to {to} (FAILOVER TO): the target is ready"

@@ -13,7 +13,7 @@ from valkeyctl.agent.failover.lease.state import (
     MIN_REMAINING_S,
     RETRY_S,
     Action,
-    ArmFence,
+    AllowWritesUntil,
     DemoteSelf,
     Election,
     HoldLease,
@@ -26,7 +26,7 @@ from valkeyctl.agent.failover.lease.state import (
     RequestFailsafe,
     SwitchToHolder,
     TransferLease,
-    choose,
+    elect_primary,
     upstream_address,
 )
 from valkeyctl.agent.member_status import PING_S, LeaseSection
@@ -68,8 +68,8 @@ def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSp
         or lease.previous_holder is not None
     ):
         return Idle()
-    if state.busy or lease.unreachable_from is not None:
-        return Idle(PARTITION_REPORTED if state.busy or lease.unreachable_from == state.me else "")
+    if state.lease_write_in_flight or lease.unreachable_from is not None:
+        return Idle(PARTITION_REPORTED if state.lease_write_in_flight or lease.unreachable_from == state.me else "")
     if state.peers is None:
         return QueryPeers()
     others = [replica for replica in state.peers.values() if replica.is_settled_replica]
@@ -80,7 +80,7 @@ def report_partition(state: LeaseState, lease: PrimaryLease, spec: ReplicationSp
     ):
         return Idle()
     last_spec = replace(spec, last_primary=lease.holder.member.ordinal)
-    best = choose(last_spec, {**state.peers, state.me.member: state.own}, state.endpoint_of).winner
+    best = elect_primary(last_spec, {**state.peers, state.me.member: state.own}, state.endpoint_of).winner
     return ReportPartition(PARTITION_REPORTED) if best == state.me.member else Idle()
 
 
@@ -103,7 +103,7 @@ def transfer_on_partition(state: LeaseState) -> Action | None:
         return None
     return TransferLease(
         target,
-        yielding=False,
+        stay_primary=False,
         why="the local server has too few replicas to accept writes, and the target reaches enough",
     )
 
@@ -153,7 +153,7 @@ def renew(state: LeaseState) -> Action:
     """Renew the Lease on time or start a switchover. If renewal fails, fall back to failsafe mode."""
     failing = state.tried_at > state.renewed_at
     # `replacement` counts as holding: a restarted agent may never have read the Lease before it was deleted.
-    if (state.holds or state.replacement is not None) and not state.busy:
+    if (state.holds or state.replacement is not None) and not state.lease_write_in_flight:
         if state.writable_until is None and failing:
             return DemoteSelf(None, "primary Lease was not renewed in time")
         transfer = None if state.failover_disabled else _start_switchover(state) or transfer_on_partition(state)
@@ -197,7 +197,7 @@ def _start_switchover(state: LeaseState) -> Action | None:
     if best is None or not (any_target or is_requested or (disk_fails and best.disk_ok)):
         return None
     why = "the local server rejects writes because of a disk error" if disk_fails else "switchover requested"
-    return TransferLease(best.identity, yielding=True, why=why)
+    return TransferLease(best.identity, stay_primary=True, why=why)
 
 
 def _needs_disk_switchover(state: LeaseState) -> bool:
@@ -229,7 +229,7 @@ def _continue_switchover(state: LeaseState, target: HolderIdentity) -> Action:
     Run `FAILOVER TO` once the target has armed its fence. Take the Lease back if the target is not ready in time or the
     switchover failed.
     """
-    if state.busy or state.own.fields.get("master_failover_state", "no-failover") != "no-failover":
+    if state.lease_write_in_flight or state.own.fields.get("master_failover_state", "no-failover") != "no-failover":
         return Idle()
     if state.writable_until is None:
         return DemoteSelf(target.member, "the write deadline passed during the switchover")
@@ -249,7 +249,7 @@ def _continue_switchover(state: LeaseState, target: HolderIdentity) -> Action:
 
 def _adopt(state: LeaseState) -> Action:
     """Acquire a Lease without a holder for the existing primary, unless another member also reports being a primary."""
-    if state.spec is None or state.busy or state.me.member not in state.spec.all_members:
+    if state.spec is None or state.lease_write_in_flight or state.me.member not in state.spec.all_members:
         return Idle()
     if state.peers is None:
         return QueryPeers()
@@ -270,7 +270,7 @@ def _demote_non_holder(state: LeaseState, holder: HolderIdentity) -> Action:
         return (
             Idle("waiting for the Lease: its holder switched over to this member")
             if state.writable_until is not None
-            else ArmFence(state.now + UNLEASED_WRITES_S)
+            else AllowWritesUntil(state.now + UNLEASED_WRITES_S)
         )
     return DemoteSelf(holder.member, f"{holder.member} holds the Lease")
 
@@ -292,11 +292,11 @@ def as_holder(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> 
 
     The Lease is renewed only as a step toward promotion. A holder that cannot become the primary lets it expire.
     """
-    if state.busy or (state.shutting_down and state.own.is_settled_replica):
+    if state.lease_write_in_flight or (state.shutting_down and state.own.is_settled_replica):
         return Idle("not promoting: the local server is shutting down" if state.shutting_down else "")
     if lease.previous_holder is not None and not state.rolled_back:
         return _await_switchover(state, lease.previous_holder)
-    if state.now < state.failsafe_until:
+    if state.now < state.no_takeover_until:
         return Idle("not promoting: a failsafe grant to the previous holder is still in effect")
     if state.peers is None:
         return QueryPeers()
@@ -313,8 +313,8 @@ def as_holder(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> 
 def _await_switchover(state: LeaseState, previous: HolderIdentity) -> Action:
     """Act as a switchover target: arm the fence and wait for the former holder's `FAILOVER TO`.
 
-    This agent must not promote its server while the former holder can accept writes. It clears `yielding` only after
-    the former holder's deadline has passed, or after the former holder reports a replica with a disarmed fence.
+    This agent must not promote its server while the former holder can accept writes. It clears `stay_primary` only
+    after the former holder's deadline has passed, or after the former holder reports a replica with a disarmed fence.
     """
     if (
         state.observed is not None
@@ -329,14 +329,14 @@ def _await_switchover(state: LeaseState, previous: HolderIdentity) -> Action:
     peer = state.peers.get(previous.member)
     if peer is not None and peer.identity == previous and peer.is_settled_replica and peer.writable_s <= 0:
         return HoldLease("the previous holder no longer accepts writes")
-    return HoldLease("preparing for a switchover to this member", after=previous)
+    return HoldLease("preparing for a switchover to this member", previous_holder=previous)
 
 
 def _promote_or_transfer(state: LeaseState, spec: ReplicationSpec, peers: PeerStatuses) -> Action:
     """Promote the local replica if it is the best candidate; otherwise transfer the Lease to the better one or wait."""
     upstream = peers.get(state.upstream) if state.upstream is not None else None
     if upstream is not None and upstream.is_primary:
-        return TransferLease(upstream.identity, yielding=False, why=f"{upstream.member} is already the primary")
+        return TransferLease(upstream.identity, stay_primary=False, why=f"{upstream.member} is already the primary")
     if why := _why_another_may_write(state, peers):
         return Idle(f"not promoting: {why}")
     if (
@@ -352,7 +352,7 @@ def _promote_or_transfer(state: LeaseState, spec: ReplicationSpec, peers: PeerSt
     target = peers[choice.winner]
     if not target.api_reachable:
         return Idle(f"not promoting: {target.member} has newer data but cannot reach the API server")
-    return TransferLease(target.identity, yielding=False, why=f"{target.member} has newer data")
+    return TransferLease(target.identity, stay_primary=False, why=f"{target.member} has newer data")
 
 
 def _why_another_may_write(state: LeaseState, peers: PeerStatuses) -> str:
@@ -368,7 +368,7 @@ def _promote(state: LeaseState) -> Action:
         return PromoteSelf("this member holds the Lease, and no reachable member has newer data")
     if state.candidates == frozenset({state.me.member}):
         # No other member may take the Lease, so no renewal is needed.
-        return ArmFence(NO_DEADLINE)
+        return AllowWritesUntil(NO_DEADLINE)
     return HoldLease() if state.is_due(RETRY_S) else Idle()
 
 
@@ -379,18 +379,18 @@ def _transfer_after_exit(state: LeaseState, lease: PrimaryLease, spec: Replicati
     does for the first holder. Its replacement has a new token and would otherwise wait for the Lease to expire,
     although no other server can accept writes.
     """
-    if state.switchover_on_stop and not state.others and spec.members == (state.me.member,):
+    if state.switchover_on_stop and not state.other_candidates and spec.members == (state.me.member,):
         replacement = HolderIdentity(state.me.member)
         return (
             Idle()
             if lease.holder == replacement
-            else TransferLease(replacement, yielding=False, why="this Pod is terminating")
+            else TransferLease(replacement, stay_primary=False, why="this Pod is terminating")
         )
     ready = {member: status for member, status in peers.items() if member in state.in_sync and status.api_reachable}
     choice = _choose(state, spec, ready, last=state.me.member)
     if choice.winner is None:
         return Idle(f"not transferring the Lease: no replica can take over now: {choice.why}")
-    return TransferLease(ready[choice.winner].identity, yielding=False, why="the local server exited")
+    return TransferLease(ready[choice.winner].identity, stay_primary=False, why="the local server exited")
 
 
 # --- Not holding the Lease -------------------------------------------------------------------------------------------
@@ -421,8 +421,13 @@ def _may_acquire(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) 
 
     A deleted Lease may not be taken, because its last holder may differ from the one that this member last read.
     """
-    expired = state.expired and not state.rolled_back and state.now >= state.failsafe_until
-    return state.replacement is None and expired and not state.busy and state.me.member in _candidates(lease, spec)
+    expired = state.expired and not state.rolled_back and state.now >= state.no_takeover_until
+    return (
+        state.replacement is None
+        and expired
+        and not state.lease_write_in_flight
+        and state.me.member in _candidates(lease, spec)
+    )
 
 
 def _candidates(lease: PrimaryLease, spec: ReplicationSpec) -> frozenset[Member]:
@@ -484,8 +489,8 @@ def _holder_may_return(lease: PrimaryLease, spec: ReplicationSpec, peers: PeerSt
 
 def _why_wait(state: LeaseState, peers: PeerStatuses) -> str:
     """Return the reason to wait for the last holder's volume, or "" if there is none."""
-    if state.missed_s > MAX_MISSED_S:
-        return f"its volume has {state.missed_s:.0f}s of writes that were not replicated"
+    if state.unreplicated_s > MAX_MISSED_S:
+        return f"its volume has {state.unreplicated_s:.0f}s of writes that were not replicated"
     # A replica with a failing disk would reject writes. After a restart, its old AOF would count as the last primary's.
     works = any(status.disk_ok and status.is_settled_replica for status in peers.values())
     return "" if works else "no replica has a working disk"
@@ -504,7 +509,7 @@ def _choose(state: LeaseState, spec: ReplicationSpec, peers: PeerStatuses, *, la
         aof_is_complete=aof_is_complete,
         accept_data_loss=spec.accept_data_loss or consent,
     )
-    return choose(spec, peers, state.endpoint_of)
+    return elect_primary(spec, peers, state.endpoint_of)
 
 
 def _last_primary(lease: PrimaryLease | None, peers: PeerStatuses, holder: Member) -> Member:
@@ -534,16 +539,18 @@ def without_automatic_failover(state: LeaseState) -> Action:
         if state.holds or state.lease is None:
             return renew(state)
         return (
-            ArmFence(NO_DEADLINE) if state.writable_until is not None and state.writable_until < NO_DEADLINE else Idle()
+            AllowWritesUntil(NO_DEADLINE)
+            if state.writable_until is not None and state.writable_until < NO_DEADLINE
+            else Idle()
         )
-    if not state.holds or state.busy or state.upstream is None or not state.own.is_settled_replica:
+    if not state.holds or state.lease_write_in_flight or state.upstream is None or not state.own.is_settled_replica:
         return Idle()
     if state.peers is None:
         return QueryPeers()
     upstream = state.peers.get(state.upstream)
     if upstream is None or not upstream.is_primary:
         return Idle()
-    return TransferLease(upstream.identity, yielding=False, why=f"{upstream.member} is already the primary")
+    return TransferLease(upstream.identity, stay_primary=False, why=f"{upstream.member} is already the primary")
 
 
 # ----------------------------------------------------------------------------------------------------------------------

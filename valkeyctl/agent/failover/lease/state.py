@@ -57,7 +57,7 @@ class Timing:
 
     @property
     def failsafe_s(self) -> float:
-        """Return how long a failsafe grant not to take over lasts."""
+        """Return how long a peer's promise not to take over lasts."""
         return float(self.duration_s)
 
 
@@ -118,11 +118,11 @@ class Election:
     why: str = ""
 
 
-def choose(spec: ReplicationSpec, peers: Mapping[Member, LeaseSection], endpoint_of: EndpointOf) -> Election:
+def elect_primary(spec: ReplicationSpec, peers: Mapping[Member, LeaseSection], endpoint_of: EndpointOf) -> Election:
     """Choose the next primary among the members whose statuses are in `peers`. Pure.
 
-    The caller must know that no other server can accept writes: if any member has data of known age, the election does
-    not wait for members missing from `peers`. `spec.last_primary` must be the last holder.
+    The caller must know that no other server can accept writes: if any member reports the replication offset of its
+    data, the election does not wait for members missing from `peers`. `spec.last_primary` must be the last holder.
     """
     view = ReplicationView(
         spec.instance, {member: _outcome(peers.get(member), endpoint_of(member)) for member in spec.all_members}
@@ -224,11 +224,11 @@ class LeaseState:
         upstream_io_at: When the local server last received data from its primary, or was a primary itself.
         min_replicas: The local server's `min-replicas-to-write`.
         acked_at: When each replica last acknowledged its offset to the local server.
-        busy: Whether a write of the Lease is in flight.
+        lease_write_in_flight: Whether a write of the Lease is in flight.
         peers: The statuses that the peers just returned; None if they have not been queried.
         in_sync: The replicas that were in sync when the local server was last observed as the primary.
         candidates: The members that may take the Lease from this holder.
-        failsafe_until: Until when this member has granted failsafe mode, and so must not take over.
+        no_takeover_until: Until when this member has granted failsafe mode, and so must not take over.
         switchover_on_stop: Whether the local server is about to stop and should switch over first.
         shutting_down: Whether the local server is about to stop without a switchover and must not accept writes.
         retry_switchover_at: The earliest time to retry a failed switchover.
@@ -255,11 +255,11 @@ class LeaseState:
     upstream_io_at: float = float("inf")
     min_replicas: int = 0
     acked_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
-    busy: bool = False
+    lease_write_in_flight: bool = False
     peers: Mapping[Member, LeaseSection] | None = None
     in_sync: frozenset[Member] = field(default_factory=frozenset[Member])
     candidates: frozenset[Member] = field(default_factory=frozenset[Member])
-    failsafe_until: float = 0.0
+    no_takeover_until: float = 0.0
     switchover_on_stop: bool = False
     shutting_down: bool = False
     retry_switchover_at: float = float("-inf")
@@ -271,19 +271,19 @@ class LeaseState:
 
     @property
     def holds(self) -> bool:
-        """Return whether the Lease names this Pod, or this member without a token, as `pulumi up` appoints it."""
+        """Return whether the Lease names this Pod, or has only its Pod name, which `pulumi up` writes."""
         return self.lease is not None and self.lease.holder in (self.me, HolderIdentity(self.me.member))
 
     @property
-    def others(self) -> frozenset[Member]:
+    def other_candidates(self) -> frozenset[Member]:
         """Return the members whose grants failsafe mode requires."""
         return self.candidates - {self.me.member}
 
     @property
-    def members(self) -> frozenset[Member]:
+    def peers_to_query(self) -> frozenset[Member]:
         """Return the peers to query: the members in the spec and the candidates."""
         desired = frozenset(self.spec.all_members) if self.spec else frozenset[Member]()
-        return (desired | self.others) - {self.me.member}
+        return (desired | self.other_candidates) - {self.me.member}
 
     @property
     def age_s(self) -> float:
@@ -301,7 +301,7 @@ class LeaseState:
         return self.now < self.rolled_back_until
 
     @property
-    def missed_s(self) -> float:
+    def unreplicated_s(self) -> float:
         """Return a lower bound, in seconds, on how long the holder kept renewing after `in_sync_at`."""
         return max(0.0, self.observed.since - self.in_sync_at) if self.observed is not None else 0.0
 
@@ -317,7 +317,7 @@ class LeaseState:
 
     def is_due(self, every_s: float) -> bool:
         """Return whether no write of the Lease is in flight and the last attempt was at least `every_s` seconds ago."""
-        return not self.busy and self.now - self.tried_at >= every_s
+        return not self.lease_write_in_flight and self.now - self.tried_at >= every_s
 
     @cached_property
     def upstream(self) -> Member | None:
@@ -328,7 +328,7 @@ class LeaseState:
         """Return the member with this host name or IP address and port, or None."""
         if address is None:
             return None
-        for member in self.members | {self.me.member}:
+        for member in self.peers_to_query | {self.me.member}:
             endpoint = self.endpoint_of(member)
             if address.host in (endpoint.host, endpoint.address) and address.port == endpoint.port:
                 return member
@@ -351,24 +351,24 @@ class QueryPeers:
 class HoldLease:
     """A write of the Lease with this Pod as the holder, to renew it, acquire it or take it back.
 
-    `after` is the former holder, for as long as it may still accept writes. While it is set, this agent does not
-    promote its server.
+    `previous_holder` is the former holder, for as long as it may still accept writes. While it is set, this agent does
+    not promote its server.
     """
 
     why: str = ""
-    after: HolderIdentity | None = None
+    previous_holder: HolderIdentity | None = None
 
 
 @dataclass(frozen=True)
 class TransferLease:
     """A write of the Lease that transfers it to another holder.
 
-    With `yielding`, the local server remains the primary until the switchover completes. Without it, the local server
-    must be demoted or down before the write, and accepts no writes until this member holds the Lease again.
+    With `stay_primary`, the local server remains the primary until the switchover completes. Without it, the local
+    server must be demoted or down before the write, and accepts no writes until this member holds the Lease again.
     """
 
     to: HolderIdentity
-    yielding: bool
+    stay_primary: bool
     why: str
 
 
@@ -407,10 +407,10 @@ class ReplicateFrom:
 
 
 @dataclass(frozen=True)
-class ArmFence:
-    """The arming of the fence until `until` without a write of the Lease.
+class AllowWritesUntil:
+    """An extension of the watchdog deadline, so that the server may accept writes, without a Lease write.
 
-    Either the holder's server has just promoted the local server and the Lease is about to follow, or no other member
+    Either the holder has switched over to the local server and has not transferred the Lease yet, or no other member
     may take the Lease and `until` is `NO_DEADLINE`.
     """
 
@@ -434,6 +434,6 @@ Action: TypeAlias = (
     | DemoteSelf
     | ReportPartition
     | ReplicateFrom
-    | ArmFence
+    | AllowWritesUntil
     | SwitchToHolder
 )

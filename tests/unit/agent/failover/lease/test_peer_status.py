@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.agent.failover.lease.servers import Server
 from tests.unit.agent.failover.lease.world import endpoint_of, over_the_wire
-from valkeyctl.agent.failover.lease.state import choose, shared_info, view_of
+from valkeyctl.agent.failover.lease.state import elect_primary, shared_info, view_of
 from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -90,7 +90,7 @@ def replica(member: Member, writes: int, *, was_linked: bool = True) -> Server:
 
 def chosen(*servers: Server, current: bool = True, persistent: bool = False) -> Member | None:
     spec = ReplicationSpec("t", 2, formed=True, last_primary=0, persistent=persistent)
-    return choose(spec, {one.member: section_of(one, current=current) for one in servers}, endpoint_of).winner
+    return elect_primary(spec, {one.member: section_of(one, current=current) for one in servers}, endpoint_of).winner
 
 
 def test_highest_offset_wins() -> None:

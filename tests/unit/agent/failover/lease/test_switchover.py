@@ -18,7 +18,7 @@ def test_requested_switchover_loses_no_writes(world: World) -> None:
     assert world.settled()
     assert set(world.acknowledged) <= set(world.servers[TWO].log)
     assert world.longest_gap_s < 1.0
-    assert "valkeyctl/primary-wish" not in world.lease["metadata"]["annotations"]
+    assert "valkeyctl/switchover-request" not in world.lease["metadata"]["annotations"]
 
 
 def test_switchover_succeeds_under_heavy_writes(world: World) -> None:

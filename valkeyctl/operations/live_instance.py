@@ -1,0 +1,181 @@
+"""An instance as it currently exists, regardless of the desired state, with the clients that reach it.
+
+The preflight checks, scale-in and pause use it before Pulumi changes any Kubernetes object.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+
+from valkeyctl.dataplane.client import Credentials, Dialer
+from valkeyctl.dataplane.cluster.observe import observe
+from valkeyctl.dataplane.model import MAX_REPLICAS, Endpoint, Member, Spec
+from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.dataplane.replication.observe import observe as observe_group
+from valkeyctl.dataplane.slots import planned_layout
+from valkeyctl.dataplane.view import View
+from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import GroupMembers
+from valkeyctl.kube.discovery import MemberDiscovery, shard_of
+from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.replication import (
+    ReplicationObservation,
+    SentinelAccess,
+    observe_replication_group,
+    previous_sentinel_access_of,
+)
+from valkeyctl.kube.secrets import read_credentials
+from valkeyctl.kube.status import InstanceStatus, read_status, recorded_primary
+from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.rollout_plan import VersionedServer
+from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.switchover import SwitchoverStrategy, open_strategy
+from valkeyctl.operations.teardown import recorded_sentinels
+from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S
+
+SecretReference = Mapping[str, str | None] | None
+
+
+@dataclass(frozen=True)
+class LiveInstance:
+    """A spec derived from an instance's existing StatefulSets, with the clients that reach their Pods."""
+
+    api: Api
+    discovery: MemberDiscovery
+    dialer: Dialer
+    spec: Spec
+
+    def observe(self) -> View:
+        """Observe all existing members as cluster nodes."""
+        return observe(self.spec, self.discovery(), self.dialer, timeout_s=REPLY_TIMEOUT_S)
+
+    def servers(self, shards: int | None) -> Collection[VersionedServer]:
+        """Return the reachable servers. `shards` is the desired shard count, or None for a replication group.
+
+        Shards that are being removed and have no slots or keys are omitted, because they hold no data.
+        """
+        if shards is not None:
+            nodes = self.observe().nodes
+            kept = {*range(shards), *(member.shard for member, node in nodes.items() if node.slots or node.keys)}
+            return [node for member, node in nodes.items() if member.shard in kept]
+        spec = ReplicationSpec(self.spec.instance, self.spec.replicas)
+        return observe_group(spec, self.discovery(), self.dialer, timeout_s=REPLY_TIMEOUT_S).nodes.values()
+
+
+def find_instance(
+    ref: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0
+) -> LiveInstance | None:
+    """Return the existing instance, or None if it has no StatefulSet.
+
+    Raises SecretMissingError or another KubeError.
+    """
+    api = kube_client(ref, retry_s=retry_s)
+    discovery = MemberDiscovery(api, ref.namespace, ref.instance, port)
+    sizes = statefulset_sizes(ref, discovery)
+    if not sizes:
+        return None
+    resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
+    dialer = dialer_for(ref.transport, api, ref.namespace, resolved)
+    shards = len(sizes)
+    # A StatefulSet may have been scaled by hand beyond the supported number of replicas.
+    replicas = min(MAX_REPLICAS, max(0, max(sizes) - 1))
+    spec = Spec(ref.instance, shards, replicas, planned_layout(shards), formed=True)
+    return LiveInstance(api, discovery, dialer, spec)
+
+
+def statefulset_sizes(ref: InstanceRef, discovery: MemberDiscovery, shards: int | None = None) -> Sequence[int]:
+    """Return `spec.replicas` of each shard's StatefulSet, indexed by shard, with 0 for a missing StatefulSet.
+
+    `shards` limits the result to the first shards, which excludes those that only await deletion.
+    """
+    replicas = {
+        shard: int((workload.get("spec") or {}).get("replicas") or 0)
+        for workload in discovery.workloads()
+        if (shard := shard_of(str(workload["metadata"]["name"]), ref.instance)) is not None
+    }
+    return [replicas.get(shard, 0) for shard in range(1 + max(replicas, default=-1))][:shards]
+
+
+@dataclass(frozen=True)
+class LiveGroup:
+    """An existing replication group, with the clients that reach it. `spec` has the StatefulSet's current size."""
+
+    api: Api
+    ref: InstanceRef
+    status: InstanceStatus | None
+    credentials: Credentials
+    discovery: MemberDiscovery
+    dialer: Dialer
+    spec: ReplicationSpec
+    sentinels: SentinelAccess | None
+    uses_lease: bool
+
+    @property
+    def endpoints(self) -> Mapping[Member, Endpoint]:
+        """Return the members' current endpoints. Raises KubeError."""
+        return self.discovery()
+
+    @property
+    def last_primary(self) -> int | None:
+        """Return the ordinal of the last primary according to the status, if it has one."""
+        return recorded_primary(self.status)
+
+    def observe(self) -> ReplicationObservation:
+        """Observe the servers and any Sentinels. Raises KubeError."""
+        return observe_replication_group(
+            self.spec,
+            self.discovery,
+            self.dialer,
+            timeout_s=REPLY_TIMEOUT_S,
+            sentinel_access=self.sentinels,
+            uses_lease=self.uses_lease,
+            recorded=self.last_primary,
+        )
+
+    def failover_mode(self, stack: ExitStack) -> SwitchoverStrategy:
+        """Return the group's current failover mode. Its connections close with `stack`."""
+        return open_strategy(
+            self.discovery,
+            self.ref,
+            self.dialer,
+            self.spec.members,
+            stack,
+            access=self.sentinels,
+            uses_lease=self.uses_lease,
+            recorded=self.last_primary,
+        )
+
+
+def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0) -> LiveGroup | None:
+    """Return the existing replication group, or None if its StatefulSet is missing or scaled to zero.
+
+    Raises SecretMissingError, UntrustedStatusError or another KubeError.
+    """
+    api = kube_client(ref, retry_s=retry_s)
+    discovery = MemberDiscovery(api, ref.namespace, ref.instance, port)
+    # The StatefulSet may have been scaled by hand beyond the supported number of replicas.
+    size = min(1 + MAX_REPLICAS, next(iter(statefulset_sizes(ref, discovery)), 0))
+    if size == 0:
+        return None
+    resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
+    status = read_status(api, ref.namespace, ref.instance)
+    recorded_spec = status.desired if status else None
+    members = GroupMembers(ref.namespace, ref.instance, size - 1, port)
+    return LiveGroup(
+        api=api,
+        ref=ref,
+        status=status,
+        credentials=resolved,
+        discovery=discovery,
+        dialer=dialer_for(ref.transport, api, ref.namespace, resolved),
+        spec=ReplicationSpec(
+            ref.instance,
+            size - 1,
+            formed=bool(status and status.formed),
+            empty=bool(status and status.empty),
+        ),
+        sentinels=previous_sentinel_access_of(recorded_sentinels(status, ref), members, api, ref.transport, resolved),
+        uses_lease=bool(recorded_spec and recorded_spec.automatic_failover_s),
+    )
