@@ -160,14 +160,14 @@ def main() -> None:
     parser.add_argument("target", help="host or host:port of the instance to write")
     parser.add_argument("--from-password", type=Path, help="file with the password of the source")
     parser.add_argument("--to-password", type=Path, help="file with the password of the target")
-    parser.add_argument("--from-authority", type=Path, help="CA certificate file of the source; enables TLS")
-    parser.add_argument("--to-authority", type=Path, help="CA certificate file of the target; enables TLS")
+    parser.add_argument("--from-ca", type=Path, help="CA certificate file of the source; enables TLS")
+    parser.add_argument("--to-ca", type=Path, help="CA certificate file of the target; enables TLS")
     parser.add_argument("--replace", action="store_true", help="allow a non-empty target and overwrite its keys")
     parser.add_argument("--batch", type=int, default=100, help="keys per batch; lower it for large keys (default 100)")
     args = parser.parse_args()
     try:
-        source = Instance(args.source, args.from_password, args.from_authority)
-        target = Instance(args.target, args.to_password, args.to_authority)
+        source = Instance(args.source, args.from_password, args.from_ca)
+        target = Instance(args.target, args.to_password, args.to_ca)
         target.require_databases({database for _, database in source.counts()})
         if (existing := sum(target.counts().values())) and not args.replace:
             raise SystemExit(f"{target.name} has {existing} keys; with --replace, matching keys are overwritten")

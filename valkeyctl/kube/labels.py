@@ -13,7 +13,7 @@ SHARD_LABEL = "valkeyctl/shard"
 #: On a Pod: `primary` or `replica`, set by the Pod's agent. Informational only.
 ROLE_LABEL = "valkeyctl/role"
 #: On a terminating Pod: its server is a primary, and keeps serving until a replica has its data.
-STILL_SERVING_ANNOTATION = "valkeyctl/serves-on"
+STILL_SERVING_ANNOTATION = "valkeyctl/still-serving"
 #: The zone of a node. Since Kubernetes 1.35, it is also on the node's Pods.
 ZONE_LABEL = "topology.kubernetes.io/zone"
 #: `<organization>/<project>/<stack>/<instance>`, on every object of an instance.

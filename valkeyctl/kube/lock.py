@@ -146,7 +146,7 @@ def _remove(path: Path) -> None:
 
 HOLDER_ANNOTATION = "valkeyctl/holder"
 #: The identity of a process that requests the release of the Lease. Removed whenever the Lease is acquired.
-RELEASE_REQUEST_ANNOTATION = "valkeyctl/wish"
+RELEASE_REQUEST_ANNOTATION = "valkeyctl/release-request"
 #: The holder identity, if the holder is an agent. An agent releases the Lease when another process requests it.
 AGENT_ANNOTATION = "valkeyctl/agent-holder"
 #: How long an agent honors a release request, on its own clock. Limited because the requester may have died.

@@ -23,18 +23,18 @@ if TYPE_CHECKING:
 
 API_VERSION = "coordination.k8s.io/v1"
 #: The former holder, while it may still accept writes. Only its server may promote the new holder.
-PREVIOUS_HOLDER_ANNOTATION = "valkeyctl/primary-from"
+PREVIOUS_HOLDER_ANNOTATION = "valkeyctl/previous-holder"
 #: The ordinals of the members that may acquire the Lease after it expires. Failsafe mode needs a reply from each.
 CANDIDATES_ANNOTATION = "valkeyctl/primary-candidates"
 #: A switchover request: the target Pod, or `any` for any other member. Removed when the holder changes.
 SWITCHOVER_REQUEST_ANNOTATION = "valkeyctl/switchover-request"
 ANY = "any"
 #: The Pod of a lost holder whose unreplicated data the user has agreed to lose. Removed once there is a primary again.
-DATA_LOSS_ANNOTATION = "valkeyctl/primary-given-up"
+DATA_LOSS_ANNOTATION = "valkeyctl/data-loss-accepted-for"
 #: The Pod that last wrote the Lease as the primary. The current holder may have died before it was promoted.
-LAST_PRIMARY_ANNOTATION = "valkeyctl/primary-served-by"
+LAST_PRIMARY_ANNOTATION = "valkeyctl/last-primary"
 #: The identity of a promotable replica that cannot reach the holder. Removed whenever a holder writes the Lease.
-UNREACHABLE_FROM_ANNOTATION = "valkeyctl/primary-unreached-by"
+UNREACHABLE_FROM_ANNOTATION = "valkeyctl/primary-unreachable-from"
 DEFAULT_DURATION_S = 10
 
 

@@ -81,10 +81,10 @@ class DryRunResult:
 def run_dry_run_job(api: Api, job: DryRun, progress: Callable[[str], None]) -> DryRunResult:
     """Start an empty, isolated server in a Job, return the outcome, and delete the Job.
 
-    A Kubernetes error is returned in `Outcome.skip_reason` instead of raised. `progress` is called on every poll, and
-    may raise to abort the wait.
+    A Kubernetes error is returned in `DryRunResult.skip_reason` instead of raised. `progress` is called on every poll,
+    and may raise to abort the wait.
     """
-    name = f"{job.instance}-trial-{secrets.token_hex(3)}"
+    name = f"{job.instance}-dry-run-{secrets.token_hex(3)}"
     jobs = path_of("batch/v1", "jobs", job.namespace)
     try:
         api.create(jobs, _job(name, job))
@@ -117,7 +117,7 @@ def outcome_of(pod: Object) -> DryRunResult | None:
     """Return the outcome of a dry-run Pod, or None if it may still produce one. Pure."""
     for container in (pod.get("status") or {}).get("containerStatuses") or []:
         terminated = (container.get("state") or {}).get("terminated")
-        if container.get("name") == "trial" and terminated:
+        if container.get("name") == "dry-run" and terminated:
             code, output = int(terminated.get("exitCode") or 0), exit_message_of(str(terminated.get("message") or ""))
             if 0 < code < _FIRST_RUNTIME_EXIT_CODE:
                 return DryRunResult(refusal=output or f"the server exited with code {code}")
@@ -132,7 +132,7 @@ def outcome_of(pod: Object) -> DryRunResult | None:
 
 def _job(name: str, job: DryRun) -> Object:
     # A different name label keeps the instance's Services, PodDisruptionBudget and NetworkPolicy from selecting it.
-    labels = {**instance_labels(job.instance, "trial"), NAME_LABEL: "valkey-trial"}
+    labels = {**instance_labels(job.instance, "dry-run"), NAME_LABEL: "valkey-dry-run"}
     return {
         "apiVersion": "batch/v1",
         "kind": "Job",
@@ -167,10 +167,10 @@ def _pod(job: DryRun) -> Object:
         },
         "containers": [
             {
-                "name": "trial",
+                "name": "dry-run",
                 "image": job.image,
                 "command": ["sh", "-c", _escape_dollars(_SCRIPT)],
-                "workingDir": "/trial",
+                "workingDir": "/dry-run",
                 "env": [{"name": "SETTINGS", "value": _escape_dollars(job.text)}],
                 "resources": {"requests": amounts, "limits": amounts},
                 "securityContext": {
@@ -179,10 +179,10 @@ def _pod(job: DryRun) -> Object:
                     "capabilities": {"drop": ["ALL"]},
                 },
                 "terminationMessagePolicy": "FallbackToLogsOnError",
-                "volumeMounts": [{"name": "trial", "mountPath": "/trial"}],
+                "volumeMounts": [{"name": "dry-run", "mountPath": "/dry-run"}],
             }
         ],
-        "volumes": [{"name": "trial", "emptyDir": {"sizeLimit": "64Mi"}}],
+        "volumes": [{"name": "dry-run", "emptyDir": {"sizeLimit": "64Mi"}}],
     }
 
 

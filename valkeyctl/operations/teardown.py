@@ -175,7 +175,7 @@ def _remove_from_sentinels(
 # this, because an AOF records no replication offset. The status, the Lease and the EndpointSlice identify the primary,
 # but are all deleted with the instance.
 
-RETAINED_STATE_ANNOTATION = "valkeyctl/remembered"
+RETAINED_STATE_ANNOTATION = "valkeyctl/retained-state"
 #: The keys of the status ConfigMap that a recreated instance needs.
 _RETAINED_STATUS_KEYS = ("formed", "empty", "handedOver", "layout", "primaries")
 

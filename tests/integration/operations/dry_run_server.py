@@ -21,11 +21,11 @@ def real_server(version: str, folder: Path) -> Status:
     def run(spec: Object) -> Object:
         container = spec["containers"][0]
         env = {variable["name"]: _unescape_dollars(variable["value"]) for variable in container["env"]}
-        workdir = folder / "trial"
+        workdir = folder / "dry-run"
         workdir.mkdir()
         # Unlike Pods, these processes share a network. Every server without a client port uses cluster bus port 10000,
         # so only one may run at a time.
-        with (Path(tempfile.gettempdir()) / "valkey-trial.lock").open("w") as lock_file:
+        with (Path(tempfile.gettempdir()) / "valkey-dry-run.lock").open("w") as lock_file:
             fcntl.flock(lock_file, fcntl.LOCK_EX)
             result = subprocess.run(
                 [_unescape_dollars(argument) for argument in container["command"]],

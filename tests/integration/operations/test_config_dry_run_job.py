@@ -38,5 +38,5 @@ def test_job_reports_server_config_error(api: Api, node: DryRunNode, tmp_path: P
     assert outcome.refusal.startswith(refusal)
     assert bool(outcome.refusal) is bool(refusal)
     assert len(node.jobs) == 1
-    assert (tmp_path / "trial" / "valkey.conf").read_text() == GOOD + extra
+    assert (tmp_path / "dry-run" / "valkey.conf").read_text() == GOOD + extra
     assert not any(path.startswith(JOBS) for path in node.fake.objects), "the Job is deleted"

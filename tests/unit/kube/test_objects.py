@@ -493,7 +493,7 @@ def test_owned_namespace_with_only_runtime_objects_is_deleted(api: Api, fake: Fa
     fake.put(NAMESPACE, owned("acme/valkey/prod"))
     fake.put(STATUS, owned(OWNER))
     fake.put(LEASE, owned(OWNER))
-    fake.put("/apis/batch/v1/namespaces/valkey/jobs/sessions-trial-0a1b2c", owned(OWNER))
+    fake.put("/apis/batch/v1/namespaces/valkey/jobs/sessions-dry-run-0a1b2c", owned(OWNER))
     assert delete_namespace(api, "valkey", "acme/valkey/prod", print) == ""
     assert NAMESPACE not in fake.objects
     assert delete_namespace(api, "valkey", "acme/valkey/prod", print) == ""

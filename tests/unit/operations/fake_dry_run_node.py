@@ -44,5 +44,5 @@ class DryRunNode:
 def ended(code: int, message: str = "", reason: str = "") -> Object:
     """Return the status of a Pod whose only container exited with `code`."""
     terminated = {"exitCode": code, "reason": reason or ("Error" if code else "Completed"), "message": message}
-    container = {"name": "trial", "state": {"terminated": terminated}}
+    container = {"name": "dry-run", "state": {"terminated": terminated}}
     return {"phase": "Failed" if code else "Succeeded", "containerStatuses": [container]}
