@@ -84,7 +84,7 @@ class AssignSlots(BaseStep):
     def describe(self) -> str:
         """Return a one-line description, for display only."""
         text = f"{self.member}: assign slots {self.slots} (CLUSTER ADDSLOTSRANGE)"
-        return f"{text}; DATA LOSS: their previous owner and its keys are gone" if self.lost else text
+        return f"{text}; DATA LOSS: the previous keys and functions of these slots are gone" if self.lost else text
 
 
 @dataclass(frozen=True)

@@ -320,8 +320,10 @@ class ProgressReporter:
         """
         for step in steps:
             self.phases.add(step)
-            if step.step_type is cluster.AssignSlots and self.status.formed:
-                self.engine.warn(f"DATA LOSS: {step.message}; the previous keys and functions of these slots are gone")
+            assignments = [planned for planned in step.steps if isinstance(planned, cluster.AssignSlots)]
+            if assignments and self.status.formed:
+                for assignment in assignments:
+                    self.engine.warn(replace(assignment, lost=True).describe())
             elif debug:
                 self.engine.debug(step.message)
             else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 
 import pytest
 
@@ -10,6 +11,8 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile import Deadline
+from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.steps import AssignSlots
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.pods import PodState
@@ -84,3 +87,12 @@ def test_pod_problems_become_the_cause_of_a_failure(reporter: ProgressReporter) 
     assert what == "sessions is Degraded: odd"
     assert re.fullmatch(r"  cause: a reason; .*sessions-s3-0.*Insufficient cpu.*; a risk", cause)
     assert fix.endswith("Do it.")
+
+
+@pytest.mark.parametrize("owner_known_lost", [True, False])
+def test_reassigning_slots_of_formed_cluster_warns_of_data_loss_once(
+    reporter: ProgressReporter, capsys: pytest.CaptureFixture[str], *, owner_known_lost: bool
+) -> None:
+    reporter.status = replace(reporter.status, formed=True)
+    reporter.record_steps([AssignSlots(Member(0, 0), SlotSet.parse("0-9"), lost=owner_known_lost).completed()])
+    assert capsys.readouterr().err.count("DATA LOSS") == 1
