@@ -14,6 +14,9 @@ from typing import Any
 
 Event = dict[str, Any]
 
+WORK_MESSAGE = r"say SlotAssignment [\w-]+: (?!to do:|drift:)"
+"""The pattern of a SlotAssignment message other than the plan, which is printed before any work starts."""
+
 
 @dataclass(frozen=True)
 class Mark:

@@ -5,6 +5,7 @@ import re
 import pytest
 
 from tests.e2e.harness import probe
+from tests.e2e.harness.events import WORK_MESSAGE
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
@@ -20,7 +21,7 @@ VICTIMS = pytest.mark.parametrize("victim", ["provider", "pulumi"])
 def kill_at_each_message(stack: Stack, victim: str) -> int:
     """Run `pulumi up` repeatedly, killing each run one SlotAssignment message later. Return the number of kills."""
     kills = 0
-    while kills < MAX_KILLS and kill_update(stack, victim, "say SlotAssignment", kills + 1):
+    while kills < MAX_KILLS and kill_update(stack, victim, WORK_MESSAGE, kills + 1):
         kills += 1
     return kills
 

@@ -9,6 +9,7 @@ from valkey.crc import key_slot
 from tests.dataplane.background import Background
 from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
+from tests.e2e.harness.events import WORK_MESSAGE
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
@@ -215,7 +216,7 @@ def _nth_message(message_number: int) -> Callable[[str], bool]:
 
     def wanted(mark: str) -> bool:
         nonlocal seen
-        seen += mark.startswith("say SlotAssignment")
+        seen += re.match(WORK_MESSAGE, mark) is not None
         return seen >= message_number
 
     return wanted
