@@ -79,7 +79,7 @@ def test_installed_package_works_in_another_program(program: Path) -> None:
         ["defaults.json", "memory-limit", "newer.json"],
     )
     assert files == str(sorted([*scripts, *metadata, "live.conf", "valkey.conf"]))
-    assert modules == "valkey_components.args.instance valkey_components.cluster"
+    assert modules == "valkey_components.args.cluster valkey_components.cluster"
 
 
 def test_installed_package_contains_all_source_files(program: Path) -> None:
