@@ -172,7 +172,9 @@ def test_deleted_endpointslices_are_recreated() -> None:
 def test_replacement_of_single_pod_does_not_wait_for_lease_expiry(version: str) -> None:
     """The new Pod has a different holder identity, but must not wait for its predecessor's Lease to expire."""
     duration_s = 30
-    single_member = replace(LEASE_STATE, replicas=0, persistent=True, automatic_failover_s=duration_s)
+    single_member = group_state(
+        OWNER, INSTANCE, "replica", 0, port=PORT, persistent=True, automatic_failover_s=duration_s
+    )
     with group_pods(version, single_member, **AOF) as pods:
         pods.start()
         assert assign_holder(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=[FIRST])

@@ -33,6 +33,7 @@ from valkeyctl.agent.failover.cluster_startup import Timeouts
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.agent.monitor import ServerPhase
 from valkeyctl.agent.startup_gate import (
+    GUARANTEE_FILE,
     GUARANTEE_S,
     MAX_FAILED_STARTS,
     SET_ASIDE,
@@ -376,7 +377,7 @@ def test_stale_held_status_is_not_sent_after_permit(tmp_path: Path) -> None:
 
 def test_no_guarantee_if_it_cannot_be_recorded(tmp_path: Path) -> None:
     harness = Harness(tmp_path, primary_status())
-    (harness.environment.run / ".promised.new").mkdir()
+    (harness.environment.run / f".{GUARANTEE_FILE}.new").mkdir()
     assert not harness.status_for(primary_status(), replica_status()).held
     assert "cannot record the failsafe guarantee" in harness.log.getvalue()
 

@@ -24,6 +24,7 @@ from valkeyctl.dataplane.plan import PlanLine, Steps
 from valkeyctl.dataplane.pool import unreachable
 from valkeyctl.dataplane.progress import Progress
 from valkeyctl.dataplane.reconcile import Deadline
+from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.steps import AssignSlots, CompletedStep, DropSlots, TakeOver, Wait
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube import pods
@@ -74,7 +75,8 @@ def test_up_hides_an_intermediate_ready_report(reporter: Any) -> None:
 @pytest.mark.parametrize(("step_type", "warnings"), [(AssignSlots, 1), (DropSlots, 0)])
 def test_up_warns_about_data_loss_when_slots_are_reassigned(reporter: Any, step_type: type[Any], warnings: int) -> None:
     reporter.status = InstanceStatus("Ready", formed=True)
-    reporter.progress(Progress(TEXT, new=(CompletedStep(TEXT, step_type=step_type),)))
+    step = step_type(Member(0, 0), SlotSet.parse("0-9")).completed()
+    reporter.progress(Progress(TEXT, new=(replace(step, message=TEXT),)))
     assert reporter.engine.warn.call_count == warnings
 
 
