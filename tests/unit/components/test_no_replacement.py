@@ -1,5 +1,6 @@
 """Tests that no setting change makes Pulumi replace a resource, with the managed or a custom provider."""
 
+import itertools
 from collections.abc import Iterator
 from functools import cache
 from typing import Any
@@ -168,10 +169,16 @@ def test_group_setting_change_replaces_nothing(architecture: str, setting: str, 
     assert deleted == expected
 
 
-@pytest.mark.parametrize("architecture", ["replica", "failover"])
-@pytest.mark.parametrize("setting", ["primary", "handover", "minReplicasToWrite", "more Sentinels", "one replica"])
+@pytest.mark.parametrize(
+    ("architecture", "setting"),
+    [
+        *itertools.product(("replica", "failover"), ("primary", "handover", "minReplicasToWrite", "replicas")),
+        ("failover", "more Sentinels"),
+        ("failover", "one replica"),
+    ],
+)
 def test_runtime_setting_keeps_server_pod_template(architecture: str, setting: str) -> None:
-    change = (FAILOVER_CHANGES if architecture == "failover" else REPLICA_CHANGES).get(setting, {})
+    change = (FAILOVER_CHANGES if architecture == "failover" else REPLICA_CHANGES)[setting]
     before, after = (
         base(custom_provider=False, architecture=architecture),
         program(change, custom_provider=False, architecture=architecture),

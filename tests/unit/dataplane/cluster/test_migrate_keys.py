@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Command, Reply
+from valkeyctl.dataplane.cluster import migrate
 from valkeyctl.dataplane.cluster.migrate import FAST_BATCH_S, SLOW_BATCH_S, _Sender, check_key_sizes
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.slots import SlotSet
@@ -21,20 +22,21 @@ MB = 1_000_000
 
 @dataclass
 class RemoteServer:
-    """A fake session whose round trip takes `round_trip_s` seconds."""
+    """A fake session whose round trip advances the simulated clock `now` by `round_trip_s` seconds."""
 
     answer: Callable[[Command], Reply]
     round_trip_s: float = 0.0
     batches: list[Sequence[Command]] = field(default_factory=list[Sequence[Command]])
     endpoint: Endpoint = SOURCE
+    now: float = 0.0
 
     def execute(self, commands: Sequence[Command]) -> list[Reply]:
         self.batches.append(commands)
-        time.sleep(self.round_trip_s)
+        self.now += self.round_trip_s
         return [self.answer(command) for command in commands]
 
 
-def test_high_latency_does_not_keep_batches_small() -> None:
+def test_high_latency_does_not_keep_batches_small(monkeypatch: pytest.MonkeyPatch) -> None:
     remaining = [b"%d" % number for number in range(500)]
 
     def answer(command: Command) -> Reply:
@@ -44,7 +46,8 @@ def test_high_latency_does_not_keep_batches_small() -> None:
         return b"OK"
 
     server: Any = RemoteServer(answer, round_trip_s=(FAST_BATCH_S + SLOW_BATCH_S) / 2)
-    assert _Sender(server, ("MIGRATE",), 1000).send(SlotSet.of([7]), time.monotonic() + 60) == SlotSet.of([7])
+    monkeypatch.setattr(migrate, "time", SimpleNamespace(monotonic=lambda: server.now))
+    assert _Sender(server, ("MIGRATE",), 1000).send(SlotSet.of([7]), 60.0) == SlotSet.of([7])
     assert len(server.batches) < 15
 
 
