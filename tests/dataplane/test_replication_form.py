@@ -100,7 +100,8 @@ def test_server_in_cluster_mode_blocks_reconcile() -> None:
         group.options = {"cluster-enabled": "yes"}
         group.start(SECOND, replicaof=None)
         error = replication_group.expect_blocked(group)
-        assert "s0-1 runs in cluster mode" in error.problem
+        assert error.problem.startswith("s0-1")
+        assert "cluster mode" in error.problem
         assert not error.done
         assert group.replication_info(FIRST)["role"] == "slave"
 

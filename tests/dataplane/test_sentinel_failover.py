@@ -110,7 +110,10 @@ def test_promoted_replica_is_reported_primary_during_failover(group: Replication
             reported = primary_reported_by(spec, views)
             promoting = not any(o.monitored and o.monitored.failover_state == "reconf_slaves" for o in views.values())
         promoted = next(member for member in (SECOND, THIRD) if group.role(member) == "master")
-        assert reported == ReportedPrimary(authoritative=True, primary=promoted)
+        assert (reported.authoritative, reported.primary) == (True, promoted)
+        # A Sentinel that lost the election is still failing over for a while, which leaves the result uncertain.
+        failovers = sum(view.monitored is not None and view.monitored.failing_over for view in views.values())
+        assert failovers > 1 or not reported.uncertain
 
 
 @core_on("8.1")
