@@ -13,9 +13,9 @@ import time
 from collections.abc import Callable
 
 from valkeyctl.agent import client
+from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.env import Environment, Log, read_environment
 from valkeyctl.agent.failover.base import StartAs
-from valkeyctl.agent.failover.lease.fencing import NO_PRIMARY
 from valkeyctl.agent.failover.lease.runner import LeaseFailover
 from valkeyctl.agent.http import AgentHttpServer, probe
 from valkeyctl.agent.ipc import IpcChannel

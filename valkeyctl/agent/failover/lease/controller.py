@@ -8,9 +8,10 @@ from dataclasses import replace
 from typing import Protocol
 
 from valkeyctl.agent.client import MalformedReplyError, ServerConnection, info_fields
+from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease import rules
-from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE, NO_PRIMARY, Clock, Fence, LocalServer, PersistentState
+from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE, Clock, Fence, LocalServer, PersistentState
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseWrite
 from valkeyctl.agent.failover.lease.state import (
     DEMOTE_MARGIN_S,

@@ -14,6 +14,7 @@ from typing import Any
 
 from valkeyctl.agent.client import Command, MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.agent.config.files import replace_file
+from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.failover.lease.state import DEMOTE_MARGIN_S, MIN_REMAINING_S
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
@@ -154,8 +155,6 @@ def _read(path: Path) -> dict[str, Any]:
 # ----------------------------------------------------------------------------------------------------------------------
 # Role changes of the local server: promotion, demotion, change of primary and switchover.
 
-NO_PRIMARY = Address("127.0.0.1", 1)
-"""An address where nothing listens. A replica of it rejects writes and keeps its data."""
 INFO_REPLICATION: Command = ("INFO", "replication")
 INFO_SERVER: Command = ("INFO", "server")
 ACK_INTERVAL_S = 0.01
