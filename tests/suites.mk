@@ -3,7 +3,7 @@
 # `make test` runs these, always all of them and in this order.
 SUITES := unit core journeys node-loss
 # `make test-full` runs these. Together they contain every test that is not in `make test`.
-E2E_PARTS := deployment config rollouts scaling storage kills recovery replication
+E2E_PARTS := deployment config rollouts scaling storage kills recovery replication security customization monitoring
 EXCLUSIVE_PARTS := outages platform
 PARTS := properties integration dataplane dataplane-large agent agent-faults $(E2E_PARTS) $(EXCLUSIVE_PARTS)
 
