@@ -16,12 +16,12 @@ from valkeyctl.providers import Connection, Namespace
 
 from .args.cluster import ClusterArgs, Migration, Rollout, Takeover
 from .args.instance import Agent, AgentResources, Amounts, Auth, Persistence, Resources, SecretKey
+from .args.networking import Certificate, Networking, Tls
 from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs, referenced_sentinel_owner
 from .args.scheduling import Toleration
 from .args.sentinel import Sentinel, SentinelArgs, SentinelReference, SentinelResources
 from .base import Args
 from .cluster import ValkeyCluster
-from .manifests.tls import Tls
 from .provider import ManagedProvider
 from .replication import ValkeyFailover, ValkeyReplica, ValkeyReplicationGroup
 from .sentinel import ValkeySentinel
@@ -32,6 +32,7 @@ __all__ = [
     "Amounts",
     "Auth",
     "AutomaticFailover",
+    "Certificate",
     "ClusterArgs",
     "Connection",
     "FailoverArgs",
@@ -39,6 +40,7 @@ __all__ = [
     "ManagedProvider",
     "Migration",
     "Namespace",
+    "Networking",
     "Persistence",
     "ReplicaArgs",
     "Resources",

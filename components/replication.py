@@ -293,7 +293,7 @@ class ValkeyFailover(ValkeyReplicationGroup):
             resources=own.resources,
             persistence=self._sentinel_persistence(),
             **merge_scheduling(own, args),
-            tls=args.tls,
+            networking=args.networking,
             namespace=args.namespace,
             connection=args.connection,
         )

@@ -14,6 +14,7 @@ from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, CRASHES_ON_SWITCHOVE
 from valkeyctl.kube.labels import SENTINEL
 from valkeyctl.providers import Password, Preflight, SentinelMonitor
 
+from .args.networking import Tls
 from .args.sentinel import SentinelArgs
 from .base import component_type, owner_of, revision_of
 from .config.render import CLIENT_PORT
@@ -21,7 +22,7 @@ from .config.versions import version_label
 from .manifests import sentinel, statefulset
 from .manifests.metadata import NO_WAIT
 from .manifests.sentinel import SentinelPods, config_data, start_hash
-from .manifests.tls import CertificateNames, Tls, credentials_with_tls, preflight_input
+from .manifests.tls import CertificateNames, credentials_with_tls, preflight_input
 from .names import SentinelNames, sentinel_name_problem
 from .provider import KubernetesAccess, access_of, child_options
 

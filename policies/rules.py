@@ -177,8 +177,8 @@ RULES: tuple[Rule, ...] = (
         "tls",
         "Servers must accept only TLS connections.",
         "without TLS, passwords and data cross the network in plaintext",
-        "set `tls` for the instance in the stack config. For other workloads, set `tls-port`, the certificate files "
-        "and `port 0`",
+        "set `networking.tls` for the instance in the stack config. For other workloads, set `tls-port`, the "
+        "certificate files and `port 0`",
         stack_check=access.tls,
         valkey_only=True,
     ),

@@ -20,7 +20,7 @@ config:
     replicas: 2
     # Pulumi refuses to delete or replace an instance's resources until you apply `protect: false`.
     protect: true
-    tls: {secretName: valkey-tls}
+    networking: {tls: {certificate: {secretName: valkey-tls}}}
     # Set `nodeSelector` and `tolerations` for dedicated nodes, and `imagePullSecrets` for a private registry.
     persistence: {size: 20Gi, storageClassName: standard, reclaimPolicy: Retain}
     resources:

@@ -12,7 +12,7 @@ config:
     version: "9.1.2"
     shards: 3
     replicas: 1
-    tls: {secretName: valkey-tls}
+    networking: {tls: {certificate: {secretName: valkey-tls}}}
     persistence: {size: 1Gi}
     resources:
       requests: {cpu: 100m, memory: 512Mi}

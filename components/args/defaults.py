@@ -12,7 +12,7 @@ from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 from ..config.validate import reserved_reason
 from ..config.versions import SETTINGS
 from .cluster import ClusterArgs, ClusterSettings
-from .instance import UNSUPPORTED_KEYS
+from .instance import MOVED_KEYS, UNSUPPORTED_KEYS
 from .replication import FailoverArgs, FailoverSettings, ReplicaArgs, ReplicaSettings
 from .sentinel import SENTINEL_POD_KEYS
 from .validation import Model, Path, Problem, did_you_mean, fail, raise_problems, reraise_with, unknown_key
@@ -190,6 +190,8 @@ def _unsupported_keys(architecture: str, value: Mapping[str, Any]) -> dict[str, 
         if supported_by:
             topologies = " and ".join(f"architecture: {other}" for other in supported_by)
             reasons[key] = f"is supported only by {topologies}, not by architecture: {architecture}"
+        elif key in MOVED_KEYS:
+            reasons[key] = f"has moved to {MOVED_KEYS[key]}"
         elif key in UNSUPPORTED_KEYS:
             reasons[key] = UNSUPPORTED_KEYS[key]
         elif reserved := reserved_reason(key, cluster=INSTANCE_MODELS[architecture].cluster_mode):
@@ -249,7 +251,7 @@ def _masked_problems(error: ValidationError, known: Mapping[str, Any], architect
 
 #: Key or `config` setting at which a rule reports a problem → the other keys that the rule reads.
 _RULE_INPUTS: Mapping[str, Collection[str]] = {
-    "config": ("version", "image"),
+    "config": ("version", "image", "networking"),
     "appendonly": ("persistence",),
     "save": ("persistence",),
     "min-replicas-to-write": ("replicas",),

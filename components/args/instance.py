@@ -29,8 +29,8 @@ from ..config.versions import (
     version_of,
     version_problem,
 )
-from ..manifests.tls import Tls
 from ..names import Names, SentinelNames, namespace_problem
+from .networking import Networking, Tls
 from .scheduling import Scheduling
 from .validation import (
     MAX_MEMORY,
@@ -56,6 +56,10 @@ UNSUPPORTED_KEYS: Mapping[str, str] = {
     "backup": "is not supported yet; to copy the data to another instance, see docs/how-to/copy-data.md",
     "affinity": "is not supported yet; Pods are spread automatically across the nodes that match `nodeSelector`",
     "service": "is not supported yet; create an additional Service that selects the Pods' labels",
+}
+#: Key that users may write at the top level of an instance → its place in the spec.
+MOVED_KEYS: Mapping[str, str] = {
+    "tls": "networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`",
 }
 
 
@@ -296,12 +300,7 @@ class InstanceSettings(Scheduling):
         "is no limit.",
     )
     auth: Auth = Field(default=Auth(), description="Client authentication.")
-    tls: Tls | None = Field(
-        default=None,
-        description="Makes servers and Sentinels accept only TLS. If omitted, traffic is not encrypted. Can be "
-        "changed only while the instance is paused. To require client certificates, add `{tls-auth-clients: true}` "
-        "to `config`.",
-    )
+    networking: Networking = Field(default=Networking(), description="Network settings of the servers and Sentinels.")
     agent: Agent = Field(default=Agent(), description="Settings of the agent sidecar in each server Pod.")
     timeout_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
         default=600,
@@ -325,6 +324,11 @@ class InstanceSettings(Scheduling):
         "member that may have the newest data, or to replace Pods that hold the only copy. The preview and `pulumi "
         "up` report when it is required. Set it for that one run, and then remove it.",
     )
+
+    @property
+    def tls(self) -> Tls | None:
+        """Shorthand for `networking.tls`."""
+        return self.networking.tls
 
     @property
     def server_image(self) -> str:
@@ -422,7 +426,7 @@ def _config_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]
 
 def _config_rules(args: InstanceSettings, replicas: int, config: dict[str, str]) -> Iterator[tuple[str, str]]:
     if args.tls is None:
-        needs_tls = "has no effect without TLS; set the instance key tls"
+        needs_tls = "has no effect without TLS; set networking.tls"
         yield from ((name, needs_tls) for name in config if name.startswith("tls-"))
     if args.persistence is None:
         if config.get("appendonly", "no").lower() == "yes":

@@ -213,9 +213,9 @@ def sentinel_problems(instances: Mapping[str, InstanceSettings]) -> Iterator[Pro
         elif owner is not None and (owner.tls is None) != (instance.tls is None):
             tls_state = "do not use TLS" if owner.tls is None else "use TLS"
             yield Problem(
-                (name, "tls"),
+                (name, "networking", "tls"),
                 instance.tls,
-                f"the Sentinels of {reference.name} {tls_state}; enable tls on both instances or on neither",
+                f"the Sentinels of {reference.name} {tls_state}; set networking.tls on both instances or on neither",
             )
         elif isinstance(owner, FailoverSettings) and _replicas_differ(reference, owner.sentinel.replicas):
             reason = f"{reference.name} has {owner.sentinel.replicas} Sentinels; omit the key to use that number"

@@ -10,9 +10,9 @@ from pydantic import AfterValidator, Field, model_validator
 from valkeyctl.dataplane.sentinel.model import Parameters, majority
 
 from ..config.versions import DEFAULT_VERSION, image_of
-from ..manifests.tls import Tls
 from ..names import sentinel_name_problem
 from .instance import Amounts, Image, Location, Persistence, Resources, Version, between
+from .networking import Networking, Tls
 from .scheduling import Scheduling
 from .validation import Model, Problem, fail, raise_problems, yaml_key
 
@@ -179,15 +179,20 @@ class SentinelArgs(SentinelSettings, Location):
         description="Minor version or release, as an alternative to `image`. If both are omitted, defaults to "
         f'`"{DEFAULT_VERSION}"`.',
     )
-    tls: Tls | None = Field(
-        default=None,
-        description="TLS settings. The Sentinels and all instances that they monitor must use the same CA.",
+    networking: Networking = Field(
+        default=Networking(),
+        description="Network settings. The Sentinels and all instances that they monitor must use the same CA.",
     )
 
     @model_validator(mode="after")
     def _validate(self) -> Self:
         raise_problems(_image_problems(self))
         return self
+
+    @property
+    def tls(self) -> Tls | None:
+        """Shorthand for `networking.tls`."""
+        return self.networking.tls
 
     @property
     def server_image(self) -> str:

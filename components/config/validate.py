@@ -23,7 +23,7 @@ _RESERVED: tuple[tuple[str, str], ...] = (
     ("cluster-port", "each cluster has its own bus port, so that a reused Pod IP cannot connect two clusters"),
     (
         "tls-port tls-cluster tls-replication tls-*-file tls-*-file-pass tls-ca-cert-dir tls-auto-reload-interval",
-        "use the instance key `tls`",
+        "use `networking.tls`",
     ),
     ("rdma-*", "only TCP is supported"),
     # Topology and replication.
@@ -39,7 +39,7 @@ _RESERVED: tuple[tuple[str, str], ...] = (
         "cluster-announce-* replica-announce-ip replica-announce-port",
         "each Pod announces its own host name and address",
     ),
-    ("cluster-preferred-endpoint-type", "it is `hostname` with `tls`, and `ip` otherwise"),
+    ("cluster-preferred-endpoint-type", "it is `hostname` with `networking.tls`, and `ip` otherwise"),
     ("availability-zone", "the zone depends on the Pod's Kubernetes node"),
     ("replica-read-only", "writes to a replica would be lost"),
     (

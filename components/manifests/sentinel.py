@@ -35,6 +35,7 @@ from valkeyctl.kube.labels import (
     SENTINEL_NAME,
 )
 
+from ..args.networking import Tls
 from ..args.sentinel import SentinelSettings
 from ..config.render import DATA_DIR
 from ..config.versions import version_label
@@ -51,7 +52,7 @@ from .pod import (
     topology_spread,
 )
 from .statefulset import claim_spec
-from .tls import ENVIRONMENT, MOUNT, Tls, listener_directives, volume
+from .tls import ENVIRONMENT, MOUNT, listener_directives, volume
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.apps.v1 import StatefulSetSpecArgsDict

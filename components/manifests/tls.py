@@ -1,4 +1,4 @@
-"""TLS spec keys, and the directives, volumes and mounts that follow from them."""
+"""The directives, volumes and mounts that follow from `networking.tls`."""
 
 from __future__ import annotations
 
@@ -6,13 +6,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from pydantic import Field
-
 from valkeyctl.agent.env import SOCKET, Environment
 from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.kube.labels import TLS_VOLUME
 
-from ..args.validation import Model, ObjectName
+from ..args.networking import Tls
 
 if TYPE_CHECKING:
     import pulumi
@@ -44,22 +42,12 @@ class CertificateNames:
         return CertificateNames([*self.members, *others.members], [*self.services, *others.services])
 
 
-class Tls(Model):
-    """TLS settings. They apply to all connections: clients, replication, the cluster bus and Sentinels."""
-
-    secret_name: ObjectName = Field(
-        description=f"Name of a Secret in the instance's namespace with `{CERT_FILE}`, `{KEY_FILE}` and `{CA_FILE}`, "
-        "as created by cert-manager. The certificate must allow server and client authentication, and cover the DNS "
-        "names of the Pods and Services. Running servers reload a renewed certificate."
-    )
-
-
 def volume(tls: Tls) -> VolumeArgsDict:
     """Return the Secret volume with the certificates, for `MOUNT`."""
     return {
         "name": TLS_VOLUME,
         "secret": {
-            "secret_name": tls.secret_name,
+            "secret_name": tls.certificate.secret_name,
             "items": [{"key": name, "path": name} for name in (CA_FILE, CERT_FILE, KEY_FILE)],
             "default_mode": 0o440,
         },
@@ -90,7 +78,7 @@ def server_directives(port: int, *, cluster: bool) -> dict[str, str]:
 
 def credentials_with_tls(credentials: CredentialsInput, tls: Tls | None) -> CredentialsInput:
     """Return `credentials` with the name of the TLS Secret added under "tls", if TLS is enabled."""
-    return {**credentials, "tls": tls.secret_name} if tls else credentials
+    return {**credentials, "tls": tls.certificate.secret_name} if tls else credentials
 
 
 def preflight_input(tls: Tls | None, names: CertificateNames) -> dict[str, Any] | None:
@@ -98,7 +86,7 @@ def preflight_input(tls: Tls | None, names: CertificateNames) -> dict[str, Any] 
     if tls is None:
         return None
     return {
-        "secretName": tls.secret_name,
+        "secretName": tls.certificate.secret_name,
         "members": list(names.members),
         "services": list(names.services),
     }

@@ -36,6 +36,7 @@ from components.args.instance import (  # noqa: E402
     Resources,
     SecretKey,
 )
+from components.args.networking import Certificate, Networking, Tls  # noqa: E402
 from components.args.replication import AutomaticFailover, Handover, ReplicaArgs  # noqa: E402
 from components.args.scheduling import Scheduling, Toleration  # noqa: E402
 from components.args.sentinel import Sentinel, SentinelReference  # noqa: E402
@@ -49,7 +50,6 @@ from components.config.validate import (  # noqa: E402
     reserved_reason,
 )
 from components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of  # noqa: E402
-from components.manifests.tls import Tls  # noqa: E402
 from settings import Kubernetes  # noqa: E402
 
 _MARKED = re.compile(r"(<!-- begin ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -239,7 +239,9 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "amounts": partial(keys, Amounts),
     "auth": partial(keys, Auth),
     "secret": partial(keys, SecretKey),
+    "networking": partial(keys, Networking),
     "tls": partial(keys, Tls),
+    "certificate": partial(keys, Certificate),
     "agent": partial(keys, Agent),
     "migration": partial(keys, Migration),
     "rollout": partial(keys, Rollout),

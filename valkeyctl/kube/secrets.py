@@ -58,7 +58,7 @@ def read_credentials(
         raise SecretMissingError(error.problem, where="the generated password", remedy=_GENERATED_REMEDY) from error
 
 
-def read_certificates(api: Api, namespace: str, name: str, setting: str = "tls.secretName") -> Certificates:
+def read_certificates(api: Api, namespace: str, name: str, setting: str = "networking.tls.certificate") -> Certificates:
     """Read the CA, certificate and key from a TLS Secret. Raises the same errors as `read_credentials`."""
     return Certificates(*_read_keys(api, namespace, name, (CA_FILE, CERT_FILE, KEY_FILE), setting))
 

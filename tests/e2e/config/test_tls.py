@@ -12,7 +12,7 @@ from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 
 def test_tls_cluster_reloads_renewed_certificate(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:
     tls_secret = TlsSecret(sandbox, kube, tmp_path)
-    tls: dict[str, Any] = {"tls": {"secretName": SECRET}}
+    tls: dict[str, Any] = {"networking": {"tls": {"certificate": {"secretName": SECRET}}}}
     stack = sandbox.stack(config=small(**tls))
     stack.up()
     namespace, pods = sandbox.namespace, {pod["metadata"]["uid"] for pod in kube.items("pods", sandbox.namespace)}
@@ -44,7 +44,9 @@ def test_tls_cluster_reloads_renewed_certificate(sandbox: Sandbox, kube: Kube, t
 
 def test_tls_sentinels_restart_with_renewed_certificate(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:
     tls_secret = TlsSecret(sandbox, kube, tmp_path)
-    stack = sandbox.stack(config=replication.small(replication.FAILOVER, tls={"secretName": SECRET}))
+    stack = sandbox.stack(
+        config=replication.small(replication.FAILOVER, networking={"tls": {"certificate": {"secretName": SECRET}}})
+    )
     stack.up()
     namespace = sandbox.namespace
     client = replication.client_of(sandbox, stack, tls=SECRET)

@@ -12,7 +12,7 @@ from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 from tests.e2e.storage.test_pause import PAUSE_TIMEOUT_S, VOLUMES
 
 pytestmark = pytest.mark.timeout(900)
-TLS = {"tls": {"secretName": SECRET}}
+TLS = {"networking": {"tls": {"certificate": {"secretName": SECRET}}}}
 
 
 def test_paused_cluster_enables_tls_and_migrates_keys(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:

@@ -113,8 +113,8 @@ def test_change_to_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kub
     environment.approve(STORAGE_CLASS)
     deployed = scaled_down(environment.config)
     environment.declare(deployed)
-    if tls := deployed.get("valkey:defaults", {}).get("tls"):
-        TlsSecret(sandbox, kube, tmp_path, secret=tls["secretName"])
+    if tls := deployed.get("valkey:defaults", {}).get("networking", {}).get("tls"):
+        TlsSecret(sandbox, kube, tmp_path, secret=tls["certificate"]["secretName"])
     environment.stack.up(timeout_s=240)
 
     no_drift = environment.ci("drift")

@@ -53,7 +53,7 @@ COMMON: dict[str, Any] = {
     "replicas": 1,
     "agent": {},
     "persistence": steps.RETAINED_VOLUMES,
-    "tls": {"secretName": SECRET},
+    "networking": {"tls": {"certificate": {"secretName": SECRET}}},
 }
 SPECS = {
     "sessions": tiny(**COMMON),
@@ -106,7 +106,7 @@ def deployment(module_sandbox: Sandbox, kube: Kube, stack: Stack) -> Deployment[
 
 
 def test_policy_pack_rejects_an_instance_without_tls(stack: Stack, kube: Kube) -> None:
-    stack.merge("cache", tls=None)
+    stack.merge("cache", networking=None)
     steps.assert_refused(stack.run("preview", *POLICY_PACK, expect=None), "[mandatory] tls", "cache")
     assert kube.items("statefulsets", stack.namespace) == []
     stack.configure(SPECS)

@@ -12,7 +12,7 @@ valkey:instances:
       requests: {cpu: "1", memory: 4Gi}
       limits: {memory: 4Gi}
     persistence: {size: 20Gi, storageClassName: fast, reclaimPolicy: Retain}
-    tls: {secretName: catalog-tls}
+    networking: {tls: {certificate: {secretName: catalog-tls}}}
     auth:
       passwordSecret: {name: catalog-credentials, key: valkey}
     agent: {log: json}

@@ -3,7 +3,7 @@ valkey:instances:
   queue:
     architecture: failover
     persistence: {size: 5Gi}
-    tls: {secretName: queue-tls}
+    networking: {tls: {certificate: {secretName: queue-tls}}}
     minReplicasToWrite: 1
     sentinel:
       downAfterMilliseconds: 2000

@@ -21,9 +21,9 @@ from components import (
     create_instances,
 )
 from components.args.instance import Amounts
+from components.args.networking import Networking
 from components.args.sentinel import SentinelResources
 from components.config.render import start_hash
-from components.manifests.tls import Tls
 from tests.unit.components.recording import Program, record
 
 OBJECTS = {
@@ -313,7 +313,8 @@ def test_pods_opt_out_of_service_meshes() -> None:
 
 def test_certificate_need_not_cover_referenced_sentinels() -> None:
     def services(sentinel: Sentinel) -> list[str]:
-        stack = failover(sentinel=sentinel, tls=Tls(secret_name="certificates"))  # noqa: S106 - a name
+        networking = Networking.model_validate({"tls": {"certificate": {"secretName": "certificates"}}})
+        stack = failover(sentinel=sentinel, networking=networking)
         return stack["Preflight sessions"].inputs["tls"]["services"]
 
     assert "sessions-sentinel" in services(Sentinel())

@@ -11,7 +11,6 @@ import pytest
 import yaml
 
 from components import create_instance
-from components.args.defaults import INSTANCE_MODELS
 from policies.evaluate import evaluate, evaluate_stack
 from policies.model import Context, Resource
 from policies.rules import BY_NAME
@@ -232,7 +231,5 @@ def test_typical_mistake_fails_the_prod_profile(mistake: str) -> None:
     assert "hunter2" not in str(found)
 
 
-def test_prod_requires_tls_if_instances_support_it() -> None:
-    assert ("tls" in INSTANCE_MODELS["cluster"].model_fields) == (
-        profile("prod")["tls"]["enforcementLevel"] == "mandatory"
-    )
+def test_prod_requires_tls() -> None:
+    assert profile("prod")["tls"]["enforcementLevel"] == "mandatory"

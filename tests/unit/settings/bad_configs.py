@@ -255,10 +255,13 @@ BAD: dict[str, Bad] = {
     ),
     "TLS by settings": _bad(
         {"config": {"tls-port": 6380, "tls-auth-clients": True}},
-        ".config.tls-auth-clients = (hidden): has no effect without TLS; set the instance key tls",
-        '.config.tls-port = "6380": is reserved: use the instance key `tls`',
+        ".config.tls-auth-clients = (hidden): has no effect without TLS; set networking.tls",
+        '.config.tls-port = "6380": is reserved: use `networking.tls`',
     ),
-    "TLS without certificates": _bad({"tls": {}}, ".tls.secretName: is required"),
+    "TLS without certificates": _bad({"networking": {"tls": {}}}, ".networking.tls.certificate: is required"),
+    "TLS at the top level": _bad(
+        {"tls": {}}, ".tls = {}: has moved to networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`"
+    ),
     "password": _bad(
         {"config": {"requirepass": "hunter2"}},
         ".config.requirepass = (hidden): is reserved: passwords do not belong in the stack config; use "

@@ -140,7 +140,9 @@ def test_every_server_setting_has_description_and_valid_example() -> None:
         assert definition["examples"][0] not in ("", [], None), name
         version = next(version for version in SETTINGS if name in SETTINGS[version])
         instance = {"version": version, "persistence": {"size": "1Gi"}, "config": {name: definition["examples"][0]}}
-        instance |= {"tls": {"secretName": "certificates"}} if name.startswith("tls-") else {}
+        instance |= (
+            {"networking": {"tls": {"certificate": {"secretName": "certificates"}}}} if name.startswith("tls-") else {}
+        )
         assert valid(instance), name
         assert parse({"valkey:instances": json.dumps({"sessions": instance})})[0] == [], name
 

@@ -19,7 +19,7 @@ from valkeyctl.operations.session import kube_client
 # ----------------------------------------------------------------------------------------------------------------------
 # Validation of the certificates, before any Pod is created with them.
 
-CONFIG_PATH = "tls.secretName"
+CONFIG_PATH = "networking.tls.certificate"
 _CERTIFICATE_REMEDY = (
     "Provide a PEM certificate for server and client authentication (`tls.crt`), its unencrypted key (`tls.key`), and "
     "the CA that signed it (`ca.crt`)."
@@ -126,7 +126,7 @@ def refuse_tls_toggle(current: Collection[str], secret: str, group: PodGroup) ->
         raise ChangeRefusedError(
             f"cannot {'enable' if secret else 'disable'} TLS while {group} are running",
             cause="Pods with and without TLS cannot connect to each other during a rolling update",
-            where="tls",
+            where="networking.tls",
             remedy=_NEW_SET_REMEDY if group is PodGroup.SHARED_SENTINELS else _PAUSE_FIRST_REMEDY,
         )
 
