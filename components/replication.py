@@ -10,7 +10,8 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import Alias, ResourceOptions
 
-from valkeyctl.dataplane.sentinel.model import OPERATOR_KEY, SENTINEL, SENTINEL_PORT
+from valkeyctl.dataplane.acl import SENTINEL
+from valkeyctl.dataplane.sentinel.model import OPERATOR_KEY, SENTINEL_PORT
 from valkeyctl.kube.labels import FAILOVER, REPLICA, monitored_name, sentinel_host
 from valkeyctl.providers import Preflight, PrimaryAssignment
 

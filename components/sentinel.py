@@ -10,7 +10,8 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
-from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, CRASHES_ON_SWITCHOVER, OPERATOR, OPERATOR_KEY, SENTINEL_PORT
+from valkeyctl.dataplane.acl import OPERATOR
+from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, CRASHES_ON_SWITCHOVER, OPERATOR_KEY, SENTINEL_PORT
 from valkeyctl.kube.labels import SENTINEL
 from valkeyctl.providers import Password, Preflight, SentinelMonitor
 

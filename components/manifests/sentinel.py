@@ -10,16 +10,9 @@ from typing import TYPE_CHECKING
 
 import pulumi
 
-from valkeyctl.dataplane.sentinel.model import (
-    CLIENT_RULES_ON_SENTINELS,
-    CLIENTS_KEY,
-    OPERATOR,
-    OPERATOR_KEY,
-    REQUIRED_SENTINEL_COMMANDS,
-    SENTINEL_PORT,
-    SENTINEL_RULES_ON_SENTINELS,
-)
-from valkeyctl.dataplane.sentinel.model import SENTINEL as SENTINEL_USER
+from valkeyctl.dataplane.acl import CLIENT_RULES_ON_SENTINELS, OPERATOR, SENTINEL_COMMANDS, SENTINEL_RULES_ON_SENTINELS
+from valkeyctl.dataplane.acl import SENTINEL as SENTINEL_USER
+from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, OPERATOR_KEY, SENTINEL_PORT
 from valkeyctl.kube.labels import (
     COMPONENT_LABEL,
     INSTANCE_LABEL,
@@ -122,7 +115,7 @@ def config_file(*, tls: bool = False) -> str:
 
 def users_file() -> str:
     """Render the Sentinel's ACL users. The start script replaces the placeholders with password hashes."""
-    operator_rules = tuple(f"+{command}" for command in REQUIRED_SENTINEL_COMMANDS)
+    operator_rules = tuple(f"+{command}" for command in SENTINEL_COMMANDS)
     users = (
         ("default", "#CLIENTS", CLIENT_RULES_ON_SENTINELS),
         (OPERATOR, "#OPERATOR", operator_rules),

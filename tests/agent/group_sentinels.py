@@ -21,9 +21,9 @@ from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.sentinel_client import SentinelAddresses
 from valkeyctl.agent.reconcile.replication import SentinelReconciler
+from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.sentinel.model import OPERATOR
 from valkeyctl.kube.desired_state import SentinelConfig
 from valkeyctl.kube.labels import monitored_name
 

@@ -17,19 +17,12 @@ import valkey
 
 from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.servers import PORT, READY_S, VERSIONS, Server, binary, new_address
+from valkeyctl.dataplane.acl import MONITORING_COMMANDS, SENTINEL_COMMANDS, SENTINEL_RULES_ON_SERVERS
 from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.plan import Steps
-from valkeyctl.dataplane.sentinel.apply import REQUIRED_SERVER_COMMANDS, open_reconciler, reconcile_sentinels
-from valkeyctl.dataplane.sentinel.model import (
-    REQUIRED_SENTINEL_COMMANDS,
-    SENTINEL_RULES_ON_SERVERS,
-    Parameters,
-    Sentinel,
-    SentinelSpec,
-    SentinelsView,
-    sentinel,
-)
+from valkeyctl.dataplane.sentinel.apply import open_reconciler, reconcile_sentinels
+from valkeyctl.dataplane.sentinel.model import Parameters, Sentinel, SentinelSpec, SentinelsView, sentinel
 from valkeyctl.dataplane.sentinel.observe import observe
 from valkeyctl.dataplane.sentinel.plan import plan
 
@@ -80,7 +73,7 @@ class SentinelServer(Server):
         return _client(self.address, SENTINEL_PORT)
 
     def _config_lines(self) -> list[str]:
-        acl_rules = " ".join(f"+{command}" for command in REQUIRED_SENTINEL_COMMANDS)
+        acl_rules = " ".join(f"+{command}" for command in SENTINEL_COMMANDS)
         return [
             f"port {SENTINEL_PORT}",
             f"bind {self.address}",
@@ -142,7 +135,7 @@ class ReplicationGroup:
         host, address, port = "", new_address(), PORT
         if self.names:
             host, address, port = "localhost", "127.0.0.1", _free_port()
-        acl_rules = " ".join(f"+{command}" for command in REQUIRED_SERVER_COMMANDS)
+        acl_rules = " ".join(f"+{command}" for command in MONITORING_COMMANDS)
         (directory / "users").write_text(
             f"user default on >{APPLICATION.password} ~* &* +@all\n"
             f"user {OPERATOR.user} on >{OPERATOR.password} {acl_rules}\n"

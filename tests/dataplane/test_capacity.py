@@ -11,9 +11,9 @@ from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane import progress
+from valkeyctl.dataplane.acl import CLUSTER_COMMANDS
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster import rebalance
-from valkeyctl.dataplane.cluster.apply import REQUIRED_COMMANDS
 from valkeyctl.dataplane.cluster.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member, Spec
@@ -87,7 +87,7 @@ def test_leaving_shards_are_measured_unless_unreachable_or_denied(version: str) 
         assert measured.unknown == THREE.layout[2]
         assert sum(measured.keys.values()) == 150
 
-        names = [name for name in REQUIRED_COMMANDS if name != "cluster|countkeysinslot"]
+        names = [name for name in CLUSTER_COMMANDS if name != "cluster|countkeysinslot"]
         for member in THREE.members:
             fleet.execute(
                 member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names)

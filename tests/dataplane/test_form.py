@@ -9,8 +9,8 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
+from valkeyctl.dataplane.acl import CLUSTER_COMMANDS, CLUSTER_COMMANDS_SINCE_9
 from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.cluster.apply import REQUIRED_COMMANDS, REQUIRED_COMMANDS_SINCE_9
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import parse_layout
 from valkeyctl.dataplane.steps import SetEpoch, SetNodeTimeout
@@ -108,7 +108,7 @@ def test_existing_even_layout_is_adopted(version: str) -> None:
 
 
 def required_commands(version: str) -> list[str]:
-    return [*REQUIRED_COMMANDS, *(REQUIRED_COMMANDS_SINCE_9 if version == "9.1" else ())]
+    return [*CLUSTER_COMMANDS, *(CLUSTER_COMMANDS_SINCE_9 if version == "9.1" else ())]
 
 
 @core_on("9.1")

@@ -12,15 +12,9 @@ import valkey
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
+from valkeyctl.dataplane.acl import PAUSE_COMMANDS
 from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.cluster.pause import (
-    PAUSE_COMMANDS,
-    disk_problems,
-    pause_writes,
-    plan_pause,
-    set_config,
-    unpause_writes,
-)
+from valkeyctl.dataplane.cluster.pause import disk_problems, pause_writes, plan_pause, set_config, unpause_writes
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.model import Member, Spec

@@ -12,10 +12,11 @@ from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, spec_of
 from tests.dataplane.servers import NEWEST, PORT
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.acl import GROUP_COMMANDS
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.plan import Done
-from valkeyctl.dataplane.replication.apply import REQUIRED_COMMANDS, apply
+from valkeyctl.dataplane.replication.apply import apply
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.plan import Promote, SetAnnounceIp, Switchover
 from valkeyctl.dataplane.view import Phase, Unreachable, UnreachableReason
@@ -79,7 +80,7 @@ def test_scale_in_switches_over_before_removing_primary(version: str) -> None:
 def test_required_commands_suffice_to_form_and_switch_over(version: str) -> None:
     """A user with only the listed commands can form the group and switch over without an ACL denial."""
     login = Credentials("operator", "secret")
-    acl_rules = [f"+{command}" for command in REQUIRED_COMMANDS]
+    acl_rules = [f"+{command}" for command in GROUP_COMMANDS]
     with ReplicationGroup(spec_of(1), version, login=login) as group:
         group.start()
         for member in group.spec.members:
@@ -121,11 +122,11 @@ def test_frozen_member_is_unreachable_not_absent() -> None:
         assert replication_group.primary_of(group, replication_group.run(group)) == Member(0, 0)
 
 
-@pytest.mark.parametrize("missing", REQUIRED_COMMANDS)
+@pytest.mark.parametrize("missing", GROUP_COMMANDS)
 def test_each_required_command_is_used(missing: str) -> None:
     """Without the command `missing`, the ACL log shows denials of that command and no other."""
     login = Credentials("operator", "secret")
-    acl_rules = [f"+{command}" for command in REQUIRED_COMMANDS if command != missing]
+    acl_rules = [f"+{command}" for command in GROUP_COMMANDS if command != missing]
     with ReplicationGroup(spec_of(1, primary=1), NEWEST, login=login) as group:
         group.start(FIRST, replicaof=None)
         group.start(SECOND, replicaof=group.servers[FIRST].host)

@@ -13,9 +13,9 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import WriteLog, writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.acl import CLUSTER_COMMANDS, CLUSTER_COMMANDS_SINCE_9
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster import migrate
-from valkeyctl.dataplane.cluster.apply import REQUIRED_COMMANDS, REQUIRED_COMMANDS_SINCE_9
 from valkeyctl.dataplane.model import Member, Migration, Spec
 from valkeyctl.dataplane.slots import Layout, parse_layout, planned_layout, slots_moved
 from valkeyctl.dataplane.view import View
@@ -411,7 +411,7 @@ def test_required_commands_suffice_to_scale(version: str, method: str) -> None:
         keys = fill(fleet)
         four = formed_spec(4, 0, planned_layout(4, first.layout), method)
         spec = start_new_members(fleet, four)
-        names = [*REQUIRED_COMMANDS, *(REQUIRED_COMMANDS_SINCE_9 if version == "9.1" else ())]
+        names = [*CLUSTER_COMMANDS, *(CLUSTER_COMMANDS_SINCE_9 if version == "9.1" else ())]
         for member in spec.members:
             fleet.execute(
                 member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names)

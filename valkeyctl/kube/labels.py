@@ -35,6 +35,8 @@ REVISION_ANNOTATION = "valkeyctl/revision"
 SERVER_CONTAINER = "server"
 #: The volume that mounts the password Secret in a server Pod.
 PASSWORD_VOLUME = "secret"  # noqa: S105 - a volume name
+#: The volume that mounts the system Secret in a server Pod or a Sentinel Pod.
+SYSTEM_VOLUME = "system"
 #: The volume that mounts the certificate Secret, if TLS is enabled.
 TLS_VOLUME = "tls"
 #: The container that runs a Sentinel.
@@ -92,6 +94,11 @@ def bus_port(instance: str, namespace: str) -> int:
 def secret_name(instance: str) -> str:
     """Return the name of the generated password Secret. A user-provided Secret must not have this name."""
     return f"{instance}-auth"
+
+
+def system_secret_name(name: str) -> str:
+    """Return the name of the Secret with the system users' passwords, given an instance's or a Sentinel set's name."""
+    return f"{name}-system"
 
 
 def status_name(instance: str) -> str:

@@ -9,20 +9,13 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.acl import SENTINEL
 from valkeyctl.dataplane.client import Client, Credentials, Dialer
 from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.sentinel import observe
-from valkeyctl.dataplane.sentinel.model import (
-    CLIENTS_KEY,
-    OPERATOR_KEY,
-    SENTINEL,
-    SENTINEL_PORT,
-    Sentinel,
-    majority,
-    sentinel,
-)
+from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, OPERATOR_KEY, SENTINEL_PORT, Sentinel, majority, sentinel
 from valkeyctl.kube.client import Object, path_of, terminating
 from valkeyctl.kube.discovery import SentinelDiscovery, endpoint_of, is_server_running
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL

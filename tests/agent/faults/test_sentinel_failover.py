@@ -12,8 +12,8 @@ from tests.core import core_on
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import RawErrorReply, ServerConnection
+from valkeyctl.dataplane.acl import SENTINEL
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.sentinel.model import SENTINEL
 from valkeyctl.kube.status import mark_destroying
 
 ALL = (FIRST, SECOND, THIRD)

@@ -69,7 +69,7 @@ metadata:
 apiVersion: v1
 data:
   sentinel-users.conf: |
-    user default on sanitize-payload #CLIENTS allchannels +ping +auth +hello +role +info +client|id +client|setname +client|setinfo +client|getname +client|tracking +command +subscribe +psubscribe +unsubscribe +punsubscribe +sentinel|get-master-addr-by-name +sentinel|get-primary-addr-by-name +sentinel|master +sentinel|masters +sentinel|primary +sentinel|primaries +sentinel|replicas +sentinel|slaves +sentinel|sentinels +sentinel|ckquorum +sentinel|myid
+    user default on sanitize-payload #CLIENTS allchannels +ping +auth +hello +role +info +command +client|id +client|setname +client|setinfo +client|getname +client|tracking +subscribe +psubscribe +unsubscribe +punsubscribe +sentinel|get-master-addr-by-name +sentinel|get-primary-addr-by-name +sentinel|master +sentinel|masters +sentinel|primary +sentinel|primaries +sentinel|replicas +sentinel|slaves +sentinel|sentinels +sentinel|ckquorum +sentinel|myid
     user _operator on sanitize-payload #OPERATOR +info +sentinel|ckquorum +sentinel|debug +sentinel|failover +sentinel|master +sentinel|monitor +sentinel|myid +sentinel|remove +sentinel|replicas +sentinel|reset +sentinel|sentinels +sentinel|set
     user _sentinel on sanitize-payload #OPERATOR resetchannels &__sentinel__:hello +ping +publish +subscribe +client|setname +sentinel|is-master-down-by-addr +sentinel|is-primary-down-by-addr
   sentinel.conf: |
@@ -1011,8 +1011,8 @@ spec:
     metadata:
       annotations:
         linkerd.io/inject: disabled
-        valkeyctl/config: 01a6247053b840e1
-        valkeyctl/revision: 30e25ff199b7bf18
+        valkeyctl/config: 160fd315a9e18e51
+        valkeyctl/revision: c80e8b6c002e2eac
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue

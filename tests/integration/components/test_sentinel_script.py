@@ -14,7 +14,7 @@ import valkey
 
 from components.manifests.sentinel import config_data, sentinel_id
 from tests.dataplane.servers import VERSIONS, binary
-from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
+from valkeyctl.dataplane.acl import OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
 
 CLI = binary("8.1").parent / "valkey-cli"
 DEFAULT_PASSWORD, CLIENT_PASSWORD, OPERATOR_PASSWORD = "all", "asks", "op\"er\\ator $(id) 'x' %s"

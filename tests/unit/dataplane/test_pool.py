@@ -12,8 +12,9 @@ from valkey import exceptions as valkey_errors
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.dataplane.cluster.views import S00, S01, S10, endpoint
 from valkeyctl.dataplane import errors, steps
+from valkeyctl.dataplane.acl import CLUSTER_COMMANDS
 from valkeyctl.dataplane.client import Credentials, DirectDialer, translate_error, translating_errors
-from valkeyctl.dataplane.cluster.apply import REQUIRED_COMMANDS, _commands
+from valkeyctl.dataplane.cluster.apply import _commands
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.pool import fan_out
 from valkeyctl.dataplane.progress import Progress, ProgressEmitter
@@ -127,7 +128,7 @@ def test_step_names_its_member_and_uses_only_listed_commands(step: steps.Action)
     assert step.describe().startswith(f"{step.member}: ")
     endpoints = {member: endpoint(member, f"10.0.0.{member.ordinal}") for member in (S00, S01)}
     for name, *arguments in _commands(step, endpoints):
-        assert f"{name}|{arguments[0]}".lower() in REQUIRED_COMMANDS
+        assert f"{name}|{arguments[0]}".lower() in CLUSTER_COMMANDS
 
 
 def test_meet_uses_discovered_address() -> None:

@@ -14,9 +14,9 @@ from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerCon
 from valkeyctl.agent.config.files import AppliedConfig, Passwords, read_shared, replace_file
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import ServerPoller, replication_state
+from valkeyctl.dataplane.acl import SENTINEL, SENTINEL_RULES_ON_SERVERS
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import GET_ANNOUNCE_IP
-from valkeyctl.dataplane.sentinel.model import SENTINEL, SENTINEL_RULES_ON_SERVERS
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -22,8 +22,9 @@ from valkeyctl.agent.client import (
     connect_authenticated,
 )
 from valkeyctl.agent.env import Log
+from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.sentinel.model import OPERATOR, is_rejected, majority, reported_primary_entry
+from valkeyctl.dataplane.sentinel.model import is_rejected, majority, reported_primary_entry
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The Sentinels' addresses.

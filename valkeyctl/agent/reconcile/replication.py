@@ -17,6 +17,7 @@ from valkeyctl.agent.peers import mounted_certificates
 from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
 from valkeyctl.agent.reconcile.leader import SOURCE, ReconcileContext, ReconcileResult
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Endpoint, Member
@@ -30,7 +31,7 @@ from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S, ReplicationS
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.plan import Action, Demote, Promote, Switchover, plan
 from valkeyctl.dataplane.sentinel.apply import reconcile_sentinels
-from valkeyctl.dataplane.sentinel.model import OPERATOR, SENTINEL, SentinelSpec, sentinel
+from valkeyctl.dataplane.sentinel.model import SentinelSpec, sentinel
 from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
 from valkeyctl.kube.desired_state import DesiredState, SentinelConfig

@@ -13,44 +13,6 @@ from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.pool import ConnectionPool
 from valkeyctl.dataplane.steps import Action, retry_election
 
-REQUIRED_COMMANDS: tuple[str, ...] = (
-    "cluster|nodes",
-    "cluster|info",
-    "cluster|countkeysinslot",
-    "cluster|meet",
-    "cluster|set-config-epoch",
-    "cluster|addslotsrange",
-    "cluster|delslotsrange",
-    "cluster|bumpepoch",
-    "cluster|replicate",
-    "cluster|reset",
-    "cluster|failover",
-    "cluster|forget",
-    "cluster|setslot",
-    "cluster|getkeysinslot",
-    "config|get",
-    "config|set",
-    "flushall",
-    "function|list",
-    "function|dump",
-    "function|restore",
-    "info",
-    "memory|usage",
-    "migrate",
-    "replconf",
-    "restore-asking",
-    "select",
-)
-"""The commands that the operating user's ACL must allow for observing and applying.
-
-The user also needs access to all keys, because `MIGRATE` authenticates to the target as that user.
-"""
-REQUIRED_COMMANDS_SINCE_9: tuple[str, ...] = (
-    "cluster|getslotmigrations",
-    "cluster|migrateslots",
-)
-"""Additional commands for Valkey 9.0 and later. Older servers reject these names even in ACL rules."""
-
 # Error replies that mean that the step has already taken effect.
 _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
     steps.SetEpoch: ("already non-zero", "does not know any other node"),

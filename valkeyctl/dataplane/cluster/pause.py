@@ -27,9 +27,6 @@ ResultT = TypeVar("ResultT")
 MAX_ATTEMPTS = 4
 """The number of attempts, of `TIMEOUT_S` each, before a server that does not reply counts as failed."""
 
-PAUSE_COMMANDS: tuple[str, ...] = ("client|pause", "client|unpause", "config|set", "info")
-"""The commands that the user's ACL must allow for this module."""
-
 
 def set_config(dialer: Dialer, endpoints: Endpoints, settings: Mapping[str, str]) -> Mapping[Member, ValkeyctlError]:
     """Apply `settings` to all servers with `CONFIG SET`. Return the errors by member. Idempotent."""

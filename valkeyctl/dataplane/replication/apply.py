@@ -22,17 +22,6 @@ from valkeyctl.dataplane.replication.plan import Action, plan
 # ----------------------------------------------------------------------------------------------------------------------
 # Execution of steps on the servers.
 
-REQUIRED_COMMANDS: tuple[str, ...] = (
-    "client|kill",
-    "config|get",
-    "config|set",
-    "failover",
-    "info",
-    "replconf",
-    "replicaof",
-)
-"""The commands that observation and execution use, and so the minimal ACL rules for the operating user."""
-
 ACK_POLL_S, ACK_INTERVAL_S = 0.5, 0.005
 """The duration and interval, in seconds, of the `REPLCONF GETACK` polling during a switchover."""
 

@@ -156,9 +156,6 @@ def _request_acks(session: Client, finished: threading.Event, within_s: float) -
 # ----------------------------------------------------------------------------------------------------------------------
 # Execution of steps on Sentinels and servers.
 
-REQUIRED_SERVER_COMMANDS: tuple[str, ...] = ("config|get", "config|set", "failover", "info", "replconf")
-"""The minimal set of commands that this package needs on the servers."""
-
 Failures = Mapping[Action, errors.ValkeyctlError]
 # Error replies that mean that a step has already taken effect or is in progress, and so are not failures.
 _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {

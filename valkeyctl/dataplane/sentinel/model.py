@@ -1,4 +1,4 @@
-"""The spec of Sentinel monitoring, the ACL rules that it needs, and the records of an observation.
+"""The spec of Sentinel monitoring, and the records of an observation.
 
 Agents import this module at startup, so it must not import anything slow (ADR 0011).
 """
@@ -63,110 +63,10 @@ def is_misdirected(run_id: str, info_age_ms: int, own_run_id: str, uptime_s: int
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Users and ACL rules. They are tested with real failovers on every supported minor version.
-#
-# A set of Sentinels has one Secret with two passwords. With the password under `OPERATOR_KEY`, agents and `pulumi up`
-# authenticate to the Sentinels as `OPERATOR`, and the Sentinels authenticate to each other and to the servers as
-# `SENTINEL`. With the password under `CLIENTS_KEY`, clients authenticate to the Sentinels as the default user, which is
-# read-only.
-
-OPERATOR, SENTINEL = "_operator", "_sentinel"
-"""The internal ACL users. Clients use the default user."""
-OPERATOR_KEY, CLIENTS_KEY = "operator", "password"
-"""The keys of the Secret."""
-
-SENTINEL_RULES_ON_SERVERS: tuple[str, ...] = (
-    "resetchannels",
-    "&__sentinel__:hello",
-    "+ping",
-    "+info",
-    "+role",
-    "+publish",
-    "+subscribe",
-    "+multi",
-    "+exec",
-    "+replicaof",
-    "+slaveof",
-    "+config|rewrite",
-    "+client|kill",
-    "+client|setname",
-    "+script|kill",
-    # Since 9.0, Sentinels use these commands for a coordinated failover, also on older servers, which support them.
-    # Without the permissions, every such failover is aborted.
-    "+failover",
-    "+client|pause",
-    "+client|unpause",
-)
-"""The ACL rules of `SENTINEL` on the servers: these commands and one channel, but no keys.
-
-Source: https://valkey.io/topics/sentinel/, "Sentinel and Valkey authentication", and `sentinel.conf`.
-"""
-
-SENTINEL_RULES_ON_SENTINELS: tuple[str, ...] = (
-    "resetchannels",
-    "&__sentinel__:hello",
-    "+ping",
-    "+publish",
-    "+subscribe",
-    "+client|setname",
-    "+sentinel|is-master-down-by-addr",
-    "+sentinel|is-primary-down-by-addr",
-)
-"""The ACL rules of `SENTINEL` on other Sentinels: `PING`, hello messages, down checks and votes."""
-
-CLIENT_RULES_ON_SENTINELS: tuple[str, ...] = (
-    "allchannels",
-    "+ping",
-    "+auth",
-    "+hello",
-    "+role",
-    "+info",
-    "+client|id",
-    "+client|setname",
-    "+client|setinfo",
-    "+client|getname",
-    # valkey-go and rueidis enable client-side caching on every connection, and close it if that is denied.
-    "+client|tracking",
-    "+command",
-    "+subscribe",
-    "+psubscribe",
-    "+unsubscribe",
-    "+punsubscribe",
-    "+sentinel|get-master-addr-by-name",
-    "+sentinel|get-primary-addr-by-name",
-    "+sentinel|master",
-    "+sentinel|masters",
-    "+sentinel|primary",
-    "+sentinel|primaries",
-    "+sentinel|replicas",
-    "+sentinel|slaves",
-    "+sentinel|sentinels",
-    "+sentinel|ckquorum",
-    "+sentinel|myid",
-)
-"""The ACL rules of clients on the Sentinels: queries and event subscriptions, but no changes."""
-
-REQUIRED_SENTINEL_COMMANDS: tuple[str, ...] = (
-    "info",
-    "sentinel|ckquorum",
-    "sentinel|debug",
-    "sentinel|failover",
-    "sentinel|master",
-    "sentinel|monitor",
-    "sentinel|myid",
-    "sentinel|remove",
-    "sentinel|replicas",
-    "sentinel|reset",
-    "sentinel|sentinels",
-    "sentinel|set",
-)
-"""The minimal set of commands that `OPERATOR` needs on the Sentinels."""
-
-
-# ----------------------------------------------------------------------------------------------------------------------
 # The desired state of one monitored name on a set of Sentinels.
 
 SENTINEL_PORT = 26379
+OPERATOR_KEY, CLIENTS_KEY = "operator", "password"
 DEFAULT_PRIORITY = 100
 """Valkey's default `replica-priority`."""
 

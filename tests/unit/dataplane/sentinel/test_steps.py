@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.dataplane.sentinel.world import NAME, address, member
+from valkeyctl.dataplane.acl import MONITORING_COMMANDS, SENTINEL_COMMANDS
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.sentinel import steps
-from valkeyctl.dataplane.sentinel.apply import REQUIRED_SERVER_COMMANDS, commands_of
-from valkeyctl.dataplane.sentinel.model import REQUIRED_SENTINEL_COMMANDS, Parameters, Sentinel, sentinel
+from valkeyctl.dataplane.sentinel.apply import commands_of
+from valkeyctl.dataplane.sentinel.model import Parameters, Sentinel, sentinel
 
 SECRET = Credentials("watcher", "hunter2")
 ALL_STEPS: list[steps.Action] = [
@@ -30,7 +31,7 @@ ALL_STEPS: list[steps.Action] = [
 def test_step_names_its_member_and_uses_only_listed_commands(step: steps.Action) -> None:
     assert step.describe().startswith(f"{step.member}: ")
     assert "hunter2" not in f"{step.describe()} {step!r}"
-    needed = REQUIRED_SENTINEL_COMMANDS if isinstance(step.member, Sentinel) else REQUIRED_SERVER_COMMANDS
+    needed = SENTINEL_COMMANDS if isinstance(step.member, Sentinel) else MONITORING_COMMANDS
     for name, *arguments in commands_of(step, SECRET):
         assert f"{name}|{arguments[0]}".lower() in needed
 

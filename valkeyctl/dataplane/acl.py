@@ -1,0 +1,295 @@
+"""The built-in ACL users of servers and Sentinels: their names, their rules, and the ACL file format (ADR 0020).
+
+Every rule must be valid on every supported version, because a server does not start with an unknown command in its ACL
+file. Agents import this module at startup, so it must not import anything slow (ADR 0011).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from hashlib import sha256
+
+Rules = tuple[str, ...]
+
+# ----------------------------------------------------------------------------------------------------------------------
+# User names. A system user's name is also the key of its password in the system Secret.
+
+DEFAULT = "default"
+"""The user of applications."""
+OPERATOR = "_operator"
+"""The user of `pulumi up`, `status`, the agents and the liveness probe."""
+REPLICATION = "_replication"
+"""The user with which a server authenticates to its primary, or to the target of an atomic slot migration."""
+SENTINEL = "_sentinel"
+"""The user with which a Sentinel authenticates to the servers and to other Sentinels."""
+EXPORTER = "_exporter"
+"""The user of the metrics exporter."""
+ADMIN = "_admin"
+"""The unrestricted user of `cli.sh`. It is meant for people, and no program depends on it."""
+
+INSTANCE_USERS = (OPERATOR, REPLICATION, EXPORTER, ADMIN)
+"""The users whose passwords are in an instance's system Secret."""
+SENTINEL_SET_USERS = (OPERATOR, SENTINEL)
+"""The users whose passwords are in a Sentinel set's system Secret. This `OPERATOR` is valid only on the Sentinels."""
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The ACL file.
+
+
+@dataclass(frozen=True)
+class User:
+    """One line of an ACL file.
+
+    Attributes:
+        hashes: The accepted passwords, each as returned by `password_hash`.
+        rules: ACL rules, which the server applies from left to right to a user without permissions.
+    """
+
+    name: str
+    hashes: tuple[str, ...] = field(repr=False)
+    rules: Rules
+    enabled: bool = True
+
+    @property
+    def arguments(self) -> Rules:
+        """Return the arguments of `ACL SETUSER <name>` that create this user."""
+        passwords = (f"#{digest}" for digest in dict.fromkeys(self.hashes))
+        return ("on" if self.enabled else "off", "sanitize-payload", *passwords, *self.rules)
+
+
+def password_hash(password: bytes) -> str:
+    """Return the SHA-256 hash of a password in hexadecimal, as ACL rules and `ACL LIST` contain it."""
+    return sha256(password).hexdigest()
+
+
+def render_users(users: Iterable[User]) -> str:
+    """Return the text of an ACL file. It contains only hashes of passwords."""
+    return "".join(f"user {user.name} {' '.join(user.arguments)}\n" for user in users)
+
+
+def listed_hashes(acl_list: object) -> frozenset[tuple[str, str]]:
+    """Return the pairs of user name and password hash in a reply to `ACL LIST`, or none for an error reply.
+
+    This shows whether a server accepts a password without an `AUTH` that could fail and appear in `ACL LOG`.
+    """
+    lines: list[object] = acl_list if isinstance(acl_list, list) else []  # pyright: ignore[reportUnknownVariableType]
+    users = (line.decode(errors="replace").split() for line in lines if isinstance(line, bytes))
+    return frozenset((words[1], word[1:]) for words in users for word in words[2:] if word.startswith("#"))
+
+
+def _allow(*commands: str) -> Rules:
+    return tuple(f"+{command}" for command in dict.fromkeys(commands))
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The commands of `OPERATOR` on the servers. `tests/unit/dataplane/test_acl.py` compares them with the source code.
+
+CLUSTER_COMMANDS = (
+    "cluster|nodes",
+    "cluster|info",
+    "cluster|countkeysinslot",
+    "cluster|meet",
+    "cluster|set-config-epoch",
+    "cluster|addslotsrange",
+    "cluster|delslotsrange",
+    "cluster|bumpepoch",
+    "cluster|replicate",
+    "cluster|reset",
+    "cluster|failover",
+    "cluster|forget",
+    "cluster|setslot",
+    "cluster|getkeysinslot",
+    "config|get",
+    "config|set",
+    "flushall",
+    "function|list",
+    "function|dump",
+    "function|restore",
+    "info",
+    "memory|usage",
+    "migrate",
+    "replconf",
+    "restore-asking",
+    "select",
+)
+"""The commands that reconcile a cluster. They need all keys, because `MIGRATE` writes to its target as this user."""
+CLUSTER_COMMANDS_SINCE_9 = ("cluster|getslotmigrations", "cluster|migrateslots")
+"""The commands of atomic slot migration. Servers before 9.0 reject these names even in ACL rules."""
+GROUP_COMMANDS = ("client|kill", "config|get", "config|set", "failover", "info", "replconf", "replicaof")
+"""The commands that reconcile a replication group."""
+MONITORING_COMMANDS = ("config|get", "config|set", "failover", "info", "replconf")
+"""The commands that reconciling the Sentinels of a replication group runs on its servers."""
+PAUSE_COMMANDS = ("client|pause", "client|unpause", "config|set", "info")
+"""The commands that prepare a pause."""
+AGENT_COMMANDS = (
+    "acl|getuser",
+    "acl|list",
+    "acl|load",
+    "acl|setuser",
+    "client|kill",
+    "client|list",
+    "cluster|myid",
+    "exec",
+    "multi",
+    "ping",
+)
+"""The additional commands of the agents, the liveness probe and password rotation."""
+
+_CLUSTER_ADMIN_COMMANDS_IN_8 = tuple(
+    f"cluster|{name}"
+    for name in (
+        *("addslots", "addslotsrange", "bumpepoch", "count-failure-reports", "delslots", "delslotsrange", "failover"),
+        *("flushslots", "forget", "meet", "replicas", "replicate", "reset", "saveconfig", "set-config-epoch"),
+        *("setslot", "slaves"),
+    )
+)
+
+
+def _allow_cluster_commands_since_9(needed: Collection[str] = ()) -> Rules:
+    """Return rules that allow the `CLUSTER` subcommands of Valkey 9 without naming them, which Valkey 8 would reject.
+
+    The rules allow `CLUSTER` as a whole, and then deny the older administrative subcommands that are not `needed`.
+    """
+    return ("+cluster", *(f"-{command}" for command in _CLUSTER_ADMIN_COMMANDS_IN_8 if command not in needed))
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The rules on the servers.
+
+HELLO_CHANNEL = "__sentinel__:hello"
+"""The channel on which Sentinels announce themselves and the primary. A forged message redirects all Sentinels."""
+
+
+def _patterns_except(name: str) -> Rules:
+    """Return glob patterns that together match every string except `name`. ACL rules cannot deny a channel."""
+    differing = (f"{name[:length]}[^{name[length]}]*" for length in range(len(name)))
+    shorter = (name[:length] for length in range(len(name)))
+    return (*differing, *shorter, f"{name}?*")
+
+
+SENTINEL_CHANNEL_GUARD: Rules = (
+    "-publish",
+    f"(+publish {' '.join(f'&{pattern}' for pattern in _patterns_except(HELLO_CHANNEL))})",
+)
+"""Rules that allow `PUBLISH` on every channel except `HELLO_CHANNEL`.
+
+Only `PUBLISH` moves into a selector. `PSUBSCRIBE` needs `&*`, because the server compares its patterns literally.
+"""
+
+DEFAULT_RULES: Rules = (
+    "~*",
+    "&*",
+    "+@all",
+    "-@admin",
+    # It makes the server connect to any address.
+    "-migrate",
+    # Read-only commands of the admin category that client libraries and job queues use.
+    *_allow("role", "lastsave", "client|list", "cluster|replicas", "cluster|slaves", "module|list"),
+    *SENTINEL_CHANNEL_GUARD,
+)
+"""The rules of `DEFAULT`: all data commands, and no administration."""
+
+_REPLICA_RULES = _allow("ping", "replconf", "psync", "sync")
+"""Source: https://valkey.io/topics/acl/, "ACL rules for Sentinel and Replicas". Dual-channel replication uses SYNC."""
+
+_SLOT_IMPORT_RULES: Rules = (
+    "~*",
+    # Every built-in command is fast or slow, so this leaves the commands of modules that declare no category.
+    *("+@all", "-@fast", "-@slow"),
+    *("+@write", "-flushall", "-flushdb", "-swapdb", "-migrate", "-function"),
+    *_allow("select", "multi", "exec"),
+    *_allow_cluster_commands_since_9(),
+)
+"""The rules for atomic slot migration, whose source runs `CLUSTER SYNCSLOTS` and replays writes on the target."""
+
+EXPORTER_RULES: Rules = _allow(
+    "ping",
+    "info",
+    "client|setname",
+    "cluster|info",
+    "latency|latest",
+    "latency|histogram",
+    "slowlog|len",
+)
+"""The rules of `EXPORTER`. They omit `CONFIG GET`, which returns the replication password."""
+
+SENTINEL_RULES_ON_SERVERS: Rules = (
+    "resetchannels",
+    f"&{HELLO_CHANNEL}",
+    *_allow("ping", "info", "role", "publish", "subscribe", "multi", "exec", "replicaof", "slaveof"),
+    *_allow("config|rewrite", "client|kill", "client|setname", "script|kill"),
+    # Since 9.0, Sentinels use these commands for a coordinated failover, also on older servers, which support them.
+    # Without the permissions, every such failover is aborted.
+    *_allow("failover", "client|pause", "client|unpause"),
+)
+"""The rules of `SENTINEL` on the servers: these commands and one channel, but no keys.
+
+Source: https://valkey.io/topics/sentinel/, "Sentinel and Valkey authentication", and `sentinel.conf`.
+"""
+
+
+def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
+    """Return the rules of `DEFAULT` and the `INSTANCE_USERS` by name, for a cluster or for a replication group."""
+    shared = (*PAUSE_COMMANDS, *AGENT_COMMANDS)
+    if cluster:
+        operator = ("~*", *_allow_cluster_commands_since_9(CLUSTER_COMMANDS), *_allow(*CLUSTER_COMMANDS, *shared))
+    else:
+        operator = _allow(*GROUP_COMMANDS, *MONITORING_COMMANDS, *shared)
+    return {
+        DEFAULT: DEFAULT_RULES,
+        OPERATOR: operator,
+        REPLICATION: (*_SLOT_IMPORT_RULES, *_REPLICA_RULES) if cluster else _REPLICA_RULES,
+        EXPORTER: EXPORTER_RULES,
+        ADMIN: ("~*", "&*", "+@all"),
+    }
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The rules on the Sentinels. They are tested with real failovers on every supported minor version.
+
+SENTINEL_COMMANDS = (
+    "info",
+    "sentinel|ckquorum",
+    "sentinel|debug",
+    "sentinel|failover",
+    "sentinel|master",
+    "sentinel|monitor",
+    "sentinel|myid",
+    "sentinel|remove",
+    "sentinel|replicas",
+    "sentinel|reset",
+    "sentinel|sentinels",
+    "sentinel|set",
+)
+"""The commands with which `OPERATOR` reconciles the Sentinels."""
+SENTINEL_ROTATION_COMMANDS = ("acl|setuser", "sentinel|config")
+"""The commands with which `OPERATOR` changes the passwords of a running Sentinel."""
+
+SENTINEL_RULES_ON_SENTINELS: Rules = (
+    "resetchannels",
+    f"&{HELLO_CHANNEL}",
+    *_allow("ping", "publish", "subscribe", "client|setname"),
+    *_allow("sentinel|is-master-down-by-addr", "sentinel|is-primary-down-by-addr"),
+)
+"""The rules of `SENTINEL` on other Sentinels: `PING`, hello messages, down checks and votes."""
+
+CLIENT_RULES_ON_SENTINELS: Rules = (
+    "allchannels",
+    *_allow("ping", "auth", "hello", "role", "info", "command"),
+    *_allow("client|id", "client|setname", "client|setinfo", "client|getname"),
+    # valkey-go and rueidis enable client-side caching on every connection, and close it if that is denied.
+    "+client|tracking",
+    *_allow("subscribe", "psubscribe", "unsubscribe", "punsubscribe"),
+    *_allow("sentinel|get-master-addr-by-name", "sentinel|get-primary-addr-by-name"),
+    *_allow("sentinel|master", "sentinel|masters", "sentinel|primary", "sentinel|primaries"),
+    *_allow("sentinel|replicas", "sentinel|slaves", "sentinel|sentinels", "sentinel|ckquorum", "sentinel|myid"),
+)
+"""The rules of `DEFAULT` on the Sentinels: queries and event subscriptions, but no changes."""
+
+RULES_ON_SENTINELS: Mapping[str, Rules] = {
+    DEFAULT: CLIENT_RULES_ON_SENTINELS,
+    OPERATOR: _allow(*SENTINEL_COMMANDS, *SENTINEL_ROTATION_COMMANDS),
+    SENTINEL: SENTINEL_RULES_ON_SENTINELS,
+}
+"""The rules of each user on a Sentinel."""
