@@ -91,10 +91,9 @@ def find_objects(api: Api, namespace: str, wanted: Collection[ObjectRef]) -> dic
     kinds = sorted({(ref.api_version, ref.kind) for ref in wanted})
 
     def list_kind(kind: tuple[str, str]) -> dict[ObjectRef, Object]:
-        path = path_of(kind[0], plural_of(api, *kind), namespace)
         try:
-            items = api.items(path, metadata_only=True)
-        except ApiNotFoundError:
+            items = api.items(path_of(kind[0], plural_of(api, *kind), namespace), metadata_only=True)
+        except ApiNotFoundError:  # The namespace or the CRD does not exist.
             return {}
         return {ObjectRef(*kind, str(item["metadata"]["name"])): item for item in items}
 

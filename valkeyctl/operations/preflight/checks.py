@@ -40,6 +40,7 @@ from valkeyctl.kube.secrets import (
 )
 from valkeyctl.kube.status import InstanceStatus, parse_status, read_status
 from valkeyctl.operations.live_instance import SecretReference, find_instance
+from valkeyctl.operations.preflight.crds import refuse_missing_crds
 from valkeyctl.operations.preflight.immutable import (
     ChangeRefusedError,
     owners,
@@ -190,11 +191,12 @@ def _pod_names(orphans: Sequence[Orphan], separator: str) -> str:
 def refuse_foreign_objects(props: Props) -> Mapping[ObjectRef, Object]:
     """Return the instance's existing objects. Raises OwnershipError if any has another owner.
 
-    Also rejects an unsupported Kubernetes version.
+    Also rejects an unsupported Kubernetes version, and objects whose CRD is missing.
     """
     ref = instance_ref_of(props)
     check_kubernetes_version(kube_client(ref))
     wanted = objects_of(props)
+    refuse_missing_crds(kube_client(ref), wanted)
     if has_servers(props):
         wanted.append(ObjectRef("v1", "ConfigMap", status_name(ref.instance)))
         wanted.append(ObjectRef("v1", "ConfigMap", desired_state_name(ref.instance)))
