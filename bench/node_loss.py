@@ -19,7 +19,7 @@ from tests.e2e.harness import probe
 from tests.e2e.harness.client import NAME as CLIENT_POD
 from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.sandbox import INSTANCE, small
+from tests.e2e.harness.sandbox import INSTANCE, SPREAD_PRIMARIES, small
 
 TARGET_GAP_MS = 20_000.0
 #: Replication is asynchronous, so the last few writes that the primary acknowledged may be lost with it.
@@ -47,7 +47,7 @@ def measure(kube: Kube) -> Sample:
     """Deploy a cluster, power off a Kubernetes node under a writer, and start that Kubernetes node again."""
     with temporary_sandbox(kube, "node-loss") as sandbox:
         # The scheduler spreads Pods but not roles. A failover needs a majority of the primaries to survive.
-        stack = sandbox.stack(config=small(spreadPrimaries=True))
+        stack = sandbox.stack(config=small(scheduling=SPREAD_PRIMARIES))
         stack.up()
         client = sandbox.client(stack)
         written = client.write(INSTANCE, KEYS)

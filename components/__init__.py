@@ -18,7 +18,7 @@ from .args.cluster import ClusterArgs, Migration, Rollout, Takeover
 from .args.instance import Agent, AgentResources, Amounts, Auth, Persistence, Resources, SecretKey
 from .args.networking import Certificate, Networking, Tls
 from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs, referenced_sentinel_owner
-from .args.scheduling import Toleration
+from .args.scheduling import NodeScheduling, Scheduling, Spread, SpreadRule, Toleration, ZonePinning, ZoneScheduling
 from .args.sentinel import Sentinel, SentinelArgs, SentinelReference, SentinelResources
 from .base import Args
 from .cluster import ValkeyCluster
@@ -41,15 +41,19 @@ __all__ = [
     "Migration",
     "Namespace",
     "Networking",
+    "NodeScheduling",
     "Persistence",
     "ReplicaArgs",
     "Resources",
     "Rollout",
+    "Scheduling",
     "SecretKey",
     "Sentinel",
     "SentinelArgs",
     "SentinelReference",
     "SentinelResources",
+    "Spread",
+    "SpreadRule",
     "Takeover",
     "Tls",
     "Toleration",
@@ -57,6 +61,8 @@ __all__ = [
     "ValkeyFailover",
     "ValkeyReplica",
     "ValkeySentinel",
+    "ZonePinning",
+    "ZoneScheduling",
     "create_instance",
     "create_instances",
 ]

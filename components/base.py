@@ -19,14 +19,14 @@ from valkeyctl.providers.agent_bundle import agent_bundle
 from .args.cluster import ClusterArgs
 from .args.instance import SecretKey, secret_name_problems, unbounded_memory_warning
 from .args.replication import FailoverArgs, ReplicaArgs
-from .args.scheduling import dry_run_scheduling
 from .config.render import config_data, persists_data, settings_input, start_hash, start_script
 from .config.versions import version_label
 from .manifests import rbac, statefulset, tls
-from .manifests.metadata import NO_WAIT, Identity
+from .manifests.metadata import NO_WAIT, Identity, selector, template_labels
 from .manifests.network import headless_spec, policy_spec, service_spec
 from .manifests.pod import PodAgent, ServerPod
 from .manifests.rbac import Rule
+from .manifests.scheduling import Labels, colocation_warnings, dry_run_scheduling, selector_warnings
 from .manifests.statefulset import budget_spec
 from .names import Names, instance_name_problem
 from .provider import access_of, child_options
@@ -105,6 +105,20 @@ class ValkeyInstance(pulumi.ComponentResource):
         self._access = access_of(self, name, args.connection)
         self._files = config_data(args)
         self._password = args.auth.password_secret or SecretKey(name=self._names.secret, key=PASSWORD_KEY)
+        self._warn_about_scheduling()
+
+    def _warn_about_scheduling(self) -> None:
+        scheduling = self._spec.scheduling
+        warnings = [
+            *selector_warnings(scheduling, self._pod_labels(), selector(self._instance)),
+            *(colocation_warnings(scheduling) if self._spec.replicas else ()),
+        ]
+        for warning in warnings:
+            pulumi.log.warn(f"instance {self._instance}: {warning}", self)
+
+    def _pod_labels(self) -> list[Labels]:
+        """Return the labels of each of the instance's Pod templates."""
+        return [template_labels(statefulset.pod_template(self._pod(shard))) for shard in range(self._shards)]
 
     def _set_outputs(self, assignment: SlotAssignment | PrimaryAssignment) -> None:
         """Set the outputs that all topologies share, from the spec and the resource that reconciles the servers."""
@@ -157,7 +171,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             settings=settings_input(args)["live"],
             # The default settings need no dry run, because the tests start servers with them.
             start={"image": args.server_image, "settings": settings_input(args)["restart"]} if args.config else None,
-            dry_run_placement=dry_run_scheduling(args) if args.config else None,
+            dry_run_placement=self._dry_run_placement() if args.config else None,
             version=version_label(args.server_image),
             replicas=args.replicas,
             workload_revision=self._revision(),
@@ -169,6 +183,11 @@ class ValkeyInstance(pulumi.ComponentResource):
             **inputs,
             opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
         )
+
+    def _dry_run_placement(self) -> dict[str, Any] | None:
+        """Return the Pod spec fields with which the dry-run Pod is scheduled and pulls its image, or None."""
+        secrets = [{"name": name} for name in self._spec.image_pull_secrets or ()]
+        return dry_run_scheduling(self._spec.scheduling) | ({"imagePullSecrets": secrets} if secrets else {}) or None
 
     def _desired_state(self) -> dict[str, Any]:
         """Return the inputs that `SlotAssignment` and `PrimaryAssignment` share (see `AssignmentInputs`)."""

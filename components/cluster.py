@@ -108,8 +108,8 @@ class ValkeyCluster(ValkeyInstance):
             takeover_after_s=args.takeover.after_s if args.takeover else None,
             migration=args.migration.model_dump(),
             primary_ordinals={str(shard): ordinal for shard, ordinal in args.primary_ordinals.items()} or None,
-            spread_primaries=args.spread_primaries,
-            prefer_ordinal_zero=args.spread_primaries and args.prefer_ordinal_zero,
+            spread_primaries=list(args.scheduling.primary_axes) or None,
+            prefer_ordinal_zero=bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero,
             parallel_shards=args.rollout.max_parallel_shards,
             opts=self._child_options(preflight, *shards),
         )

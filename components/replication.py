@@ -17,13 +17,14 @@ from valkeyctl.providers import Preflight, PrimaryAssignment
 
 from .args.instance import Persistence
 from .args.replication import FailoverArgs, ReplicaArgs
-from .args.scheduling import merge_scheduling
+from .args.scheduling import sentinel_scheduling
 from .args.sentinel import SentinelArgs, quorum_problems
 from .base import ValkeyInstance, component_type
 from .manifests.metadata import NO_WAIT
 from .manifests.network import role_service_spec
 from .manifests.rbac import Rule, replication_rules
-from .manifests.sentinel import SECRETS_DIR, sentinel_id
+from .manifests.scheduling import Labels
+from .manifests.sentinel import SECRETS_DIR, sentinel_id, sentinel_labels
 from .manifests.statefulset import storage_of
 from .manifests.tls import CertificateNames
 from .names import SentinelNames, sentinel_name_problem
@@ -285,6 +286,9 @@ class ValkeyFailover(ValkeyReplicationGroup):
             context=InstanceContext(preflight, self._access, self._failover.paused, self._failover.timeout_s),
         )
 
+    def _pod_labels(self) -> list[Labels]:
+        return [*super()._pod_labels(), sentinel_labels(self._sentinel_names.name)]
+
     def _sentinel_args(self) -> SentinelArgs:
         """Return the arguments of the instance's Sentinels. Image, storage and scheduling default to the servers'."""
         args, own = self._failover, self._failover.sentinel
@@ -293,7 +297,8 @@ class ValkeyFailover(ValkeyReplicationGroup):
             image=own.image or args.server_image,
             resources=own.resources,
             persistence=self._sentinel_persistence(),
-            **merge_scheduling(own, args),
+            scheduling=sentinel_scheduling(own.scheduling, args.scheduling),
+            image_pull_secrets=args.image_pull_secrets if own.image_pull_secrets is None else own.image_pull_secrets,
             networking=args.networking,
             namespace=args.namespace,
             connection=args.connection,

@@ -21,7 +21,8 @@ from .base import component_type, owner_of, revision_of
 from .config.render import CLIENT_PORT
 from .config.versions import version_label
 from .manifests import sentinel, statefulset
-from .manifests.metadata import NO_WAIT
+from .manifests.metadata import NO_WAIT, selector, template_labels
+from .manifests.scheduling import selector_warnings
 from .manifests.sentinel import SentinelPods, config_data, start_hash
 from .manifests.tls import CertificateNames, credentials_with_tls, preflight_input
 from .names import SentinelNames, sentinel_name_problem
@@ -117,6 +118,10 @@ class ValkeySentinel(pulumi.ComponentResource):
             paused=context is not None and context.paused,
         )
         self._pods = replace(pods, revision=revision_of(sentinel.pod_template(pods)))
+        # A Sentinel may also be placed relative to the servers of the instance that owns it.
+        pod_labels = [template_labels(sentinel.pod_template(pods)), *([selector(name)] if context else [])]
+        for warning in selector_warnings(self._args.scheduling, pod_labels, pods.selector):
+            pulumi.log.warn(f"Sentinels of {name}: {warning}", self)
         preflight = context.preflight if context else self._create_preflight(opts)
         self.workload = self._create_statefulset(preflight)
         self.monitor = self._create_monitor(self.workload)

@@ -21,7 +21,13 @@ config:
     # Pulumi refuses to delete or replace an instance's resources until you apply `protect: false`.
     protect: true
     networking: {tls: {certificate: {secretName: valkey-tls}}}
-    # Set `nodeSelector` and `tolerations` for dedicated nodes, and `imagePullSecrets` for a private registry.
+    # Needs three Kubernetes nodes with zone labels. Add `nodeSelector` and `tolerations` for dedicated nodes.
+    scheduling:
+      node:
+        spread: {shard: {mode: Required}, primaries: {mode: Preferred}}
+      zone:
+        spread: {shard: {mode: Required}, primaries: {mode: Preferred}}
+    # Set `imagePullSecrets` for a private registry.
     persistence: {size: 20Gi, storageClassName: standard, reclaimPolicy: Retain}
     resources:
       requests: {cpu: "1", memory: 4Gi}

@@ -145,13 +145,7 @@ class ClusterSettings(InstanceSettings):
     prefer_ordinal_zero: bool = Field(
         default=False,
         description="Makes `pulumi up` switch over to ordinal 0 in every shard that `primaries` does not list, for "
-        "example after an incident. With `spreadPrimaries`, it only breaks ties.",
-    )
-    spread_primaries: bool = Field(
-        default=False,
-        description="Spreads primaries across zones and then across nodes, so that one failure affects as few "
-        "primaries as possible. Every `pulumi up` ends with the fewest switchovers that restore the spread. Entries "
-        "in `primaries` take precedence.",
+        "example after an incident. If `scheduling` spreads the primaries, it only breaks ties.",
     )
     takeover: Annotated[Takeover | None, BeforeValidator(_takeover)] = Field(
         default=None,
@@ -169,7 +163,7 @@ class ClusterSettings(InstanceSettings):
     @property
     def primary_ordinals(self) -> dict[int, int]:
         """Map from shard to the ordinal that must be its primary, from `primaries` and `prefer_ordinal_zero`."""
-        everywhere = self.prefer_ordinal_zero and not self.spread_primaries
+        everywhere = self.prefer_ordinal_zero and not self.scheduling.primary_axes
         preferred = dict.fromkeys(range(self.shards), 0) if everywhere else {}
         return dict(sorted({**preferred, **self.primaries}.items()))
 

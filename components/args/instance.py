@@ -31,7 +31,7 @@ from ..config.versions import (
 )
 from ..names import Names, SentinelNames, namespace_problem
 from .networking import Networking, Tls
-from .scheduling import Scheduling
+from .scheduling import SCHEDULING_KEYS, PodSettings
 from .validation import (
     MAX_MEMORY,
     MIN_BYTES,
@@ -54,11 +54,12 @@ UNSUPPORTED_KEYS: Mapping[str, str] = {
     "modules": "is not supported yet",
     "metrics": "is not supported yet; deploy your own exporter, which authenticates like any client",
     "backup": "is not supported yet; to copy the data to another instance, see docs/how-to/copy-data.md",
-    "affinity": "is not supported yet; Pods are spread automatically across the nodes that match `nodeSelector`",
     "service": "is not supported yet; create an additional Service that selects the Pods' labels",
 }
 #: Key that users may write at the top level of an instance → its place in the spec.
 MOVED_KEYS: Mapping[str, str] = {
+    **{key: f"scheduling.{key}" for key in SCHEDULING_KEYS},
+    "spreadPrimaries": "scheduling.zone.spread.primaries and scheduling.node.spread.primaries",
     "tls": "networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`",
 }
 
@@ -271,7 +272,7 @@ class Auth(Model):
     )
 
 
-class InstanceSettings(Scheduling):
+class InstanceSettings(PodSettings):
     """Spec keys that all topologies share."""
 
     #: Whether the servers run in cluster mode.

@@ -11,6 +11,7 @@ from valkeyctl.dataplane.model import MAX_REPLICAS
 
 from ..names import sentinel_name_problem
 from .instance import InstanceSettings, Location, ShortString, between, common_problems, too_few_replicas_reason
+from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems
 from .validation import Model, Problem, fail, raise_problems
 
@@ -38,6 +39,13 @@ def _problems(args: ReplicationSettings) -> Iterator[Problem]:
     if (args.min_replicas_to_write or 0) > args.replicas:
         reason = too_few_replicas_reason(args.replicas)
         yield Problem(("minReplicasToWrite",), args.min_replicas_to_write, reason)
+
+
+def _sentinel_scheduling_problems(args: FailoverSettings) -> Iterator[Problem]:
+    """Yield the conflicts between the Sentinels' own `scheduling` keys and those that they inherit."""
+    for problem in scheduling_problems(sentinel_scheduling(args.sentinel.scheduling, args.scheduling)):
+        reason = f"{problem.reason}. Sentinels inherit the keys of the instance's scheduling that they do not set"
+        yield Problem(("sentinel", "scheduling", *problem.path), problem.value, reason)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -161,7 +169,7 @@ class FailoverSettings(ReplicationGroupSettings):
 
     @model_validator(mode="after")
     def _validate(self) -> Self:
-        raise_problems(_problems(self))
+        raise_problems([*_problems(self), *_sentinel_scheduling_problems(self)])
         return self
 
     @property

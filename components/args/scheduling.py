@@ -1,17 +1,19 @@
-"""Spec keys for Pod scheduling and image pulls: node selector, tolerations, priority class and pull Secrets."""
+"""The `scheduling` key: node selection, affinity, and the spread of Pods across Kubernetes nodes and zones."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any, Literal, Self
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Annotated, Any, Literal, Self, cast
 
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
 
-from ..names import label_key_problem, label_value_problem
-from .validation import Model, ObjectName, Problem, fail, raise_problems
+from valkeyctl.kube.labels import HOST_LABEL, ZONE_LABEL
 
-if TYPE_CHECKING:
-    from pulumi_kubernetes.core.v1 import PodSpecArgsDict, TolerationArgsDict
+from ..names import label_key_problem, label_value_problem
+from .validation import Model, ObjectName, Path, Problem, fail, raise_problems, render_path
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Fields that are passed through to the Pod spec.
 
 
 def _value_problem(value: object) -> str:
@@ -34,7 +36,7 @@ def _taint_key(value: str) -> str:
     return fail(problem) if (problem := label_key_problem(value)) else value
 
 
-def _taint_value(value: Any) -> str:
+def _label_value(value: Any) -> str:
     return fail(problem) if (problem := _value_problem(value)) else value
 
 
@@ -69,7 +71,7 @@ class Toleration(Model):
     operator: Literal["Equal", "Exists"] = Field(
         default="Equal", description="`Equal` matches taints with the given `value`; `Exists` matches any value."
     )
-    value: Annotated[str, PlainValidator(_taint_value)] | None = Field(
+    value: Annotated[str, PlainValidator(_label_value)] | None = Field(
         default=None, description="Taint value, for `operator: Equal`."
     )
     effect: Literal["NoSchedule", "PreferNoSchedule", "NoExecute"] | None = Field(
@@ -112,8 +114,86 @@ PullSecrets = Annotated[
 ]
 
 
+def _kubernetes_object(value: object) -> dict[str, Any]:
+    if not isinstance(value, Mapping):
+        fail("must be a map in the format of a Kubernetes Pod spec")
+    return dict(cast("Mapping[str, Any]", value))
+
+
+def _constraint(value: object) -> dict[str, Any]:
+    constraint = _kubernetes_object(value)
+    if constraint.get("labelSelector") is None:
+        fail(
+            "has no labelSelector, so Kubernetes would count no Pods and enforce nothing; add one, such as "
+            "{matchLabels: {app.kubernetes.io/name: valkey, app.kubernetes.io/instance: <instance>}}"
+        )
+    return constraint
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Spread across Kubernetes nodes and zones.
+
+Mode = Literal["Disabled", "Preferred", "Required"]
+#: Enabled mode → `whenUnsatisfiable` of the topology spread constraint that implements it.
+WHEN_UNSATISFIABLE: Mapping[Mode, str] = {"Preferred": "ScheduleAnyway", "Required": "DoNotSchedule"}
+
+
+class SpreadRule(Model):
+    """The strength of one spread."""
+
+    mode: Mode = Field(
+        default="Disabled",
+        description="`Preferred` biases the scheduler. `Required` leaves a Pod Pending if no Kubernetes node satisfies "
+        "the rule.",
+    )
+
+
+class Spread(Model):
+    """Which Pods to spread across Kubernetes nodes or zones."""
+
+    shard: SpreadRule | None = Field(
+        default=None,
+        description="Puts the members of a shard on different nodes, or balances them across zones. A replication "
+        "group and a set of Sentinels each count as one shard.",
+    )
+    primaries: SpreadRule | None = Field(
+        default=None,
+        description="Balances ordinal 0 of each shard, its initial primary. Every `pulumi up` also ends with the "
+        "fewest switchovers that balance the current primaries. Has an effect only in a `cluster`.",
+    )
+    pods: SpreadRule | None = Field(default=None, description="Balances all server Pods, regardless of their shard.")
+
+
+class NodeScheduling(Model):
+    """Placement across Kubernetes nodes."""
+
+    spread: Spread = Field(default=Spread(), description="Spread across nodes. See *spread*.")
+
+
+def _zones(zones: Sequence[str]) -> Sequence[str]:
+    return _unique(zones) if zones and all(zones) else fail("must list at least one zone, and no empty name")
+
+
+class ZonePinning(Model):
+    """The zones in which the Pods may run."""
+
+    zones: Annotated[
+        Sequence[Annotated[str, PlainValidator(_label_value)]], _list("[zone-a, zone-b]"), AfterValidator(_zones)
+    ] = Field(description=f"Allowed values of the node label `{ZONE_LABEL}`.")
+
+
+class ZoneScheduling(Model):
+    """Placement across zones."""
+
+    spread: Spread = Field(default=Spread(), description="Spread across zones. See *spread*.")
+    pinning: ZonePinning | None = Field(
+        default=None,
+        description="Restricts the Pods to the listed zones, and makes `spread.shard.mode` default to `Required`.",
+    )
+
+
 class Scheduling(Model):
-    """Scheduling and image pull settings, shared by server Pods and Sentinel Pods."""
+    """Placement of the server Pods or Sentinel Pods on Kubernetes nodes."""
 
     node_selector: Annotated[Mapping[str, str], PlainValidator(_node_selector)] | None = Field(
         default=None,
@@ -125,59 +205,136 @@ class Scheduling(Model):
     priority_class_name: ObjectName | None = Field(
         default=None, description="PriorityClass of the Pods. Defaults to the cluster's default class."
     )
+    affinity: Annotated[Mapping[str, Any], PlainValidator(_kubernetes_object)] | None = Field(
+        default=None, description="Affinity, as in a Pod spec. The terms from `node` and `zone` are added to it."
+    )
+    topology_spread_constraints: (
+        Annotated[
+            Sequence[Annotated[Mapping[str, Any], PlainValidator(_constraint)]],
+            _list("[{maxSkew: 1, topologyKey: …, whenUnsatisfiable: …, labelSelector: …}]"),
+        ]
+        | None
+    ) = Field(
+        default=None,
+        description="Topology spread constraints, copied unchanged into the Pod spec. Each needs a `labelSelector`. "
+        "Use them for topology keys that `node` and `zone` do not cover.",
+    )
+    node: NodeScheduling | None = Field(default=None, description=f"Placement across nodes (`{HOST_LABEL}`).")
+    zone: ZoneScheduling | None = Field(default=None, description=f"Placement across zones (`{ZONE_LABEL}`).")
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        raise_problems(scheduling_problems(self))
+        return self
+
+    @property
+    def pinned_zones(self) -> Sequence[str]:
+        """The zones that the Pods are restricted to, or an empty sequence if any zone is allowed."""
+        return self.zone.pinning.zones if self.zone and self.zone.pinning else ()
+
+    @property
+    def modes(self) -> dict[tuple[str, str], Mode]:
+        """Map from (axis, group), such as ("zone", "shard"), to the mode. Contains only what the spec sets."""
+        axes = (("node", self.node), ("zone", self.zone))
+        rules = {(axis, group): rule for axis, settings in axes if settings for group, rule in settings.spread}
+        implied: dict[tuple[str, str], Mode] = {("zone", "shard"): "Required"} if self.pinned_zones else {}
+        return implied | {key: rule.mode for key, rule in rules.items() if rule is not None}
+
+    @property
+    def constraint_modes(self) -> dict[tuple[str, str], Mode]:
+        """The enabled `modes` that become topology spread constraints: all but the anti-affinity of a shard."""
+        return {key: mode for key, mode in self.modes.items() if mode != "Disabled" and key != ("node", "shard")}
+
+    @property
+    def replaces_default_spread(self) -> bool:
+        """Whether an affinity or a spread is set, even an empty or disabled one."""
+        return bool(self.modes) or self.affinity is not None or self.topology_spread_constraints is not None
+
+    @property
+    def primary_axes(self) -> tuple[str, ...]:
+        """The axes, "zone" or "node", across which `pulumi up` spreads the current primaries, most important first."""
+        node, zone = (self.constraint_modes.get((axis, "primaries")) for axis in ("node", "zone"))
+        if zone is None:
+            return ("node",) if node else ()
+        return ("node", "zone") if (node, zone) == ("Required", "Preferred") else ("zone", "node")
+
+
+#: The keys of `scheduling` that have the same name in a Pod spec.
+SCHEDULING_KEYS = ("nodeSelector", "tolerations", "priorityClassName", "affinity", "topologySpreadConstraints")
+#: Axis → the node label that is its topology key.
+TOPOLOGY_KEYS: Mapping[str, str] = {"node": HOST_LABEL, "zone": ZONE_LABEL}
+
+
+def scheduling_problems(args: Scheduling) -> Iterator[Problem]:
+    """Yield the conflicts between the keys of `scheduling`.
+
+    Kubernetes allows a Pod one topology spread constraint for each pair of `topologyKey` and `whenUnsatisfiable`.
+    """
+    taken: dict[tuple[str, str], str] = {}
+    for (axis, group), mode in args.constraint_modes.items():
+        pair = (TOPOLOGY_KEYS[axis], WHEN_UNSATISFIABLE[mode])
+        path: Path = (axis, "spread", group, "mode")
+        if pair in taken:
+            reason = (
+                f"conflicts with {taken[pair]}, because Kubernetes allows one {mode} spread across {axis}s; make one "
+                "Required and the other Preferred, or disable one"
+            )
+            yield Problem(path, mode, reason)
+        source = " (the default with zone.pinning)" if (axis, group) == ("zone", "shard") and args.pinned_zones else ""
+        taken.setdefault(pair, f"{render_path('', path)}: {mode}{source if mode == 'Required' else ''}")
+    for index, constraint in enumerate(args.topology_spread_constraints or ()):
+        key, when = str(constraint.get("topologyKey")), str(constraint.get("whenUnsatisfiable"))
+        if (key, when) in taken:
+            reason = (
+                f"conflicts with {taken[key, when]}, because Kubernetes allows one constraint with topologyKey {key} "
+                f"and whenUnsatisfiable {when}; remove one, or change whenUnsatisfiable"
+            )
+            yield Problem(("topologySpreadConstraints", index), constraint, reason)
+        taken.setdefault((key, when), f"topologySpreadConstraints[{index}]")
+    selected_zone = (args.node_selector or {}).get(ZONE_LABEL)
+    if args.pinned_zones and selected_zone not in (None, *args.pinned_zones):
+        reason = "is not in zone.pinning.zones, so no node could run the Pods; remove it"
+        yield Problem(("nodeSelector", ZONE_LABEL), selected_zone, reason)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Inheritance by Sentinels.
+
+_PREFER_SHARD = Spread(shard=SpreadRule(mode="Preferred"))
+
+
+def sentinel_scheduling(own: Scheduling, servers: Scheduling) -> Scheduling:
+    """Return the scheduling of an instance's Sentinels: each key of `own` that is set, and otherwise the servers'.
+
+    Pod affinity and topology spread constraints are not inherited, because their selectors refer to server Pods. If the
+    inherited keys replace the default spread and have no rule for a shard, the Sentinels still prefer to be apart. The
+    result is not validated; see `scheduling_problems`.
+    """
+    node_affinity = (servers.affinity or {}).get("nodeAffinity")
+    inherited = servers.model_copy(
+        update={
+            "affinity": {"nodeAffinity": node_affinity} if node_affinity else None,
+            "topology_spread_constraints": None,
+        }
+    )
+    if inherited.replaces_default_spread and not own.replaces_default_spread:
+        node = inherited.node or NodeScheduling()
+        spread = node.spread.model_copy(update={"shard": node.spread.shard or _PREFER_SHARD.shard})
+        zone = inherited.zone or ZoneScheduling(spread=_PREFER_SHARD)
+        inherited = inherited.model_copy(update={"node": NodeScheduling(spread=spread), "zone": zone})
+    return inherited.model_copy(update={name: value for name, value in own if value is not None})
+
+
+class PodSettings(Model):
+    """Spec keys that server Pods and Sentinel Pods share."""
+
+    scheduling: Scheduling = Field(
+        default=Scheduling(),
+        description="Placement of the Pods on Kubernetes nodes. By default, they prefer different nodes and zones. See "
+        "*scheduling*.",
+    )
     image_pull_secrets: PullSecrets | None = Field(
         default=None,
         description="Names of image pull Secrets in the Pods' namespace, such as `[registry]`. They apply to all "
         "images.",
     )
-
-
-def merge_scheduling(own: Scheduling, fallback: Scheduling) -> dict[str, Any]:
-    """Return the `Scheduling` fields of `own`, with those of `fallback` in place of any that are None."""
-    own_values = ((name, getattr(own, name)) for name in Scheduling.model_fields)
-    return {name: getattr(fallback, name) if value is None else value for name, value in own_values}
-
-
-def apply_scheduling(spec: PodSpecArgsDict, args: Scheduling) -> PodSpecArgsDict:
-    """Return a copy of the Pod spec with the scheduling settings applied.
-
-    Empty settings are omitted, because even an empty list would change the template and replace all Pods.
-    """
-    result = spec.copy()
-    if args.node_selector:
-        result["node_selector"] = dict(args.node_selector)
-    if args.tolerations:
-        result["tolerations"] = [_toleration(item) for item in args.tolerations]
-    if args.priority_class_name:
-        result["priority_class_name"] = args.priority_class_name
-    if args.image_pull_secrets:
-        result["image_pull_secrets"] = [{"name": name} for name in args.image_pull_secrets]
-    return result
-
-
-def _toleration(args: Toleration) -> TolerationArgsDict:
-    toleration: TolerationArgsDict = {"operator": args.operator}
-    if args.key:
-        toleration["key"] = args.key
-    if args.value:
-        toleration["value"] = args.value
-    if args.effect:
-        toleration["effect"] = args.effect
-    if args.toleration_s is not None:
-        toleration["toleration_seconds"] = args.toleration_s
-    return toleration
-
-
-def dry_run_scheduling(args: Scheduling) -> dict[str, Any] | None:
-    """Return the scheduling fields of the dry-run Pod in API format, or None if there are none.
-
-    The priority class is omitted so that the Pod preempts nothing. `tolerationSeconds` is omitted because the Pod is
-    short-lived.
-    """
-    tolerations = [item.model_dump(by_alias=True, exclude_none=True) for item in args.tolerations or ()]
-    fields = {
-        "nodeSelector": dict(args.node_selector or {}),
-        "tolerations": [{key: item[key] for key in item if key != "tolerationSeconds"} for item in tolerations],
-        "imagePullSecrets": [{"name": name} for name in args.image_pull_secrets or ()],
-    }
-    return {key: value for key, value in fields.items() if value} or None

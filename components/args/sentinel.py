@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Annotated, ClassVar, Self
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Any, ClassVar, Self, cast
 
 from pydantic import AfterValidator, Field, model_validator
 
@@ -13,7 +13,7 @@ from ..config.versions import DEFAULT_VERSION, image_of
 from ..names import sentinel_name_problem
 from .instance import Amounts, Image, Location, Persistence, Resources, Version, between
 from .networking import Networking, Tls
-from .scheduling import Scheduling
+from .scheduling import SCHEDULING_KEYS, PodSettings
 from .validation import Model, Problem, fail, raise_problems, yaml_key
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -21,7 +21,7 @@ from .validation import Model, Problem, fail, raise_problems, yaml_key
 
 MIN_SENTINELS = 3
 #: The fields that configure the Sentinel Pods, by Python name and (below) by stack config key.
-_POD_FIELDS = ("replicas", "image", "resources", "persistence", *Scheduling.model_fields)
+_POD_FIELDS = ("replicas", "image", "resources", "persistence", *PodSettings.model_fields)
 SENTINEL_POD_KEYS = frozenset(map(yaml_key, _POD_FIELDS))
 #: More Sentinels do not make a failover safer, and each one communicates with all the others.
 MAX_SENTINELS = 9
@@ -85,7 +85,7 @@ class SentinelResources(Resources):
     limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
 
 
-class SentinelSettings(Scheduling):
+class SentinelSettings(PodSettings):
     """Spec keys that configure the Pods of a set of Sentinels."""
 
     replicas: Annotated[int, AfterValidator(_sentinel_count)] = Field(
@@ -150,6 +150,14 @@ class Sentinel(SentinelSettings):
         description="Uses an existing set of Sentinels instead of creating one. The owner of the set configures its "
         "Pods.",
     )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _reject_moved_keys(cls, value: object) -> object:
+        entries = cast("Mapping[str, Any]", value if isinstance(value, Mapping) else {})
+        moved = (key for key in SCHEDULING_KEYS if key in entries)
+        raise_problems(Problem((key,), entries[key], f"has moved to sentinel.scheduling.{key}") for key in moved)
+        return value
 
     @model_validator(mode="after")
     def _validate(self) -> Self:

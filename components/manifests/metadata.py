@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pulumi
 
@@ -33,6 +33,11 @@ def selector(instance: str, shard: int | None = None) -> dict[str, str]:
     """Return the labels that select the Pods of an instance, or of one shard. They must never change."""
     labels = {NAME_LABEL: "valkey", INSTANCE_LABEL: instance}
     return labels if shard is None else {**labels, SHARD_LABEL: str(shard)}
+
+
+def template_labels(template: Any) -> dict[str, str]:
+    """Return the labels of a rendered Pod template."""
+    return dict(template["metadata"]["labels"])
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""The Pod template: the server container, the agent sidecar, and affinity."""
+"""The Pod template: the server container and the agent sidecar."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from valkeyctl.kube.labels import (
 from valkeyctl.providers.agent_bundle import BUNDLE_FILE
 
 from ..args.instance import Agent, Amounts, Resources, SecretKey
-from ..args.scheduling import Scheduling, apply_scheduling
+from ..args.scheduling import PodSettings
 from ..config.render import DATA_DIR
 from ..config.versions import is_9_or_newer
 from ..names import Names
 from .metadata import AGENT_ANNOTATION, CONFIG_ANNOTATION, RESTART_ANNOTATION, Identity, selector
+from .scheduling import PodGroups, scheduling_fields
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import (
-        AffinityArgsDict,
         ContainerArgsDict,
         EnvVarArgsDict,
         HTTPGetActionArgsDict,
@@ -36,11 +36,9 @@ if TYPE_CHECKING:
         ProbeArgsDict,
         ResourceRequirementsArgsDict,
         SecurityContextArgsDict,
-        TopologySpreadConstraintArgsDict,
         VolumeArgsDict,
         VolumeMountArgsDict,
     )
-    from pulumi_kubernetes.meta.v1 import LabelSelectorArgsDict
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Building blocks that server Pods and Sentinel Pods share.
@@ -59,7 +57,7 @@ SAVED_CONFIG_VOLUME = "kept"
 VALKEY_UID = 999
 
 
-def base_pod_spec(containers: Sequence[ContainerArgsDict], placement: Scheduling, *, grace_s: int) -> PodSpecArgsDict:
+def base_pod_spec(containers: Sequence[ContainerArgsDict], placement: PodSettings, *, grace_s: int) -> PodSpecArgsDict:
     """Return the Pod spec fields that all Pods share. `grace_s` is the termination grace period in seconds."""
     spec: PodSpecArgsDict = {
         "containers": list(containers),
@@ -76,7 +74,9 @@ def base_pod_spec(containers: Sequence[ContainerArgsDict], placement: Scheduling
             "seccomp_profile": {"type": "RuntimeDefault"},
         },
     }
-    return apply_scheduling(spec, placement)
+    if placement.image_pull_secrets:
+        spec["image_pull_secrets"] = [{"name": name} for name in placement.image_pull_secrets]
+    return spec
 
 
 def restricted_security_context() -> SecurityContextArgsDict:
@@ -114,51 +114,6 @@ def from_field(name: str, path: str) -> EnvVarArgsDict:
 def _amounts(amounts: Amounts) -> dict[str, str]:
     pairs = (("cpu", amounts.cpu), ("memory", amounts.memory))
     return {name: amount for name, amount in pairs if amount is not None}
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Anti-affinity and topology spread.
-
-HOST_KEY, ZONE_KEY = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
-#: The label in which Kubernetes records the ordinal of a StatefulSet's Pod.
-ORDINAL_LABEL = "apps.kubernetes.io/pod-index"
-#: `maxSkew` among Pods of the same ordinal. With 1, the scheduler scores the spread as high as the anti-affinity within
-#: a shard, and sometimes puts a replica on its primary's Kubernetes node. The anti-affinity matters more.
-SKEW_BY_ORDINAL = 2
-
-
-def anti_affinity(labels: Mapping[str, str]) -> AffinityArgsDict:
-    """Return a preferred anti-affinity among the Pods with `labels`: by Kubernetes node first, then by zone."""
-    label_selector: LabelSelectorArgsDict = {"match_labels": dict(labels)}
-    return {
-        "pod_anti_affinity": {
-            "preferred_during_scheduling_ignored_during_execution": [
-                {"weight": weight, "pod_affinity_term": {"topology_key": key, "label_selector": label_selector}}
-                for weight, key in ((100, HOST_KEY), (50, ZONE_KEY))
-            ]
-        }
-    }
-
-
-def topology_spread(labels: Mapping[str, str], *, by_ordinal: bool = False) -> list[TopologySpreadConstraintArgsDict]:
-    """Return soft constraints that spread the Pods with `labels` evenly across Kubernetes nodes and zones.
-
-    With `by_ordinal`, only Pods of the same ordinal are counted together. A cluster's initial primaries, which are its
-    voters, all have ordinal 0. An even spread of all Pods could still put most of them on one Kubernetes node.
-    """
-    constraints: list[TopologySpreadConstraintArgsDict] = [
-        {
-            "max_skew": SKEW_BY_ORDINAL if by_ordinal else 1,
-            "topology_key": key,
-            "when_unsatisfiable": "ScheduleAnyway",
-            "label_selector": {"match_labels": dict(labels)},
-        }
-        for key in (HOST_KEY, ZONE_KEY)
-    ]
-    if by_ordinal:
-        for constraint in constraints:
-            constraint["match_label_keys"] = [ORDINAL_LABEL]
-    return constraints
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -320,7 +275,7 @@ class ServerPod:
     agent: PodAgent
     config_hash: str
     persistent: bool
-    placement: Scheduling = field(default=Scheduling(), hash=False)
+    placement: PodSettings = field(default=PodSettings(), hash=False)
     restart: str | None = None
     volumes: Sequence[VolumeArgsDict] = ()
     mounts: Sequence[VolumeMountArgsDict] = ()
@@ -332,14 +287,13 @@ class ServerPod:
 
 def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
     """Return the Pod template of a shard. It must be deterministic, because any change marks the Pods as outdated."""
+    groups = PodGroups(selector(pod.names.instance), selector(pod.names.instance, pod.shard), cluster=pod.cluster)
     spec: PodSpecArgsDict = {
         "service_account_name": pod.names.agent,
         **base_pod_spec(
             [_server_container(pod)], pod.placement, grace_s=GRACE_PERSISTENT_S if pod.persistent else GRACE_S
         ),
-        # Separate the members of a shard, and spread the primaries, because an election needs a majority of them.
-        "affinity": anti_affinity(selector(pod.names.instance, pod.shard)),
-        "topology_spread_constraints": topology_spread(selector(pod.names.instance), by_ordinal=pod.cluster),
+        **scheduling_fields(pod.placement.scheduling, groups),
         "init_containers": [agent_container(pod.agent)],
         "volumes": _volumes(pod),
     }

@@ -14,18 +14,16 @@ from valkeyctl.dataplane.acl import CLIENT_RULES_ON_SENTINELS, OPERATOR, SENTINE
 from valkeyctl.dataplane.acl import SENTINEL as SENTINEL_USER
 from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, OPERATOR_KEY, SENTINEL_PORT
 from valkeyctl.kube.labels import (
-    COMPONENT_LABEL,
     INSTANCE_LABEL,
-    MANAGED_BY_LABEL,
     NAME_LABEL,
     NO_MESH_ANNOTATIONS,
     NO_MESH_LABELS,
     OWNER_ANNOTATION,
-    PART_OF_LABEL,
     REVISION_ANNOTATION,
     SENTINEL,
     SENTINEL_CONTAINER,
     SENTINEL_NAME,
+    instance_labels,
 )
 
 from ..args.networking import Tls
@@ -37,13 +35,12 @@ from .metadata import CONFIG_ANNOTATION, FORCE_APPLY, VERSION_LABEL
 from .pod import (
     CONFIG_DIR,
     DATA_VOLUME,
-    anti_affinity,
     base_pod_spec,
     from_field,
     resource_requirements,
     restricted_security_context,
-    topology_spread,
 )
+from .scheduling import PodGroups, scheduling_fields
 from .statefulset import claim_spec
 from .tls import ENVIRONMENT, MOUNT, listener_directives, volume
 
@@ -142,6 +139,11 @@ _NAMES = "names"
 _NAMES_DIR = "/run/names"
 
 
+def sentinel_labels(name: str) -> dict[str, str]:
+    """Return the standard labels of the set of Sentinels that the instance or component `name` owns."""
+    return instance_labels(name, SENTINEL) | {NAME_LABEL: SENTINEL_NAME}
+
+
 @dataclass(frozen=True)
 class SentinelPods:
     """The inputs of the Kubernetes objects of a set of Sentinels.
@@ -171,8 +173,7 @@ class SentinelPods:
     @property
     def labels(self) -> dict[str, str]:
         """The standard labels."""
-        more = {COMPONENT_LABEL: SENTINEL, PART_OF_LABEL: "valkey", MANAGED_BY_LABEL: "pulumi"}
-        return {**self.selector, **more}
+        return sentinel_labels(self.names.name)
 
     def metadata(self, name: str, annotations: Mapping[str, str] | None = None) -> ObjectMetaArgsDict:
         """Return the metadata of the object `name`, with the owner annotation and any additional `annotations`."""
@@ -208,8 +209,7 @@ def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
     spec: PodSpecArgsDict = {
         **base_pod_spec([_container(pods)], pods.settings, grace_s=GRACE_S),
         "init_containers": [_hosts_sidecar(pods)],
-        "affinity": anti_affinity(pods.selector),
-        "topology_spread_constraints": topology_spread(pods.selector),
+        **scheduling_fields(pods.settings.scheduling, PodGroups(pods.selector, pods.selector)),
         "volumes": _volumes(pods),
     }
     return {

@@ -38,7 +38,15 @@ from components.args.instance import (  # noqa: E402
 )
 from components.args.networking import Certificate, Networking, Tls  # noqa: E402
 from components.args.replication import AutomaticFailover, Handover, ReplicaArgs  # noqa: E402
-from components.args.scheduling import Scheduling, Toleration  # noqa: E402
+from components.args.scheduling import (  # noqa: E402
+    PodSettings,
+    Scheduling,
+    Spread,
+    SpreadRule,
+    Toleration,
+    ZonePinning,
+    ZoneScheduling,
+)
 from components.args.sentinel import Sentinel, SentinelReference  # noqa: E402
 from components.config.render import NODE_TIMEOUT_MS, base_file, live_file  # noqa: E402
 from components.config.validate import (  # noqa: E402
@@ -85,7 +93,7 @@ def common() -> Iterator[str]:
 
 def _placement_last(fields: Iterable[tuple[str, FieldInfo]]) -> list[tuple[str, FieldInfo]]:
     """Sort the scheduling keys after all others."""
-    return sorted(fields, key=lambda item: item[0] in Scheduling.model_fields)
+    return sorted(fields, key=lambda item: item[0] in PodSettings.model_fields)
 
 
 def own_keys(architecture: str) -> Iterator[str]:
@@ -246,6 +254,11 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "migration": partial(keys, Migration),
     "rollout": partial(keys, Rollout),
     "takeover": partial(keys, Takeover),
+    "scheduling": partial(keys, Scheduling),
+    "zone": partial(keys, ZoneScheduling),
+    "pinning": partial(keys, ZonePinning),
+    "spread": partial(keys, Spread),
+    "spread-rule": partial(keys, SpreadRule),
     "toleration": partial(keys, Toleration),
     "defaults": defaults,
     "owned": owned,

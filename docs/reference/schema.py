@@ -38,7 +38,7 @@ from schema_hints import (  # noqa: E402
 from setting_meanings import MEANINGS, SETTING_EXAMPLES  # noqa: E402
 
 from components.args.defaults import INSTANCE_MODELS, NOT_IN_DEFAULTS, AnyInstance, keys_of  # noqa: E402
-from components.args.scheduling import Scheduling  # noqa: E402
+from components.args.scheduling import PodSettings  # noqa: E402
 from components.config.render import CLUSTER_DEFAULTS, SLOT_MIGRATION_DEFAULTS  # noqa: E402
 from components.config.validate import reserved_reason  # noqa: E402
 from components.config.versions import DEFAULTS, SETTINGS, START_ONLY  # noqa: E402
@@ -153,7 +153,7 @@ def _model(model: type[BaseModel], models: dict[str, type[BaseModel]]) -> Schema
     """Return the schema of `model`, and add its nested models to `models` by name."""
     fields = model.model_fields
     # List `architecture` first and the scheduling keys last.
-    order = sorted(fields, key=lambda name: (name != "architecture", name in Scheduling.model_fields))
+    order = sorted(fields, key=lambda name: (name != "architecture", name in PodSettings.model_fields))
     return {
         "type": "object",
         "properties": {

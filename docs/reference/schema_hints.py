@@ -108,14 +108,20 @@ SCHEMAS: Mapping[str, Schema] = {
     "SentinelReference.name": {**_DNS_LABEL, "type": "string", "maxLength": MAX_SENTINEL_OWNER},
     "SentinelReference.replicas": {"type": "integer", "enum": [3, 5, 7, 9]},
     "Agent.image": {"type": "string", "pattern": _PINNED},
-    **{
-        f"{model}.{field}": schema
-        for model in ("Instance", "Sentinel")
-        for field, schema in (
-            ("node_selector", _NODE_SELECTOR),
-            ("priority_class_name", _OBJECT_NAME),
-            ("image_pull_secrets", _PULL_SECRETS),
-        )
+    "Instance.image_pull_secrets": _PULL_SECRETS,
+    "Sentinel.image_pull_secrets": _PULL_SECRETS,
+    "Scheduling.node_selector": _NODE_SELECTOR,
+    "Scheduling.priority_class_name": _OBJECT_NAME,
+    "Scheduling.affinity": {"type": "object"},
+    "Scheduling.topology_spread_constraints": {
+        "type": "array",
+        "items": {"type": "object", "required": ["labelSelector"]},
+    },
+    "ZonePinning.zones": {
+        "type": "array",
+        "items": {**_LABEL_VALUE, "minLength": 1},
+        "minItems": 1,
+        "uniqueItems": True,
     },
     "Toleration.key": {"type": "string", "pattern": _LABEL_KEY},
     "Toleration.value": _LABEL_VALUE,
@@ -220,7 +226,6 @@ EXAMPLES: Mapping[str, Any] = {
     "Instance.paused": True,
     "Instance.primaries": {"0": 1},
     "Instance.prefer_ordinal_zero": True,
-    "Instance.spread_primaries": True,
     "Instance.takeover": {"afterSeconds": 60},
     "Instance.timeout_s": 900,
     "Instance.allow_data_loss": True,
@@ -244,16 +249,36 @@ EXAMPLES: Mapping[str, Any] = {
     "SecretKey.key": "password",
     "Takeover.after_s": 60,
     "Rollout.max_parallel_shards": 2,
-    **{
-        f"{model}.{field}": example
-        for model in ("Instance", "Sentinel")
-        for field, example in (
-            ("node_selector", {"disk": "ssd"}),
-            ("tolerations", [{"key": "dedicated", "value": "valkey", "effect": "NoSchedule"}]),
-            ("priority_class_name", "databases"),
-            ("image_pull_secrets", ["registry"]),
-        )
+    "Instance.image_pull_secrets": ["registry"],
+    "Sentinel.image_pull_secrets": ["registry"],
+    "Instance.scheduling": {"node": {"spread": {"shard": {"mode": "Required"}}}},
+    "Sentinel.scheduling": {"nodeSelector": {"pool": "system"}},
+    "Scheduling.node_selector": {"disk": "ssd"},
+    "Scheduling.tolerations": [{"key": "dedicated", "value": "valkey", "effect": "NoSchedule"}],
+    "Scheduling.priority_class_name": "databases",
+    "Scheduling.affinity": {
+        "nodeAffinity": {
+            "requiredDuringSchedulingIgnoredDuringExecution": {
+                "nodeSelectorTerms": [{"matchExpressions": [{"key": "spot", "operator": "DoesNotExist"}]}]
+            }
+        }
     },
+    "Scheduling.topology_spread_constraints": [
+        {
+            "maxSkew": 1,
+            "topologyKey": "example.com/rack",
+            "whenUnsatisfiable": "ScheduleAnyway",
+            "labelSelector": {"matchLabels": {"app.kubernetes.io/instance": "sessions"}},
+        }
+    ],
+    "Scheduling.node": {"spread": {"shard": {"mode": "Required"}}},
+    "Scheduling.zone": {"spread": {"shard": {"mode": "Preferred"}}},
+    "NodeScheduling.spread": {"shard": {"mode": "Required"}},
+    "ZoneScheduling.spread": {"shard": {"mode": "Preferred"}},
+    "ZoneScheduling.pinning": {"zones": ["eu-west-1a", "eu-west-1b"]},
+    "ZonePinning.zones": ["eu-west-1a", "eu-west-1b"],
+    **{f"Spread.{group}": {"mode": "Preferred"} for group in ("shard", "primaries", "pods")},
+    "SpreadRule.mode": "Required",
     "Toleration.key": "dedicated",
     "Toleration.operator": "Exists",
     "Toleration.value": "valkey",

@@ -14,6 +14,8 @@ SHARD_LABEL = "valkeyctl/shard"
 ROLE_LABEL = "valkeyctl/role"
 #: On a terminating Pod: its server is a primary, and keeps serving until a replica has its data.
 STILL_SERVING_ANNOTATION = "valkeyctl/still-serving"
+#: The name of a node, as the topology key for spreading Pods.
+HOST_LABEL = "kubernetes.io/hostname"
 #: The zone of a node. Since Kubernetes 1.35, it is also on the node's Pods.
 ZONE_LABEL = "topology.kubernetes.io/zone"
 #: `<organization>/<project>/<stack>/<instance>`, on every object of an instance.

@@ -34,6 +34,8 @@ _VARIABLE_PARTS = re.compile(
 _NO_VOLUME = re.compile("unbound (immediate )?PersistentVolumeClaims|persistent volumes to bind|enough free storage")
 #: Scheduler messages for a volume whose zone or node has no capacity for the Pod.
 _VOLUME_ELSEWHERE = re.compile("volume node affinity|PersistentVolume's node affinity|no available volume zone")
+#: Scheduler messages for the rules under `scheduling`.
+_SCHEDULING_RULE = re.compile("Pod's node affinity/selector|pod (anti-)?affinity rules|topology spread constraints")
 _CRASH_REASONS = frozenset({"CrashLoopBackOff", "RunContainerError", "CreateContainerError", "Error", OUT_OF_MEMORY})
 
 
@@ -186,7 +188,7 @@ def _memory_advice(state: PodState) -> str:
 
 
 def _scheduling_advice(state: PodState) -> Iterator[str]:
-    """Yield advice for an unschedulable Pod, which lacks a volume, a node that can mount it, or resources."""
+    """Yield advice for an unschedulable Pod, which lacks a volume, a suitable node, or resources."""
     lacks_volume = _NO_VOLUME.search(state.message) is not None
     if lacks_volume:
         scope = "the Sentinels' " if _is_sentinel(state) else ""
@@ -201,7 +203,11 @@ def _scheduling_advice(state: PodState) -> Iterator[str]:
             "restore a node that can mount the volume: `kubectl describe pv` shows the required zone or node under "
             "Node Affinity"
         )
-    if not (lacks_volume or is_elsewhere) or "Insufficient" in state.message:
+    violates_rule = _SCHEDULING_RULE.search(state.message) is not None
+    if violates_rule:
+        scope = "the Sentinels' " if _is_sentinel(state) else ""
+        yield f"add a node that satisfies {scope}`scheduling`, or relax it, e.g. change a Required spread to Preferred"
+    if not (lacks_volume or is_elsewhere or violates_rule) or "Insufficient" in state.message:
         yield "add node capacity, or lower `resources`"
 
 

@@ -522,13 +522,15 @@ class Placement:
     can_read_nodes: bool = True
 
 
-def placement_of(api: Api, states: Sequence[PodState]) -> Placement:
-    """Return the nodes and zones of these Pods.
+def placement_of(api: Api, states: Sequence[PodState], *, with_zones: bool = True) -> Placement:
+    """Return the nodes of these Pods, and their zones unless `with_zones` is false.
 
     Since Kubernetes 1.35, Pods carry their node's zone label. On older versions the zone is read from the Node, and
     stays unknown if RBAC forbids that. Raises KubeError for other API failures.
     """
     nodes = {state.member: state.node for state in states if state.node}
+    if not with_zones:
+        return Placement(nodes)
     zones = {state.node: state.zone for state in states if state.node and state.zone}
     try:
         zones |= zones_of(read_nodes(api, (name for name in nodes.values() if name not in zones)))

@@ -109,12 +109,14 @@ class ShardRoles:
         eligible: The replicas that are eligible for promotion.
         pinned: The primary that the user pinned, regardless of the spread.
         prefer_zero: Whether to choose, among equally good spreads, one with the most primaries at ordinal 0.
+        nodes_first: Whether the spread across Kubernetes nodes has priority over the spread across zones.
     """
 
     primaries: Mapping[int, int]
     eligible: Mapping[int, Collection[int]] = field(default_factory=dict[int, Collection[int]])
     pinned: Mapping[int, int] = field(default_factory=dict[int, int])
     prefer_zero: bool = False
+    nodes_first: bool = False
 
 
 def spread(roles: ShardRoles, placement: Placement) -> dict[int, int]:
@@ -123,7 +125,7 @@ def spread(roles: ShardRoles, placement: Placement) -> dict[int, int]:
     The objectives, in order of priority, are:
 
     1. The fewest primaries in the fullest zone.
-    2. The fewest primaries on the fullest Kubernetes node.
+    2. The fewest primaries on the fullest Kubernetes node. With `nodes_first`, this comes before the zones.
     3. The most primaries at ordinal 0, if `prefer_zero` is set.
     4. The fewest switchovers.
     5. The lowest sum of ordinals.
@@ -134,8 +136,12 @@ def spread(roles: ShardRoles, placement: Placement) -> dict[int, int]:
     shards = sorted(roles.primaries)
     choices = [_choices(roles, placement, shard) for shard in shards]
     zero_cost = [[replace(choice, cost=0) for choice in options] for options in choices]
-    per_zone = 1 + _PlacementNetwork(zero_cost, per_zone=1, per_node=len(shards)).widen_zones()
-    per_node = 1 + _PlacementNetwork(zero_cost, per_zone=per_zone, per_node=1).widen_nodes()
+    if roles.nodes_first:
+        per_node = 1 + _PlacementNetwork(zero_cost, per_zone=len(shards), per_node=1).widen_nodes()
+        per_zone = 1 + _PlacementNetwork(zero_cost, per_zone=1, per_node=per_node).widen_zones()
+    else:
+        per_zone = 1 + _PlacementNetwork(zero_cost, per_zone=1, per_node=len(shards)).widen_zones()
+        per_node = 1 + _PlacementNetwork(zero_cost, per_zone=per_zone, per_node=1).widen_nodes()
     return dict(zip(shards, _PlacementNetwork(choices, per_zone=per_zone, per_node=per_node).cheapest(), strict=True))
 
 
@@ -236,15 +242,20 @@ def with_placed_primaries(
     Raises KubeError.
     """
     desired = session.desired
-    if not desired.spread_primaries and not is_new:
+    axes = desired.spread_primaries or (("zone", "node") if is_new else ())
+    if not axes:
         return session.spec
-    placement = placement_of(session.api, pods)
+    placement = placement_of(session.api, pods, with_zones="zone" in axes)
     if not placement.can_read_nodes and desired.spread_primaries:
         show_progress(_NO_ZONES)
-    return with_spread_primaries(session.spec, view, placement, prefer_zero=desired.prefer_ordinal_zero)
+    return with_spread_primaries(
+        session.spec, view, placement, prefer_zero=desired.prefer_ordinal_zero, nodes_first=axes[0] == "node"
+    )
 
 
-def with_spread_primaries(spec: Spec, view: View, placement: Placement, *, prefer_zero: bool) -> Spec:
+def with_spread_primaries(
+    spec: Spec, view: View, placement: Placement, *, prefer_zero: bool, nodes_first: bool = False
+) -> Spec:
     """Return `spec` with a primary chosen for every shard that owns slots. Pinned primaries are kept. Pure.
 
     The spec is returned unchanged while the cluster needs any other work. The set of synchronized replicas and their
@@ -262,5 +273,6 @@ def with_spread_primaries(spec: Spec, view: View, placement: Placement, *, prefe
         },
         pinned=spec.primaries,
         prefer_zero=prefer_zero,
+        nodes_first=nodes_first,
     )
     return replace(spec, primaries={**spec.primaries, **spread(roles, placement)})

@@ -119,7 +119,8 @@ class AssignmentInputs(DesiredState):
         version: The Valkey version according to the image, or "" if it is unknown.
         migration: A cluster's slot migration settings.
         primaries: The ordinal of a cluster's desired primary, by shard.
-        spread_primaries: Whether to spread the primaries of the other shards over zones and Kubernetes nodes.
+        spread_primaries: The axes, "zone" or "node", across which to spread the primaries of the other shards. The
+            first one has priority. Empty if primaries stay where they are.
         prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
         parallel_shards: The number of shards whose Pods a rollout replaces at the same time.
         handover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
@@ -139,7 +140,7 @@ class AssignmentInputs(DesiredState):
     version: str = ""
     migration: Migration = field(default_factory=Migration)
     primaries: Mapping[int, int] = field(default_factory=dict[int, int], metadata={JSON_KEY: "primary_ordinals"})
-    spread_primaries: bool = False
+    spread_primaries: tuple[str, ...] = ()
     prefer_ordinal_zero: bool = False
     parallel_shards: int = 1
     handover: SwitchoverSpec | None = None

@@ -15,6 +15,13 @@ PREFIX = "e2e-"
 ARTIFACTS = CHECKOUT / "tests" / ".results" / "e2e"
 
 
+#: A value for `scheduling` that separates the members of each shard, and spreads the primaries across zones.
+SPREAD_PRIMARIES = {
+    "node": {"spread": {"shard": {"mode": "Required"}}},
+    "zone": {"spread": {"primaries": {"mode": "Preferred"}}},
+}
+
+
 def small(**changes: Any) -> dict[str, Any]:
     """Return the spec of a low-resource cluster of 3 shards with 1 replica each. `changes` override top-level keys.
 

@@ -12,7 +12,7 @@ from tests.e2e.harness import probe, replication
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment, Instance
 from tests.e2e.harness.kube import Kube, Object, eventually
-from tests.e2e.harness.sandbox import Sandbox, small
+from tests.e2e.harness.sandbox import SPREAD_PRIMARIES, Sandbox, small
 from tests.e2e.journeys import steps
 from tests.e2e.platform.platform import local
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.exclusive
 CLIENT_NODE, LOST_NODE = 1, 2
 SPECS = {
     # With one primary per node, a majority of the primaries survives and can elect a replica.
-    "sessions": small(spreadPrimaries=True),
+    "sessions": small(scheduling=SPREAD_PRIMARIES),
     "cache": replication.small(replication.REPLICA),
     "orders": replication.small(replication.FAILOVER),
 }

@@ -11,7 +11,7 @@ from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.quota import allow_no_jobs
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
+from tests.e2e.harness.sandbox import INSTANCE, SPREAD_PRIMARIES, Sandbox, small, tiny
 from tests.e2e.rollouts.test_rolling_update import MORE_MEMORY, ROLLOUT_TIMEOUT_S, WRITE_GAP_TIMEOUT_MS, roll_out, uids
 
 UNSCHEDULABLE = {"requests": {"cpu": "64", "memory": "32Mi"}, "limits": {"memory": "64Mi"}}
@@ -60,7 +60,9 @@ def test_primary_placement_follows_spec(sandbox: Sandbox, kube: Kube) -> None:
     nodes = probe.assert_ready(kube, namespace, INSTANCE)
     assert probe.primary_of(nodes, 1).pod == f"{INSTANCE}-s1-0"
 
-    # Start from the most uneven placement across zones. `spreadPrimaries` must reach the most even one.
+    # Start from the most uneven placement across zones. `spread.primaries` must reach the most even one.
+    stack.configure({INSTANCE: small(scheduling=SPREAD_PRIMARIES)})
+    stack.up()
     zone_by_pod = zones(kube, namespace)
 
     def max_per_zone(ordinals: Iterable[int]) -> int:
@@ -70,9 +72,9 @@ def test_primary_placement_follows_spec(sandbox: Sandbox, kube: Kube) -> None:
 
     placements = sorted(product((0, 1), repeat=3), key=max_per_zone)
     assert max_per_zone(placements[0]) < max_per_zone(placements[-1]), zone_by_pod
-    stack.configure({INSTANCE: small(primaries=dict(enumerate(placements[-1])))})
+    stack.configure({INSTANCE: small(scheduling=SPREAD_PRIMARIES, primaries=dict(enumerate(placements[-1])))})
     stack.up()
-    stack.configure({INSTANCE: small(spreadPrimaries=True)})
+    stack.configure({INSTANCE: small(scheduling=SPREAD_PRIMARIES)})
     preview = stack.run("preview")
     assert "to do: switch over from" in preview.output
     with client.writing(INSTANCE) as record:

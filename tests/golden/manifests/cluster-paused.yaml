@@ -367,7 +367,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6df8261db11b2aec
-        valkeyctl/revision: be3258fdd68775e1
+        valkeyctl/revision: 3818436d04cf4d6b
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive

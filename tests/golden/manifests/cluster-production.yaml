@@ -408,7 +408,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: dbcb166b2da73101
-        valkeyctl/revision: 765d7fc82ecca815
+        valkeyctl/revision: ff997da11a0f35f2
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -421,24 +421,24 @@ spec:
         valkeyctl/shard: '0'
     spec:
       affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: topology.kubernetes.io/zone
+                operator: In
+                values:
+                - zone-a
+                - zone-b
+                - zone-c
         podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-          - podAffinityTerm:
-              labelSelector:
-                matchLabels:
-                  app.kubernetes.io/instance: catalog
-                  app.kubernetes.io/name: valkey
-                  valkeyctl/shard: '0'
-              topologyKey: kubernetes.io/hostname
-            weight: 100
-          - podAffinityTerm:
-              labelSelector:
-                matchLabels:
-                  app.kubernetes.io/instance: catalog
-                  app.kubernetes.io/name: valkey
-                  valkeyctl/shard: '0'
-              topologyKey: topology.kubernetes.io/zone
-            weight: 50
+          requiredDuringSchedulingIgnoredDuringExecution:
+          - labelSelector:
+              matchLabels:
+                app.kubernetes.io/instance: catalog
+                app.kubernetes.io/name: valkey
+                valkeyctl/shard: '0'
+            topologyKey: kubernetes.io/hostname
       automountServiceAccountToken: false
       containers:
       - command:
@@ -651,18 +651,25 @@ spec:
           matchLabels:
             app.kubernetes.io/instance: catalog
             app.kubernetes.io/name: valkey
-        matchLabelKeys:
-        - apps.kubernetes.io/pod-index
-        maxSkew: 2
+            valkeyctl/shard: '0'
+        maxSkew: 1
+        nodeTaintsPolicy: Honor
+        topologyKey: topology.kubernetes.io/zone
+        whenUnsatisfiable: DoNotSchedule
+      - labelSelector:
+          matchLabels:
+            app.kubernetes.io/instance: catalog
+            app.kubernetes.io/name: valkey
+            apps.kubernetes.io/pod-index: '0'
+        maxSkew: 1
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
       - labelSelector:
           matchLabels:
             app.kubernetes.io/instance: catalog
             app.kubernetes.io/name: valkey
-        matchLabelKeys:
-        - apps.kubernetes.io/pod-index
-        maxSkew: 2
+            apps.kubernetes.io/pod-index: '0'
+        maxSkew: 1
         topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
       volumes:

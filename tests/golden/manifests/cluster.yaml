@@ -327,7 +327,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6df8261db11b2aec
-        valkeyctl/revision: b0e1b6576b878fdf
+        valkeyctl/revision: 9a3246c3d5585706
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -644,7 +644,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6df8261db11b2aec
-        valkeyctl/revision: b0e1b6576b878fdf
+        valkeyctl/revision: 9a3246c3d5585706
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -961,7 +961,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6df8261db11b2aec
-        valkeyctl/revision: b0e1b6576b878fdf
+        valkeyctl/revision: 9a3246c3d5585706
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions

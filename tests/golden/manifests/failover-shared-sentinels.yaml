@@ -849,7 +849,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6ce7eaccb6a4ece8
-        valkeyctl/revision: 5bef793e167fd932
+        valkeyctl/revision: 1eab4f29cefc09b2
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1184,7 +1184,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6ce7eaccb6a4ece8
-        valkeyctl/revision: adef71cf92125cc0
+        valkeyctl/revision: 9e390c90753b7e38
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1515,7 +1515,7 @@ spec:
       annotations:
         linkerd.io/inject: disabled
         valkeyctl/config: 1d1bf5091832d488
-        valkeyctl/revision: 879226b922ad9f71
+        valkeyctl/revision: 9817ab675e37b806
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: orders

@@ -653,7 +653,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: a2ae291a06537a6e
-        valkeyctl/revision: 4c1c428edefa461b
+        valkeyctl/revision: 60dd7e37d64fb203
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1012,7 +1012,7 @@ spec:
       annotations:
         linkerd.io/inject: disabled
         valkeyctl/config: 160fd315a9e18e51
-        valkeyctl/revision: c80e8b6c002e2eac
+        valkeyctl/revision: eeaa4c20320711ef
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue

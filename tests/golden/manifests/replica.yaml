@@ -387,7 +387,7 @@ spec:
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6ce7eaccb6a4ece8
         valkeyctl/restart: first
-        valkeyctl/revision: db7d6c80545710a8
+        valkeyctl/revision: 4dbfc01b026f1bf0
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache

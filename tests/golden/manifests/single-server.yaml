@@ -408,7 +408,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6ce7eaccb6a4ece8
-        valkeyctl/revision: 1520936f73409146
+        valkeyctl/revision: 240c5930826ccf95
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch

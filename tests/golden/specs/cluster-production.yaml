@@ -16,9 +16,14 @@ valkey:instances:
     auth:
       passwordSecret: {name: catalog-credentials, key: valkey}
     agent: {log: json}
-    nodeSelector: {disk: ssd}
-    tolerations:
-      - {key: dedicated, value: valkey, effect: NoSchedule}
-    priorityClassName: databases
+    scheduling:
+      nodeSelector: {disk: ssd}
+      tolerations:
+        - {key: dedicated, value: valkey, effect: NoSchedule}
+      priorityClassName: databases
+      node:
+        spread: {shard: {mode: Required}, primaries: {mode: Preferred}}
+      zone:
+        spread: {primaries: {mode: Preferred}}
+        pinning: {zones: [zone-a, zone-b, zone-c]}
     imagePullSecrets: [registry]
-    spreadPrimaries: true

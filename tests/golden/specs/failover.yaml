@@ -7,4 +7,4 @@ valkey:instances:
     minReplicasToWrite: 1
     sentinel:
       downAfterMilliseconds: 2000
-      nodeSelector: {pool: system}
+      scheduling: {nodeSelector: {pool: system}}

@@ -402,7 +402,7 @@ def test_misplaced_primary_is_a_diff_but_stays_ready(env: RolloutEnv) -> None:
 
 #: All primaries are on one node, and another node of the same zone has a replica. A zone is a name's last letter.
 CROWDED = {"s0-0": "n1a", "s1-0": "n1a", "s2-0": "n1a", "s0-1": "n2a", "s1-1": "n1b", "s2-1": "n1c"}
-SPREAD = {"spread_primaries": True}
+SPREAD = {"spread_primaries": ["zone", "node"]}
 
 
 @pytest.fixture

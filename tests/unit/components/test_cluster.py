@@ -250,19 +250,22 @@ def test_slot_assignment_receives_live_and_restart_settings() -> None:
     assert not settings["live"].keys() & settings["restart"].keys()
 
 
+SPREAD_PRIMARIES = {"zone": {"spread": {"primaries": {"mode": "Preferred"}}}}
+
+
 @pytest.mark.parametrize(
     ("roles", "ordinals", "spread", "zero"),
     [
-        ({}, None, False, False),
-        ({"primaries": {"2": 1}, "preferOrdinalZero": True}, {"0": 0, "1": 0, "2": 1}, False, False),
-        ({"primaries": {"2": 1}, "spreadPrimaries": True}, {"2": 1}, True, False),
-        ({"spreadPrimaries": True, "preferOrdinalZero": True}, None, True, True),
+        ({}, None, None, False),
+        ({"primaries": {"2": 1}, "preferOrdinalZero": True}, {"0": 0, "1": 0, "2": 1}, None, False),
+        ({"primaries": {"2": 1}, "scheduling": SPREAD_PRIMARIES}, {"2": 1}, ["zone", "node"], False),
+        ({"scheduling": SPREAD_PRIMARIES, "preferOrdinalZero": True}, None, ["zone", "node"], True),
     ],
 )
 def test_slot_assignment_receives_primary_placement(
     roles: dict[str, Any],
     ordinals: dict[str, int] | None,
-    spread: bool,  # noqa: FBT001
+    spread: list[str] | None,
     zero: bool,  # noqa: FBT001
 ) -> None:
     inputs = program(ClusterArgs.model_validate(roles))["SlotAssignment sessions"].inputs

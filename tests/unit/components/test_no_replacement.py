@@ -71,7 +71,7 @@ CHANGES: dict[str, dict[str, Any]] = {
     "primaries": {"primaries": {"0": 1}},
     "preferOrdinalZero": {"preferOrdinalZero": True},
     "paused": {"paused": True},
-    "spreadPrimaries": {"spreadPrimaries": True},
+    "scheduling": {"scheduling": {"zone": {"spread": {"primaries": {"mode": "Preferred"}}}}},
 }
 CONNECTIONS: dict[str, Connection] = {
     "context": Connection(context="other"),

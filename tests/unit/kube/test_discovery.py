@@ -480,6 +480,16 @@ def test_forbidden_pod_is_reported_as_absent(discovery: MemberDiscovery, fake: F
     assert (state.phase, state.reason) == ("Absent", "")
 
 
+@pytest.mark.parametrize(
+    "reason",
+    ["Pod's node affinity/selector", "pod anti-affinity rules", "pod topology spread constraints"],
+)
+def test_unsatisfied_scheduling_rule_suggests_scheduling_key(reason: str) -> None:
+    message = f"0/3 nodes are available: 3 node(s) didn't match {reason}."
+    (fix,) = suggest_fixes([pod_state(0, reason="PodUnschedulable", message=message)])
+    assert "`scheduling`" in fix
+
+
 def test_absent_pod_is_not_reported_as_unschedulable(discovery: MemberDiscovery, fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
     put(fake, pod(0))

@@ -78,6 +78,15 @@ def test_out_of_sync_replica_is_not_chosen() -> None:
     assert spread(ShardRoles({0: 0, 1: 0, 2: 0}, {0: [0], 1: [0], 2: [0]}), placement_of(SAME)) == {0: 0, 1: 0, 2: 0}
 
 
+def test_nodes_can_take_priority_over_zones() -> None:
+    # Node a is alone in its zone. Two primaries per zone would put two on that node.
+    table = {0: ["a", "b"], 1: ["a", "c"], 2: ["a", "d"], 3: ["a", "e"]}
+    placement = placement_of(table, {"a": "x", **dict.fromkeys("bcde", "y")})
+    roles = all_eligible(table, dict.fromkeys(table, 0))
+    assert sorted(spread(roles, placement).values()) == [0, 0, 1, 1]
+    assert sorted(spread(replace(roles, nodes_first=True), placement).values()) == [0, 1, 1, 1]
+
+
 def test_ordinal_zero_is_preferred_if_spread_is_equal() -> None:
     assert spread(all_eligible(RING, {0: 1, 1: 1, 2: 1}, prefer_zero=True), placement_of(RING)) == {0: 0, 1: 0, 2: 0}
     assert spread(all_eligible(SAME, {0: 1, 1: 0, 2: 1}, prefer_zero=True), placement_of(SAME)) == {0: 1, 1: 0, 2: 1}

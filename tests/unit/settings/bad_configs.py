@@ -33,6 +33,11 @@ VALUE = (
     "letter or digit"
 )
 
+
+def _bad_scheduling(scheduling: object, *lines: str) -> Bad:
+    return _bad({"scheduling": scheduling}, *(f".scheduling{line}" for line in lines))
+
+
 BAD: dict[str, Bad] = {
     # Keys and types.
     "unknown key": _bad({"shard": 3}, ".shard = 3: unknown key, did you mean shards?"),
@@ -77,44 +82,73 @@ BAD: dict[str, Bad] = {
         {"users": [{"name": "app"}]},
         ".users = (hidden): is not supported yet; all clients authenticate with the same password, see `auth`",
     ),
-    "several unsupported keys": _bad(
-        {"affinity": {}, "service": {"type": "LoadBalancer"}},
-        ".affinity = {}: is not supported yet; Pods are spread automatically across the nodes that match "
-        "`nodeSelector`",
+    "unsupported service key": _bad(
+        {"service": {"type": "LoadBalancer"}},
         ".service = {…}: is not supported yet; create an additional Service that selects the Pods' labels",
     ),
     # Nodes and registries.
-    "nodeSelector as a list": _bad(
+    "nodeSelector as a list": _bad_scheduling(
         {"nodeSelector": ["ssd"]}, ".nodeSelector = […]: must be a map from label to value, such as {disk: ssd}"
     ),
-    "invalid nodeSelector labels": _bad(
+    "invalid nodeSelector labels": _bad_scheduling(
         {"nodeSelector": {"my disk": "ssd", "disk": "-", "fast": True}},
         f'.nodeSelector.disk = "-": {VALUE}',
         '.nodeSelector.fast = true: must be a string; write "true" in quotes',
         f'.nodeSelector["my disk"] = "ssd": {LABEL}',
     ),
-    "tolerations as a map": _bad(
+    "tolerations as a map": _bad_scheduling(
         {"tolerations": {"key": "dedicated"}},
         ".tolerations = {…}: must be a list, such as [{key: dedicated, value: valkey}]",
     ),
-    "invalid toleration fields": _bad(
+    "invalid toleration fields": _bad_scheduling(
         {"tolerations": [{"key": "a", "effect": "NoShedule"}, {"key": "a b"}, {"key": "a", "operator": "Is"}]},
         '.tolerations[0].effect = "NoShedule": must be NoSchedule or PreferNoSchedule or NoExecute, did you mean '
         "NoSchedule?",
         f'.tolerations[1].key = "a b": {LABEL}',
         '.tolerations[2].operator = "Is": must be Equal or Exists',
     ),
-    "contradictory tolerations": _bad(
+    "contradictory tolerations": _bad_scheduling(
         {"tolerations": [{"key": "a", "operator": "Exists", "value": "b"}, {"value": "b"}]},
         '.tolerations[0].value = "b": must be empty with operator: Exists, which matches any value; remove one of them',
         ".tolerations[1] = {…}: has no key; set key, or operator: Exists to tolerate every taint",
     ),
-    "tolerationSeconds without NoExecute": _bad(
+    "tolerationSeconds without NoExecute": _bad_scheduling(
         {"tolerations": [{"key": "a", "effect": "NoSchedule", "tolerationSeconds": 9}]},
         ".tolerations[0].tolerationSeconds = 9: requires effect: NoExecute; set that effect or remove "
         "tolerationSeconds",
     ),
-    "priority as a number": _bad({"priorityClassName": 1000}, ".priorityClassName = 1000: must be a string"),
+    "priority as a number": _bad_scheduling({"priorityClassName": 1000}, ".priorityClassName = 1000: must be a string"),
+    "constraint without labelSelector": _bad_scheduling(
+        {"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "rack"}]},
+        ".topologySpreadConstraints[0] = {…}: has no labelSelector, so Kubernetes would count no Pods and enforce "
+        "nothing; add one, such as {matchLabels: {app.kubernetes.io/name: valkey, app.kubernetes.io/instance: "
+        "<instance>}}",
+    ),
+    "affinity as a list": _bad_scheduling(
+        {"affinity": ["a"]}, ".affinity = […]: must be a map in the format of a Kubernetes Pod spec"
+    ),
+    "unknown spread mode": _bad_scheduling(
+        {"node": {"spread": {"shard": {"mode": "required"}}}},
+        '.node.spread.shard.mode = "required": must be Disabled or Preferred or Required, did you mean Required?',
+    ),
+    "no pinned zones": _bad_scheduling(
+        {"zone": {"pinning": {"zones": []}}}, ".zone.pinning.zones = []: must list at least one zone, and no empty name"
+    ),
+    "duplicate pinned zone": _bad_scheduling(
+        {"zone": {"pinning": {"zones": ["a", "a"]}}}, '.zone.pinning.zones[1] = "a": is listed twice'
+    ),
+    "scheduling keys at the top level": _bad(
+        {"affinity": {}, "nodeSelector": {}, "priorityClassName": "high", "spreadPrimaries": True, "tolerations": []},
+        ".affinity = {}: has moved to scheduling.affinity",
+        ".nodeSelector = {}: has moved to scheduling.nodeSelector",
+        '.priorityClassName = "high": has moved to scheduling.priorityClassName',
+        ".spreadPrimaries = true: has moved to scheduling.zone.spread.primaries and scheduling.node.spread.primaries",
+        ".tolerations = []: has moved to scheduling.tolerations",
+    ),
+    "scheduling key directly under sentinel": _bad(
+        {"architecture": "failover", "sentinel": {"nodeSelector": {}}},
+        ".sentinel.nodeSelector = {}: has moved to sentinel.scheduling.nodeSelector",
+    ),
     "imagePullSecrets in Pod syntax": _bad(
         {"imagePullSecrets": [{"name": "registry"}]},
         ".imagePullSecrets[0] = (hidden): must be a plain name: `- registry`, not `- name: registry`",
@@ -144,9 +178,6 @@ BAD: dict[str, Bad] = {
     "too many replicas": _bad({"replicas": 6}, ".replicas = 6: a shard has 0 to 5 replicas"),
     "timeout too short": _bad({"timeoutSeconds": 1}, ".timeoutSeconds = 1: must be 10 to 86400 seconds"),
     # Layout.
-    "spreadPrimaries as a string": _bad(
-        {"spreadPrimaries": "zone"}, '.spreadPrimaries = "zone": must be true or false'
-    ),
     "primaries as a list": _bad(
         {"primaries": [1]},
         '.primaries = […]: must be a map from shard to the ordinal of its primary, such as {"0": 1}',

@@ -58,7 +58,7 @@ PROGRAM_ONLY = {
 
 
 #: Instance keys without a default. They are required unless `valkey:defaults` can supply them.
-REQUIRED = ("size", "name", "afterSeconds", "token", "secretName")
+REQUIRED = ("size", "name", "afterSeconds", "token", "zones", "secretName")
 
 
 def generator() -> ModuleType:
@@ -218,9 +218,11 @@ GOOD: list[Any] = [
     {"architecture": "failover", "primary": None, "handover": {"token": 3}},
     {"architecture": "failover", "sentinel": {"reference": {"name": "shared"}, "image": None, "persistence": None}},
     {"architecture": "failover", "sentinel": {"reference": None, "replicas": 5}},
-    {"nodeSelector": {"example.com/disk": "ssd", "spot": ""}, "tolerations": [{"operator": "Exists"}]},
-    {"tolerations": [{"key": "a/b", "value": "", "effect": "NoExecute", "tolerationSeconds": 0}]},
-    {"architecture": "failover", "sentinel": {"nodeSelector": {}, "imagePullSecrets": ["my.registry"]}},
+    {"scheduling": {"nodeSelector": {"example.com/disk": "ssd", "spot": ""}, "tolerations": [{"operator": "Exists"}]}},
+    {"scheduling": {"tolerations": [{"key": "a/b", "value": "", "effect": "NoExecute", "tolerationSeconds": 0}]}},
+    {"scheduling": {"affinity": {}, "topologySpreadConstraints": [{"labelSelector": {}}], "node": {"spread": {}}}},
+    {"scheduling": {"zone": {"pinning": {"zones": ["a"]}, "spread": {"pods": {"mode": "Preferred"}}}}},
+    {"architecture": "failover", "sentinel": {"scheduling": {"nodeSelector": {}}, "imagePullSecrets": ["my.registry"]}},
 ]
 
 
@@ -259,7 +261,7 @@ def test_null_removes_top_level_default(key: str) -> None:
         ({"config": {"activedefrag": None}}, {"config": {"activedefrag": True}}),
         ({"resources": {"limits": None}}, {"resources": {"limits": {"memory": "1Gi"}}}),
         ({"agent": {"log": None}}, {"agent": {"log": "json"}}),
-        ({"nodeSelector": {"disk": None}}, {"nodeSelector": {"disk": "ssd"}}),
+        ({"scheduling": {"nodeSelector": {"disk": None}}}, {"scheduling": {"nodeSelector": {"disk": "ssd"}}}),
         ({"architecture": "failover", "sentinel": {"replicas": None}}, {"sentinel": {"replicas": 5}}),
         (
             {"architecture": "failover", "sentinel": {"reference": {"name": "shared"}, "replicas": None}},

@@ -271,6 +271,7 @@ def test_primary_ordinals_combine_pins_and_prefer_ordinal_zero() -> None:
     prefer_zero = read({"sessions": {"preferOrdinalZero": True, "primaries": {"1": 1}}}).instances["sessions"]
     assert prefer_zero.primary_ordinals == {0: 0, 1: 1, 2: 0}
     assert ClusterArgs().primary_ordinals == {}
-    spread = read({"sessions": {"spreadPrimaries": True, "preferOrdinalZero": True, "primaries": {"1": 1}}})
-    # With `spreadPrimaries`, ordinal 0 is a preference and not a pin.
+    scheduling = {"zone": {"spread": {"primaries": {"mode": "Preferred"}}}}
+    spread = read({"sessions": {"scheduling": scheduling, "preferOrdinalZero": True, "primaries": {"1": 1}}})
+    # If primaries are spread, ordinal 0 is a preference and not a pin.
     assert spread.instances["sessions"].primary_ordinals == {1: 1}

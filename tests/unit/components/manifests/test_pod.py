@@ -201,11 +201,10 @@ def test_owner_is_not_in_the_template() -> None:
         ({"shards": 4}, False),
         ({"replicas": 2}, False),
         ({"restart": "now"}, True),
-        ({"nodeSelector": {"disk": "ssd"}}, True),
-        ({"nodeSelector": {}, "tolerations": [], "imagePullSecrets": []}, False),
+        ({"scheduling": {"nodeSelector": {"disk": "ssd"}}}, True),
+        ({"scheduling": {"nodeSelector": {}, "tolerations": [], "node": {}}, "imagePullSecrets": []}, False),
         ({"rollout": {"maxParallelShards": 2}}, False),
         ({"primaries": {"0": 1}}, False),
-        ({"spreadPrimaries": True}, False),
         ({"slots": {"0": "0", "1": "1", "2": "2-16383"}}, False),
     ],
 )
