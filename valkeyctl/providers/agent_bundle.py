@@ -157,7 +157,7 @@ def _indent(line: str) -> int:
 #: The key in the ConfigMap, and so the name of the mounted file.
 BUNDLE_FILE = "agent.pyz"
 #: The libraries in the bundle and their versions. pyproject.toml pins the same versions.
-LIBRARIES = {"urllib3": "2.8.0", "valkey": "6.2.0"}
+LIBRARIES = {"prometheus_client": "0.27.0", "urllib3": "2.8.0", "valkey": "6.2.0"}
 
 _ENTRY_MODULE = "valkeyctl.agent.main"
 _ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
