@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.env import AGENT_PORT
+from valkeyctl.agent.env import AGENT_PORT, METRICS_PORT
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.labels import (
     NO_MESH_ANNOTATIONS,
@@ -120,6 +120,7 @@ def _amounts(amounts: Amounts) -> dict[str, str]:
 # The agent sidecar: a stock Python image that runs the agent bundle from a ConfigMap.
 
 AGENT_CONTAINER = "agent"
+AGENT_METRICS_PORT_NAME = "agent-metrics"
 BUNDLE_DIR = "/opt/agent"
 #: The standard path at which Kubernetes clients find the ServiceAccount credentials.
 TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a directory, not a secret
@@ -178,7 +179,10 @@ def agent_container(agent: PodAgent) -> ContainerArgsDict:
                 },
             },
         ],
-        "ports": [{"name": "agent", "container_port": AGENT_PORT, "protocol": "TCP"}],
+        "ports": [
+            {"name": "agent", "container_port": AGENT_PORT, "protocol": "TCP"},
+            {"name": AGENT_METRICS_PORT_NAME, "container_port": METRICS_PORT, "protocol": "TCP"},
+        ],
         "resources": resource_requirements(agent.settings.resources),
         "security_context": restricted_security_context(),
         "termination_message_policy": "FallbackToLogsOnError",

@@ -42,7 +42,7 @@ def rules(instance: str, *, shards: int, replicas: int, config_map: str, secret:
     pods = [f"{workload}-{ordinal}" for workload in workloads for ordinal in range(replicas + 1)]
     return (
         _rule("", "configmaps", "get watch", desired_state_name(instance), config_map),
-        _rule("", "configmaps", "get patch", status_name(instance)),
+        _rule("", "configmaps", "get patch watch", status_name(instance)),
         _rule("", "secrets", "get watch", secret),
         _rule("", "pods", "get patch", *pods),
         _rule("apps", "statefulsets", "get", *workloads),

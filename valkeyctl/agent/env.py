@@ -16,10 +16,12 @@ from valkeyctl.dataplane.model import BUS_PORT, CLIENT_PORT, Address, Member, me
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA, bus_port
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The agent's port. The server's ports are in `dataplane.model`.
+# The agent's ports. The server's ports are in `dataplane.model`.
 
 AGENT_PORT = 9379
 """The HTTP port for kubelet probes and the peer API."""
+METRICS_PORT = 9380
+"""The HTTP port for Prometheus."""
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -60,6 +62,7 @@ class Environment:
     client_port: int = CLIENT_PORT
     bus_port: int = BUS_PORT
     agent_port: int = AGENT_PORT
+    metrics_port: int = METRICS_PORT
     config: Path = Path("/etc/valkey")
     secret: Path = Path("/etc/valkey-secret/password")
     data: Path = Path("/data")

@@ -13,6 +13,8 @@ import time
 
 from valkeyctl.agent.env import Environment, Log, read_environment
 from valkeyctl.agent.http import AgentHttpServer, probe
+from valkeyctl.agent.metrics.endpoint import metrics_server
+from valkeyctl.agent.metrics.gauges import AgentCollector, StatusWatch
 from valkeyctl.agent.monitor import ServerPhase, ServerState, is_unattached_primary
 from valkeyctl.agent.runtime import Runtime, ShutdownSignal, Threads
 from valkeyctl.agent.topology import create_topology
@@ -62,6 +64,7 @@ class Agent:
         """Run until SIGTERM or until a thread fails, and return whether none failed. Call it in the main thread."""
         shutdown = ShutdownSignal(self._threads.stopping)
         self._start_server_parts()
+        self._start_metrics()
         env = self._environment
         self._log.info("agent", f"started for {env.member} of {env.instance}", cpu_s=round(time.process_time(), 3))
         config_sync_at: float | None = None
@@ -84,6 +87,16 @@ class Agent:
         self._threads.start_loop("gate", HEARTBEAT_S, self._topology.gate.run)
         self._threads.start_loop("http", HEARTBEAT_S, self._http.run)
         self._topology.start(self._threads)
+
+    def _start_metrics(self) -> None:
+        gauges = AgentCollector(
+            self._environment,
+            server=lambda: self._local.monitor.state,
+            held_since=lambda: self._topology.gate.held_since,
+            status=StatusWatch(self._environment, self._local.api, self._log).current,
+        )
+        if (server := metrics_server(self._environment, gauges, self._log)) is not None:
+            self._threads.start_loop("metrics", HEARTBEAT_S, server.run)
 
     def _start_reconcile_parts(self) -> None:
         for name, part in self._topology.reconcile_parts(self._runtime).items():

@@ -21,6 +21,7 @@ from valkeyctl.agent.failover.base import FailoverMode, ManualMode
 from valkeyctl.agent.failover.cluster_takeover import TakeoverLoop, UpstreamVerifier
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.metrics.promotions import HELLO_OVERDUE_S, PromotionCounter, bus_silence_s, link_silence_s
 from valkeyctl.agent.monitor import (
     CLUSTER_POLL,
     REPLICATION_POLL,
@@ -187,6 +188,7 @@ class ClusterAgentTopology:
             self._status.record_poll,
             self._promotion.on_poll,
             self._update_peer_addresses,
+            PromotionCounter(bus_silence_s).on_poll,
         ]
         # Seed the peer addresses from the previous server's nodes.conf.
         self.peers.update_from_node_table(files.node_table())
@@ -274,7 +276,12 @@ class ReplicationAgentTopology:
             before=self._before_switchover,
             after=self._after_switchover,
         )
-        monitor.listeners += [self.gate.on_poll, self._status.record_poll, self._track_role]
+        monitor.listeners += [
+            self.gate.on_poll,
+            self._status.record_poll,
+            self._track_role,
+            PromotionCounter(self._primary_silence_s).on_poll,
+        ]
         if self._lease_mode is not None:
             monitor.listeners.append(self._lease_mode.on_poll)
 
@@ -413,6 +420,13 @@ class ReplicationAgentTopology:
         if live is not None:
             upstream = live.upstream
             self._was_replica = upstream is not None and self._desired.member_at(upstream.host) is not None
+
+    def _primary_silence_s(self, state: ServerState) -> float:
+        if self._lease_mode is not None:
+            return self._lease_mode.renewal_overdue_s
+        return (
+            link_silence_s(state) if self._sentinel_mode is None else link_silence_s(state, overdue_s=HELLO_OVERDUE_S)
+        )
 
     def _connect_to_member(self, member: Member) -> client.ServerConnection:
         address = self.peers.addresses().get(member)

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import os
+import re
 import ssl
 import sys
 import tempfile
 import time
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from functools import lru_cache
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 # ----------------------------------------------------------------------------------------------------------------------
 # TLS certificates and SSL contexts.
@@ -171,3 +174,45 @@ def _covers(pattern: str, name: str) -> bool:
     """Return whether the certificate name `pattern` matches `name`, exactly or with `*` as its first label."""
     first, _, rest = pattern.lower().partition(".")
     return pattern.lower() == name or (first == "*" and rest == name.partition(".")[2])
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Validity periods. The `ssl` module reports them only after a successful handshake, and so not for an expired
+# certificate. The layout is that of RFC 5280, section 4.1.
+
+_PEM_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----(.+?)-----END CERTIFICATE-----", re.DOTALL)
+_VERSION_TAG, _UTC_TIME_TAG = 0xA0, 0x17
+
+
+class Validity(NamedTuple):
+    """The validity period of a certificate, in Unix time."""
+
+    not_before: float
+    not_after: float
+
+
+def validity_periods(pem: str) -> list[Validity]:
+    """Return the validity period of each certificate in a PEM file. Raises ValueError if one is malformed."""
+    return [_validity(base64.b64decode(body)) for body in _PEM_CERTIFICATE.findall(pem)]
+
+
+def _validity(der: bytes) -> Validity:
+    (_, certificate), *_ = _der_values(der)
+    (_, signed), *_ = _der_values(certificate)
+    _serial, _algorithm, _issuer, validity, *_ = (value for tag, value in _der_values(signed) if tag != _VERSION_TAG)
+    not_before, not_after = (_der_time(tag, value) for tag, value in _der_values(validity))
+    return Validity(not_before, not_after)
+
+
+def _der_values(der: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the tag and contents of consecutive DER values."""
+    while len(der) >= 2:
+        start = 2 + (der[1] & 0x7F if der[1] & 0x80 else 0)
+        end = start + (int.from_bytes(der[2:start]) if der[1] & 0x80 else der[1])
+        yield der[0], der[start:end]
+        der = der[end:]
+
+
+def _der_time(tag: int, value: bytes) -> float:
+    century = "" if tag != _UTC_TIME_TAG else "20" if value < b"50" else "19"
+    return datetime.strptime(century + value.decode(), "%Y%m%d%H%M%S%z").timestamp()

@@ -196,6 +196,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - ''
   resourceNames:
@@ -367,7 +368,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6df8261db11b2aec
-        valkeyctl/revision: 3818436d04cf4d6b
+        valkeyctl/revision: 8b3b24121f788e06
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -537,6 +538,9 @@ spec:
         ports:
         - containerPort: 9379
           name: agent
+          protocol: TCP
+        - containerPort: 9380
+          name: agent-metrics
           protocol: TCP
         resources:
           limits:

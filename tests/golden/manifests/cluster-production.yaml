@@ -236,6 +236,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - ''
   resourceNames:
@@ -408,7 +409,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: dbcb166b2da73101
-        valkeyctl/revision: ff997da11a0f35f2
+        valkeyctl/revision: b36d6376d24af5ee
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -587,6 +588,9 @@ spec:
         ports:
         - containerPort: 9379
           name: agent
+          protocol: TCP
+        - containerPort: 9380
+          name: agent-metrics
           protocol: TCP
         resources:
           limits:

@@ -150,6 +150,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - ''
   resourceNames:
@@ -327,7 +328,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6df8261db11b2aec
-        valkeyctl/revision: 9a3246c3d5585706
+        valkeyctl/revision: f827094b8253f1c8
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -498,6 +499,9 @@ spec:
         - containerPort: 9379
           name: agent
           protocol: TCP
+        - containerPort: 9380
+          name: agent-metrics
+          protocol: TCP
         resources:
           limits:
             memory: 96Mi
@@ -644,7 +648,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6df8261db11b2aec
-        valkeyctl/revision: 9a3246c3d5585706
+        valkeyctl/revision: f827094b8253f1c8
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -815,6 +819,9 @@ spec:
         - containerPort: 9379
           name: agent
           protocol: TCP
+        - containerPort: 9380
+          name: agent-metrics
+          protocol: TCP
         resources:
           limits:
             memory: 96Mi
@@ -961,7 +968,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6df8261db11b2aec
-        valkeyctl/revision: 9a3246c3d5585706
+        valkeyctl/revision: f827094b8253f1c8
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1131,6 +1138,9 @@ spec:
         ports:
         - containerPort: 9379
           name: agent
+          protocol: TCP
+        - containerPort: 9380
+          name: agent-metrics
           protocol: TCP
         resources:
           limits:

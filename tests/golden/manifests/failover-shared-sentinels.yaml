@@ -339,6 +339,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - ''
   resourceNames:
@@ -441,6 +442,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - ''
   resourceNames:
@@ -849,7 +851,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6ce7eaccb6a4ece8
-        valkeyctl/revision: 1eab4f29cefc09b2
+        valkeyctl/revision: fe9615e8c2579c62
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1032,6 +1034,9 @@ spec:
         - containerPort: 9379
           name: agent
           protocol: TCP
+        - containerPort: 9380
+          name: agent-metrics
+          protocol: TCP
         resources:
           limits:
             memory: 96Mi
@@ -1184,7 +1189,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6ce7eaccb6a4ece8
-        valkeyctl/revision: 9e390c90753b7e38
+        valkeyctl/revision: 846e136b3e380140
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1366,6 +1371,9 @@ spec:
         ports:
         - containerPort: 9379
           name: agent
+          protocol: TCP
+        - containerPort: 9380
+          name: agent-metrics
           protocol: TCP
         resources:
           limits:

@@ -384,6 +384,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - ''
   resourceNames:
@@ -653,7 +654,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: a2ae291a06537a6e
-        valkeyctl/revision: 60dd7e37d64fb203
+        valkeyctl/revision: 05520870a72874cf
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -842,6 +843,9 @@ spec:
         ports:
         - containerPort: 9379
           name: agent
+          protocol: TCP
+        - containerPort: 9380
+          name: agent-metrics
           protocol: TCP
         resources:
           limits:

@@ -145,6 +145,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - ''
   resourceNames:
@@ -387,7 +388,7 @@ spec:
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6ce7eaccb6a4ece8
         valkeyctl/restart: first
-        valkeyctl/revision: 4dbfc01b026f1bf0
+        valkeyctl/revision: cad09f21f281fbf2
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -565,6 +566,9 @@ spec:
         ports:
         - containerPort: 9379
           name: agent
+          protocol: TCP
+        - containerPort: 9380
+          name: agent-metrics
           protocol: TCP
         resources:
           limits:

@@ -169,6 +169,7 @@ rules:
   verbs:
   - get
   - patch
+  - watch
 - apiGroups:
   - ''
   resourceNames:
@@ -408,7 +409,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6ce7eaccb6a4ece8
-        valkeyctl/revision: 240c5930826ccf95
+        valkeyctl/revision: 2b75bb48a400a63c
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -586,6 +587,9 @@ spec:
         ports:
         - containerPort: 9379
           name: agent
+          protocol: TCP
+        - containerPort: 9380
+          name: agent-metrics
           protocol: TCP
         resources:
           limits:

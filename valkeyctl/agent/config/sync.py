@@ -40,6 +40,7 @@ from valkeyctl.agent.config.live import (
     unsupported_directives,
     version_of,
 )
+from valkeyctl.agent.metrics import counters
 from valkeyctl.agent.peers import tls_handshake
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.info import changed_settings
@@ -294,6 +295,7 @@ class ConfigSync:
                 if changed and started:
                     self._runtime.log.info(SOURCE, f"applied after the server started: {names}")
                 elif changed:
+                    counters.DRIFT_REVERTED.labels(counters.Drift.CONFIG).inc()
                     self._runtime.log.warning(SOURCE, f"reverted a manual change: {names}")
             else:
                 self._drifted = bool(changed_settings(applied, config_get(link, applied)))

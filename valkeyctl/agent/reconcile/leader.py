@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.metrics import counters
 from valkeyctl.agent.monitor import ServerState
 from valkeyctl.agent.reconcile.health import HealthDebouncer, HealthResult
 from valkeyctl.agent.runtime import Runtime
@@ -56,6 +57,16 @@ class Outcome(Enum):
     def needs_attention(self) -> bool:
         """Return whether a problem remains that no other process is known to handle."""
         return self in (Outcome.DISABLED, Outcome.OUTDATED, Outcome.FAILED)
+
+
+for _outcome in Outcome:
+    counters.RECONCILES.labels(_outcome.name.lower())
+
+
+def _count(outcome: Outcome) -> None:
+    counters.RECONCILES.labels(outcome.name.lower()).inc()
+    if outcome in (Outcome.FAILED, Outcome.OUTDATED):
+        counters.RECONCILE_ERRORS.inc()
 
 
 @dataclass(frozen=True)
@@ -306,6 +317,7 @@ class Leader:
                 after_others=after_others, missing_since=dict(self._missing_since)
             )
         except ValkeyctlError as error:
+            _count(Outcome.FAILED)
             self._debouncer.record_attempt(time.monotonic(), settled=False)
             self._log_once(f"cannot reconcile: {error.problem}")
             return
@@ -313,6 +325,7 @@ class Leader:
 
     def _handle_result(self, result: ReconcileResult) -> None:
         now, outcome = time.monotonic(), result.outcome
+        _count(outcome)
         if outcome is Outcome.LEASE_HELD:
             self._debouncer.postpone(now, LEASE_RETRY_S)
             return

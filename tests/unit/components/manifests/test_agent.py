@@ -32,7 +32,10 @@ def test_agent_is_native_sidecar_without_startup_probe() -> None:
     assert "startupProbe" not in container
     assert container["livenessProbe"]["httpGet"] == {"path": "/alive", "port": 9379, "scheme": "HTTP"}
     assert (container["livenessProbe"]["periodSeconds"], container["livenessProbe"]["failureThreshold"]) == (10, 6)
-    assert container["ports"] == [{"name": "agent", "containerPort": 9379, "protocol": "TCP"}]
+    assert container["ports"] == [
+        {"name": "agent", "containerPort": 9379, "protocol": "TCP"},
+        {"name": "agent-metrics", "containerPort": 9380, "protocol": "TCP"},
+    ]
 
 
 def test_agent_runs_bundle_on_stock_python_image() -> None:

@@ -446,7 +446,7 @@ class LeaseController:
         body = with_holder(
             lease, self.me, candidates=candidates, previous_holder=after, duration_s=duration_s, is_primary=serves
         )
-        self.lease_client.submit(LeaseWrite(body, held))
+        self.lease_client.submit(LeaseWrite(body, held, is_renewal=lease.holder == self.me))
 
     def _transfer(self, lease_state: LeaseState, action: TransferLease) -> None:
         """Transfer the Lease. Except in a switchover, first confirm that the local server is demoted or down."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.fencing import Clock
 from valkeyctl.agent.failover.lease.state import ObservedLease, Timing
+from valkeyctl.agent.metrics import counters
 from valkeyctl.kube.labels import primary_lease_name
 from valkeyctl.kube.primary_lease import (
     HolderIdentity,
@@ -58,10 +59,12 @@ class LeaseWrite:
         body: The object to write. It has the resourceVersion that the decision was based on, so the write fails if the
             Lease has changed since.
         done: Called on success with the time just before the request was sent, and the written Lease.
+        is_renewal: Whether this Pod holds the Lease already, and keeps it.
     """
 
     body: Object
     done: Callable[[float, PrimaryLease], None]
+    is_renewal: bool = False
 
 
 class LeaseClient:
@@ -105,6 +108,16 @@ class LeaseClient:
             float("-inf")
         )
         self._polled_at = float("-inf")
+        self._other_renewed_at: float | None = None
+
+    @property
+    def renewal_overdue_s(self) -> float:
+        """Return the seconds since another member last held the Lease, if that exceeds half its duration; else 0.
+
+        The value keeps growing after this Pod has acquired the Lease, so it is still valid at the promotion.
+        """
+        age_s = 0.0 if self._other_renewed_at is None else self._now() - self._other_renewed_at
+        return age_s if age_s > self._timing.duration_s / 2 else 0.0
 
     @property
     def api_reachable(self) -> bool:
@@ -226,12 +239,15 @@ class LeaseClient:
         if api is None:
             return
         sent_at = self.tried_at = self._now()
+        counters.LEASE_RENEWALS.inc(write.is_renewal)
         try:
             obj = api.replace(self._ref.lease, write.body)
         except (ApiConflictError, ApiInvalidError):
             # The Lease was modified, deleted or recreated since it was read.
+            counters.LEASE_RENEWAL_ERRORS.inc(write.is_renewal)
             self._poll()
         except KubeError as error:
+            counters.LEASE_RENEWAL_ERRORS.inc(write.is_renewal)
             self._failed(error)
         else:
             self.update_cache(obj)
@@ -260,6 +276,8 @@ class LeaseClient:
             self.switchover_since = (
                 (self.switchover_since if same and self.switchover_since else now) if is_target else None
             )
+            if lease.holder not in (None, self._ref.me):
+                self._other_renewed_at = now
             self.observed = current
         self._on_change()
 

@@ -217,6 +217,11 @@ class LeaseFailover:
         holder = (cached.lease.previous_holder or cached.lease.holder).member
         return holder if holder != self._env.member else None
 
+    @property
+    def renewal_overdue_s(self) -> float:
+        """Return the seconds since another member last renewed the Lease if that is overdue, and otherwise 0."""
+        return self._lease_client.renewal_overdue_s
+
     def confirm_primary(self, since: float) -> bool:
         """Return `is_primary`. No request is needed: no other member can be promoted before the local deadline."""
         del since

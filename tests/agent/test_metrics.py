@@ -1,0 +1,86 @@
+"""The metrics of real agents during switchovers, failovers and drift, in each failover mode."""
+
+from __future__ import annotations
+
+import time
+
+from tests.agent import cluster
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, group_pods
+from tests.agent.group_sentinels import sentinel_group
+from tests.agent.pods import NAMESPACE, Pods, eventually
+from tests.agent.test_lease_failover import LEASE_DURATION_S, LEASE_STATE, form
+from tests.metrics import Scrape, scrape
+from valkeyctl.agent.env import METRICS_PORT
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.primary_lease import request_switchover
+from valkeyctl.kube.status import InstanceStatus, write_status
+
+
+def metrics(pods: Pods, member: Member) -> Scrape:
+    return scrape(pods.pods[member].address, METRICS_PORT)
+
+
+def total(pods: Pods, name: str, **labels: str) -> float:
+    """Return the sum of a metric over the running Pods."""
+    running = (member for member, pod in pods.pods.items() if not pod.stopped)
+    return sum(sum(metrics(pods, member).values(f"valkey_agent_{name}", **labels)) for member in running)
+
+
+def promotions(pods: Pods) -> tuple[float, float]:
+    return total(pods, "failovers_total"), total(pods, "switchovers_total")
+
+
+def test_cluster_counts_switchover_crash_and_lost_pod() -> None:
+    with Pods(cluster.SPEC, "9.1") as pods:
+        cluster.form(pods)
+        eventually(lambda: total(pods, "role", role="primary") == total(pods, "replica_in_sync") == 3, pods)
+        assert promotions(pods) == (0, 0)
+        cluster.fill(pods, 0)
+        pods.execute(Member(0, 1), "CLUSTER", "FAILOVER")
+        eventually(lambda: promotions(pods) == (0, 1), pods)
+        cluster.fill(pods, 1)
+        pods.pods[Member(1, 0)].kill_server()
+        eventually(lambda: promotions(pods) == (1, 1) and cluster.ready(pods), pods)
+        cluster.fill(pods, 2)
+        pods.pods[Member(2, 0)].freeze_server()
+        eventually(lambda: promotions(pods) == (2, 1), pods)
+        assert metrics(pods, Member(2, 1)).value("valkey_agent_failover_duration_seconds_sum") > 1
+
+
+def test_lease_group_reports_status_renewals_drift_and_promotions() -> None:
+    with group_pods("9.1", LEASE_STATE) as pods:
+        form(pods)
+        eventually(lambda: metrics(pods, FIRST).value("valkey_agent_lease_renewals_total") > 0, pods)
+        assert metrics(pods, SECOND).value("valkey_agent_lease_renewals_total") == 0
+        eventually(lambda: total(pods, "instance_phase") == 3, pods)
+        write_status(pods.api, NAMESPACE, INSTANCE, OWNER, InstanceStatus("Rebalancing", formed=True))
+        eventually(lambda: total(pods, "instance_phase", phase="Rebalancing") == 3, pods)
+
+        def is_drift_counted() -> bool:
+            # The first pass of the config sync does not count a difference as drift, so repeat the change.
+            pods.execute(SECOND, "CONFIG", "SET", "save", "1000 1000")
+            time.sleep(1)
+            return metrics(pods, SECOND).value("valkey_agent_drift_reverted_total", kind="config") > 0
+
+        eventually(is_drift_counted, pods)
+
+        request_switchover(pods.api, NAMESPACE, INSTANCE, SECOND)
+        eventually(lambda: promotions(pods) == (0, 1) and pods.settled(SECOND), pods)
+
+        # A frozen server keeps its replication links open, as a lost machine does.
+        pods.pods[SECOND].freeze_server()
+        pods.pods[SECOND].kill_agent()
+        pods.pods[SECOND].stopped = True
+        eventually(lambda: promotions(pods) == (1, 0), pods)
+        assert total(pods, "failover_duration_seconds_sum") > LEASE_DURATION_S / 2
+        eventually(lambda: total(pods, "reconciles_total") > 0, pods)
+        assert not pods.forbidden_requests()
+
+
+def test_sentinel_failover_from_frozen_primary_is_counted() -> None:
+    with sentinel_group("9.1", down_after_ms=5000) as (pods, _):
+        pods.fill()
+        assert promotions(pods) == (0, 0)
+        pods.pods[FIRST].freeze_server()
+        eventually(lambda: promotions(pods) == (1, 0), pods)
+        assert total(pods, "failover_duration_seconds_sum") > 3

@@ -1,0 +1,164 @@
+"""The agent's gauges, its detection of promotions, and its metrics endpoint."""
+
+from __future__ import annotations
+
+import io
+import socket
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from prometheus_client import REGISTRY, generate_latest
+
+from tests.certificates import Authority
+from tests.metrics import Scrape
+from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.metrics.endpoint import metrics_server
+from valkeyctl.agent.metrics.gauges import AgentCollector
+from valkeyctl.agent.metrics.promotions import PromotionCounter, Silence, bus_silence_s, link_silence_s
+from valkeyctl.agent.monitor import ServerPhase, ServerState
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.view import Condition, Status
+from valkeyctl.kube.status import InstanceStatus
+
+ENVIRONMENT = Environment("s-s0-0", "n", "s", "127.0.0.1", "s-s0-0.s-headless.n.svc", Member(0, 0))
+DOWN = ServerState(0, ServerPhase.DOWN, 0, 0)
+HOUR_S = 3600
+
+
+def poll(at: float = 0, nodes: str = "", **fields: object) -> ServerState:
+    info = "\n".join(f"{name}:{value}" for name, value in {"run_id": "a", "cluster_size": 3, **fields}.items())
+    return ServerState(0, ServerPhase.SERVING, at, 0, nodes=nodes.encode(), info=info.encode())
+
+
+def primary(at: float = 0, **fields: object) -> ServerState:
+    return poll(at, role="master", **fields)
+
+
+def replica(at: float = 0, link: str = "up", **fields: object) -> ServerState:
+    return poll(at, role="slave", master_link_status=link, master_sync_in_progress=0, **fields)
+
+
+def node_table(flags: str = "master", ping_sent_ms: int = 0) -> str:
+    return (
+        "me 10.0.0.1:6379@1,s-s0-0.x myself,slave p 0 0 1 connected\n"
+        f"p 10.0.0.2:6379@1,s-s0-1.x {flags} - {ping_sent_ms} 0 1 connected 0-100"
+    )
+
+
+def collector(
+    state: ServerState = DOWN,
+    *,
+    held_since: float | None = None,
+    status: InstanceStatus | None = None,
+    tls: Path | None = None,
+) -> AgentCollector:
+    return AgentCollector(
+        replace(ENVIRONMENT, tls=tls), server=lambda: state, held_since=lambda: held_since, status=lambda: status
+    )
+
+
+def gauges(*args: object, **options: object) -> Scrape:
+    return Scrape(generate_latest(collector(*args, **options)).decode())
+
+
+UNATTACHED = node_table().replace("myself,slave p", "myself,master -")
+
+
+@pytest.mark.parametrize(
+    ("state", "expected"),
+    [
+        pytest.param(DOWN, (0, 0, 0, 0), id="down"),
+        pytest.param(primary(), (1, 1, 0, 0), id="primary"),
+        pytest.param(primary(cluster_size=0), (1, 0, 0, 0), id="restarted empty"),
+        pytest.param(primary(nodes=UNATTACHED), (1, 0, 0, 0), id="not yet a replica"),
+        pytest.param(replica(nodes=node_table()), (1, 0, 1, 1), id="replica"),
+        pytest.param(replica(link="down"), (1, 0, 1, 0), id="link down"),
+        pytest.param(replica(nodes=node_table("master,fail")), (1, 0, 1, 0), id="primary's machine lost"),
+    ],
+)
+def test_role_and_sync_state(state: ServerState, expected: tuple[int, ...]) -> None:
+    scraped = gauges(state)
+    roles = (scraped.value("valkey_agent_role", role=role) for role in ("primary", "replica"))
+    assert (scraped.value("valkey_agent_server_up"), *roles, scraped.value("valkey_agent_replica_in_sync")) == expected
+
+
+def test_held_startup_gate_reports_its_duration() -> None:
+    assert gauges().value("valkey_agent_startup_gate_held_seconds") == 0
+    assert 90 <= gauges(held_since=time.monotonic() - 90).value("valkey_agent_startup_gate_held_seconds") < 150
+
+
+def test_phase_and_conditions_have_one_series_per_value() -> None:
+    assert not gauges().values("valkey_agent_instance_phase")
+    scraped = gauges(status=InstanceStatus("Degraded", [Condition("Quorum", Status.UNKNOWN, "NotMonitoring")]))
+    assert scraped.value("valkey_agent_instance_phase", phase="Degraded") == 1
+    assert sum(scraped.values("valkey_agent_instance_phase")) == 1
+    assert scraped.value("valkey_agent_instance_condition", condition="Quorum", status="unknown") == 1
+    assert sorted(scraped.values("valkey_agent_instance_condition")) == [0, 0, 1]
+
+
+def test_chain_expires_with_its_first_certificate_and_ca_bundle_with_its_last(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    # Dates from 2050 on have another encoding.
+    expired, lasting = (authority.secret("a", hours=hours, age_hours=5)["tls.crt"] for hours in (-2, 400_000))
+    for name in ("tls.crt", "ca.crt"):
+        (tmp_path / name).write_text(f"# comment\n{lasting}{expired}")
+    scraped, now = gauges(tls=tmp_path), time.time()
+    name = "valkey_agent_certificate_{}_timestamp_seconds"
+    assert scraped.value(name.format("expiration"), file="tls.crt") == pytest.approx(now - 2 * HOUR_S, abs=120)
+    assert scraped.value(name.format("not_before"), file="tls.crt") == pytest.approx(now - 5 * HOUR_S, abs=120)
+    assert scraped.value(name.format("expiration"), file="ca.crt") == pytest.approx(now + 400_000 * HOUR_S, abs=120)
+
+
+@pytest.mark.parametrize("text", ["", "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----"])
+def test_unreadable_certificate_does_not_fail_the_scrape(tmp_path: Path, text: str) -> None:
+    (tmp_path / "tls.crt").write_text(text)
+    scraped = gauges(tls=tmp_path)
+    assert not scraped.values("valkey_agent_certificate_expiration_timestamp_seconds")
+    assert scraped.values("valkey_agent_server_up")
+
+
+def promotions(silence_s: Silence, *polls: ServerState) -> tuple[float, ...]:
+    """Return the failovers, the switchovers and the failover seconds that the polls add."""
+    names = ("failovers_total", "switchovers_total", "failover_duration_seconds_sum")
+
+    def read() -> list[float]:
+        return [REGISTRY.get_sample_value(f"valkey_agent_{name}") or 0 for name in names]
+
+    before, counter = read(), PromotionCounter(silence_s)
+    for state in polls:
+        counter.on_poll(state)
+    return tuple(round(new - old, 3) for old, new in zip(before, read(), strict=True))
+
+
+@pytest.mark.parametrize(
+    ("polls", "expected"),
+    [
+        pytest.param([replica(1), replica(2, "down"), primary(4), primary(5)], (1, 0, 3), id="crash"),
+        pytest.param([replica(20, master_last_io_seconds_ago=15), primary(21)], (1, 0, 16), id="silent link"),
+        pytest.param([replica(20, master_last_io_seconds_ago=9), primary(21)], (0, 1, 0), id="idle switchover"),
+        pytest.param([replica(1), replica(2, "down"), replica(3), primary(4)], (0, 1, 0), id="recovered link"),
+        pytest.param([replica(1, "down"), primary(2)], (0, 0, 0), id="first primary"),
+        pytest.param([replica(1), DOWN, primary(2, run_id="b")], (0, 0, 0), id="restart"),
+        pytest.param([replica(1), primary(2, cluster_size=0), primary(3)], (0, 0, 0), id="CLUSTER RESET"),
+    ],
+)
+def test_promotions_are_classified(polls: list[ServerState], expected: tuple[float, ...]) -> None:
+    assert promotions(link_silence_s, *polls) == expected
+
+
+def test_cluster_failover_lasts_from_the_first_unanswered_ping() -> None:
+    assert bus_silence_s(replica(nodes=node_table())) == 0
+    silent = replica(100, nodes=node_table(ping_sent_ms=int((time.time() - 60) * 1000)))
+    failovers, switchovers, seconds = promotions(bus_silence_s, silent, primary(101))
+    assert (failovers, switchovers) == (1, 0)
+    assert 61 <= seconds < 120
+
+
+def test_occupied_metrics_port_does_not_stop_the_agent() -> None:
+    log = io.StringIO()
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        assert metrics_server(replace(ENVIRONMENT, metrics_port=port), collector(), Log(to=log)) is None
+    assert str(port) in log.getvalue()

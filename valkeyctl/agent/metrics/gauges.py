@@ -1,0 +1,154 @@
+"""The gauges that are computed at each scrape: from the local member, the certificates and the instance's status."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING
+
+from prometheus_client.metrics_core import GaugeMetricFamily
+from prometheus_client.registry import Collector
+
+from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.monitor import ServerState, is_unattached_primary
+from valkeyctl.dataplane.view import Phase, Role, Status
+from valkeyctl.kube.labels import status_name
+
+if TYPE_CHECKING:
+    from valkeyctl.kube.client import Api, Object
+    from valkeyctl.kube.status import InstanceStatus
+
+SOURCE = "metrics"
+
+
+class AgentCollector(Collector):
+    """The collector of all gauges. It sends no request to the server, so a hung server cannot delay a scrape."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        *,
+        server: Callable[[], ServerState],
+        held_since: Callable[[], float | None],
+        status: Callable[[], InstanceStatus | None],
+    ) -> None:
+        """Store the sources: the latest poll, `StartupGate.held_since`, and the instance's status if it is known."""
+        self._environment, self._server, self._held_since, self._status = environment, server, held_since, status
+
+    def collect(self) -> Iterator[GaugeMetricFamily]:
+        """Yield the current values."""
+        yield from self._member_gauges()
+        yield from self._certificate_gauges()
+        if (status := self._status()) is not None:
+            yield from _status_gauges(status)
+
+    def _member_gauges(self) -> Iterator[GaugeMetricFamily]:
+        state, held_since = self._server(), self._held_since()
+        role = _role_of(state, self._environment.pod)
+        yield GaugeMetricFamily("valkey_agent_server_up", "Whether the local server answers commands.", state.serving)
+        yield _gauge(
+            "valkey_agent_role",
+            "Whether the local server has this role. Both are 0 while it is down or has not joined its shard.",
+            ["role"],
+            {(one,): one is role for one in Role},
+        )
+        yield GaugeMetricFamily(
+            "valkey_agent_replica_in_sync",
+            "Whether the local server is a replica that is linked to its primary and has finished its full sync.",
+            state.is_replica and not state.not_ready_reason and not state.primary_unreachable,
+        )
+        yield GaugeMetricFamily(
+            "valkey_agent_startup_gate_held_seconds",
+            "Time for which the startup gate has held the pending start of the server; 0 if there is none.",
+            0 if held_since is None else time.monotonic() - held_since,
+        )
+
+    def _certificate_gauges(self) -> Iterator[GaugeMetricFamily]:
+        directory = self._environment.tls
+        if directory is None:
+            return
+        from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, validity_periods  # noqa: PLC0415 - only with TLS
+
+        starts: dict[tuple[str, ...], float] = {}
+        ends: dict[tuple[str, ...], float] = {}
+        # A chain expires with its first certificate. A CA bundle may keep an old CA next to its successor.
+        for name, select in ((CERT_FILE, min), (CA_FILE, max)):
+            try:
+                periods = validity_periods((directory / name).read_text(errors="replace"))
+                starts[name,], ends[name,] = select(periods, key=lambda period: period.not_after)
+            except (OSError, ValueError):
+                continue  # The config sync reports files that the server cannot load.
+        prefix = "valkey_agent_certificate"
+        yield _gauge(f"{prefix}_not_before_timestamp_seconds", "Start of a mounted file's validity.", ["file"], starts)
+        yield _gauge(f"{prefix}_expiration_timestamp_seconds", "End of a mounted file's validity.", ["file"], ends)
+
+
+def _role_of(state: ServerState, pod: str) -> Role | None:
+    """Return the server's role. A cluster node that restarted empty reports itself as a primary, but is none."""
+    if state.is_replica:
+        return Role.REPLICA
+    return None if state.not_ready_reason or is_unattached_primary(state.nodes, pod) else Role.PRIMARY
+
+
+def _status_gauges(status: InstanceStatus) -> Iterator[GaugeMetricFamily]:
+    """Yield the phase and the conditions with one series per possible value, as kube-state-metrics does."""
+    yield _gauge(
+        "valkey_agent_instance_phase",
+        "Whether the instance is in this phase, according to its status ConfigMap.",
+        ["phase"],
+        {(phase,): phase == status.phase for phase in Phase},
+    )
+    yield _gauge(
+        "valkey_agent_instance_condition",
+        "Whether a condition of the instance has this status, according to its status ConfigMap.",
+        ["condition", "status"],
+        {(one.type, value.lower()): one.status is value for one in status.conditions for value in Status},
+    )
+
+
+def _gauge(
+    name: str, description: str, labels: Iterable[str], values: Mapping[tuple[str, ...], float]
+) -> GaugeMetricFamily:
+    family = GaugeMetricFamily(name, description, labels=list(labels))
+    for label_values, value in values.items():
+        family.add_metric(label_values, value)
+    return family
+
+
+class StatusWatch:
+    """The instance's status, from a watch that the first scrape starts. Unscraped agents send no request for it."""
+
+    def __init__(self, environment: Environment, api: Callable[[], Api], log: Log) -> None:
+        """Create the watch without starting it. `api` returns the API client, or raises KubeError."""
+        self._environment, self._api, self._log = environment, api, log
+        self._running = threading.Lock()
+        self._status: InstanceStatus | None = None
+
+    def current(self) -> InstanceStatus | None:
+        """Return the latest status, or None if none was received. Never blocks. Starts the watch unless it runs."""
+        if self._running.acquire(blocking=False):
+            threading.Thread(target=self._run, name="status-watch", daemon=True).start()
+        return self._status
+
+    def _run(self) -> None:
+        from valkeyctl.kube.client import ObjectWatch, path_of  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.errors import KubeError  # noqa: PLC0415
+        from valkeyctl.kube.status import parse_status  # noqa: PLC0415
+
+        def on_change(config_map: Object | None) -> None:
+            self._status = None if config_map is None else parse_status(config_map)
+
+        def on_error(error: KubeError) -> None:
+            self._log.warning(SOURCE, f"cannot watch the instance's status: {error.problem}")
+
+        env = self._environment
+        try:
+            collection = path_of("v1", "configmaps", env.namespace)
+            ObjectWatch(
+                self._api(), collection, status_name(env.instance), on_change=on_change, on_error=on_error
+            ).run()
+        except KubeError as error:
+            on_error(error)
+        finally:
+            self._running.release()

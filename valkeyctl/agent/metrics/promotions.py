@@ -1,0 +1,81 @@
+"""Detection of failovers and switchovers from the polls of the local server.
+
+The cluster bus, the Sentinels, the HA loop and `pulumi up` can all promote a replica. Only the promoted server sees
+every case, so its agent counts the promotion, and the sum over an instance counts each one once.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+
+from valkeyctl.agent.member_status import PING_S
+from valkeyctl.agent.metrics import counters
+from valkeyctl.agent.monitor import ServerState
+
+Silence = Callable[[ServerState], float]
+"""Returns for how many seconds a replica's primary has been silent, or 0 if the silence is within normal bounds.
+
+When the primary's machine is lost, the replication link counts as up for a minute, so the link alone does not show it.
+"""
+
+PONG_OVERDUE_S = 1.0
+"""Seconds after which an unanswered PING on the cluster bus indicates a failure."""
+HELLO_OVERDUE_S = 3
+"""Seconds of silence that indicate a failure under Sentinel, whose hello messages are replicated every two seconds."""
+
+
+def bus_silence_s(state: ServerState) -> float:
+    """Return the age of an overdue PING to the primary, from `ping-sent` in `CLUSTER NODES`. See `Silence`."""
+    lines = (line.split(" ", 5) for line in state.nodes.decode(errors="replace").splitlines())
+    sent_ms = next((int(words[4]) for words in lines if words[0] == state.primary_id and len(words) == 6), 0)
+    age_s = time.time() - sent_ms / 1000
+    return age_s if sent_ms and age_s > PONG_OVERDUE_S else 0.0
+
+
+def link_silence_s(state: ServerState, *, overdue_s: int = PING_S + 1) -> float:
+    """Return the idle time of the replication link if it exceeds `overdue_s`. See `Silence`."""
+    idle_s = int(state.fields.get("master_last_io_seconds_ago", "0"))
+    return idle_s if idle_s > overdue_s else 0.0
+
+
+class PromotionCounter:
+    """A listener of the monitor that counts the promotions of the local server. Durations are accurate to one poll.
+
+    A server that has not been linked to a primary since it started replaces none, so its promotion is not counted.
+    """
+
+    def __init__(self, silence_s: Silence) -> None:
+        self._silence_s = silence_s
+        self._run_id = ""
+        self._contact_at: float | None = None
+        self._primary_failed = False
+
+    def on_poll(self, state: ServerState) -> None:
+        """Process a poll of the local server."""
+        if not state.serving:
+            return
+        if (run_id := state.fields.get("run_id", "")) != self._run_id:
+            self._run_id, self._contact_at = run_id, None
+        if state.is_replica:
+            self._track_primary(state)
+        elif self._contact_at is not None:
+            # `CLUSTER RESET` also makes a replica a primary, but of no cluster.
+            if not state.not_ready_reason:
+                self._count(state.at - self._contact_at)
+            self._contact_at = None
+
+    def _track_primary(self, state: ServerState) -> None:
+        if not state.link_up:
+            self._primary_failed = True
+            return
+        silence_s = self._silence_s(state)
+        self._primary_failed = silence_s > 0 or state.primary_unreachable
+        self._contact_at = state.at - silence_s
+
+    def _count(self, since_contact_s: float) -> None:
+        if self._primary_failed:
+            counters.FAILOVERS.inc()
+            counters.FAILOVER_DURATION.observe(since_contact_s)
+        else:
+            counters.SWITCHOVERS.inc()
