@@ -1,4 +1,7 @@
 # GitHub Actions workflow. Copy it to .github/workflows/valkey.yml; see docs/ci.md for the prerequisites.
+#
+# A preview runs the code of its branch. A pull request therefore gets only the credentials of dev. Store every secret
+# in an environment, never in the repository, and limit the staging and prod environments to the main branch.
 name: valkey
 
 on:
@@ -12,27 +15,29 @@ permissions:
   contents: read
 
 env:
-  PULUMI_BACKEND_URL: ${{ vars.PULUMI_BACKEND_URL }}
-  PULUMI_CONFIG_PASSPHRASE: ${{ secrets.PULUMI_CONFIG_PASSPHRASE }}
-  # For Pulumi Cloud. For an object store backend, add its credentials instead, such as AWS_ACCESS_KEY_ID.
-  PULUMI_ACCESS_TOKEN: ${{ secrets.PULUMI_ACCESS_TOKEN }}
   PULUMI_SKIP_UPDATE_CHECK: "true"
 
 jobs:
-  # Preview each stack and check it against the environment's policy profile.
-  preview:
+  # Check the files of all stacks against the schema. This needs no credentials.
+  validate:
     if: github.event_name == 'pull_request'
     runs-on: ubuntu-latest
-    strategy:
-      fail-fast: false
-      matrix:
-        stack: [dev, staging, prod]
-    # A separate environment, so that previews do not wait for deployment approvals.
-    environment: ${{ matrix.stack }}-preview
-    env:
-      STACK: ${{ matrix.stack }}
-      KUBECONFIG_CONTENT: ${{ secrets.KUBECONFIG_CONTENT }}
     steps:
+      - uses: actions/checkout@v5
+      - run: pipx run check-jsonschema==0.39.0 --schemafile docs/reference/stack-config.schema.json stacks/Pulumi.*.yaml
+
+  preview-dev:
+    if: github.event_name == 'pull_request'
+    runs-on: ubuntu-latest
+    environment: dev-preview
+    env:
+      STACK: dev
+      KUBECONFIG_CONTENT: ${{ secrets.KUBECONFIG_CONTENT }}
+      PULUMI_BACKEND_URL: ${{ vars.PULUMI_BACKEND_URL }}
+      PULUMI_CONFIG_PASSPHRASE: ${{ secrets.PULUMI_CONFIG_PASSPHRASE }}
+      # For Pulumi Cloud. For an object store backend, add its credentials instead, such as AWS_ACCESS_KEY_ID.
+      PULUMI_ACCESS_TOKEN: ${{ secrets.PULUMI_ACCESS_TOKEN }}
+    steps: &preview
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with: {python-version: "3.13", cache: pip}
@@ -48,16 +53,38 @@ jobs:
           pulumi preview --stack "$STACK" --non-interactive
           --policy-pack policies --policy-pack-config "policies/profiles/$STACK.json"
 
+  # After the merge, preview staging and prod with their policy profiles before anything is deployed. Read this job's
+  # output before you approve a deployment.
+  preview:
+    if: github.event_name == 'push'
+    runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        stack: [staging, prod]
+    # A separate environment, so that previews do not wait for deployment approvals.
+    environment: ${{ matrix.stack }}-preview
+    env:
+      STACK: ${{ matrix.stack }}
+      KUBECONFIG_CONTENT: ${{ secrets.KUBECONFIG_CONTENT }}
+      PULUMI_BACKEND_URL: ${{ vars.PULUMI_BACKEND_URL }}
+      PULUMI_CONFIG_PASSPHRASE: ${{ secrets.PULUMI_CONFIG_PASSPHRASE }}
+      PULUMI_ACCESS_TOKEN: ${{ secrets.PULUMI_ACCESS_TOKEN }}
+    steps: *preview
+
   # Deploy dev, staging and prod in order; each starts after the previous one succeeds. A running deployment is never
   # canceled. Of the runs queued for an environment, only the newest continues.
   dev:
-    if: github.event_name == 'push'
+    needs: preview
     runs-on: ubuntu-latest
     environment: dev
     concurrency: {group: valkey-dev, cancel-in-progress: false}
     env:
       STACK: dev
       KUBECONFIG_CONTENT: ${{ secrets.KUBECONFIG_CONTENT }}
+      PULUMI_BACKEND_URL: ${{ vars.PULUMI_BACKEND_URL }}
+      PULUMI_CONFIG_PASSPHRASE: ${{ secrets.PULUMI_CONFIG_PASSPHRASE }}
+      PULUMI_ACCESS_TOKEN: ${{ secrets.PULUMI_ACCESS_TOKEN }}
     steps: &deploy
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
@@ -82,6 +109,9 @@ jobs:
     env:
       STACK: staging
       KUBECONFIG_CONTENT: ${{ secrets.KUBECONFIG_CONTENT }}
+      PULUMI_BACKEND_URL: ${{ vars.PULUMI_BACKEND_URL }}
+      PULUMI_CONFIG_PASSPHRASE: ${{ secrets.PULUMI_CONFIG_PASSPHRASE }}
+      PULUMI_ACCESS_TOKEN: ${{ secrets.PULUMI_ACCESS_TOKEN }}
     steps: *deploy
 
   prod:
@@ -92,6 +122,9 @@ jobs:
     env:
       STACK: prod
       KUBECONFIG_CONTENT: ${{ secrets.KUBECONFIG_CONTENT }}
+      PULUMI_BACKEND_URL: ${{ vars.PULUMI_BACKEND_URL }}
+      PULUMI_CONFIG_PASSPHRASE: ${{ secrets.PULUMI_CONFIG_PASSPHRASE }}
+      PULUMI_ACCESS_TOKEN: ${{ secrets.PULUMI_ACCESS_TOKEN }}
     steps: *deploy
 
   # Fail if the live resources differ from the Pulumi state or from the main branch. Changes nothing.
@@ -106,6 +139,9 @@ jobs:
     env:
       STACK: ${{ matrix.stack }}
       KUBECONFIG_CONTENT: ${{ secrets.KUBECONFIG_CONTENT }}
+      PULUMI_BACKEND_URL: ${{ vars.PULUMI_BACKEND_URL }}
+      PULUMI_CONFIG_PASSPHRASE: ${{ secrets.PULUMI_CONFIG_PASSPHRASE }}
+      PULUMI_ACCESS_TOKEN: ${{ secrets.PULUMI_ACCESS_TOKEN }}
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6

@@ -1,4 +1,7 @@
 # GitLab CI pipeline. Copy it to .gitlab-ci.yml; see docs/ci.md for the prerequisites.
+#
+# A preview runs the code of its branch. A merge request therefore gets only the credentials of dev. Scope every
+# variable to its environment, and mark those of staging and prod as protected, so that only the default branch gets them.
 stages: [preview, dev, staging, prod, drift]
 
 .pulumi:
@@ -14,21 +17,41 @@ stages: [preview, dev, staging, prod, drift]
     - . .venv/bin/activate
     - python -m pip install --require-hashes -r requirements.txt
 
-# Preview each stack and check it against the environment's policy profile.
-preview:
-  extends: .pulumi
+# Check the files of all stacks against the schema. This needs no credentials.
+validate:
   stage: preview
+  image: python:3.13-slim
   rules:
     - if: $CI_PIPELINE_SOURCE == "merge_request_event"
-  parallel:
-    matrix:
-      - STACK: [dev, staging, prod]
+  script:
+    - python -m pip install check-jsonschema==0.39.0
+    - check-jsonschema --schemafile docs/reference/stack-config.schema.json stacks/Pulumi.*.yaml
+
+.preview:
+  extends: .pulumi
   # A separate environment, because only deployers can run jobs in a protected one, even read-only jobs.
   environment: {name: $STACK-preview, action: prepare}
   script:
     - >-
       pulumi preview --stack "$STACK" --non-interactive
       --policy-pack policies --policy-pack-config "policies/profiles/$STACK.json"
+
+preview-dev:
+  extends: .preview
+  stage: preview
+  rules:
+    - if: $CI_PIPELINE_SOURCE == "merge_request_event"
+  variables: {STACK: dev}
+
+# After the merge, preview staging and prod with their policy profiles before anything is deployed.
+preview:
+  extends: .preview
+  stage: preview
+  rules:
+    - if: $CI_PIPELINE_SOURCE == "push" && $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH
+  parallel:
+    matrix:
+      - STACK: [staging, prod]
 
 # Deploy dev, staging and prod in order; each starts after the previous one succeeds.
 .up:

@@ -31,7 +31,7 @@ def github_commands() -> dict[str, str]:
 
 def gitlab_commands() -> dict[str, str]:
     jobs: dict[str, Any] = yaml.safe_load(GITLAB.read_text())
-    names = {"preview": "preview", "up": ".up", "drift": "drift"}
+    names = {"preview": ".preview", "up": ".up", "drift": "drift"}
     return {name: "\n".join(jobs[job]["script"]) for name, job in names.items()}
 
 
@@ -68,8 +68,25 @@ def test_both_examples_run_the_same_commands(commands: Any) -> None:
 
 
 def test_every_environment_has_a_stack_and_a_profile() -> None:
-    matrix = yaml.safe_load(GITHUB.read_text())["jobs"]["preview"]["strategy"]["matrix"]["stack"]
-    assert matrix == yaml.safe_load(GITLAB.read_text())["preview"]["parallel"]["matrix"][0]["STACK"]
+    matrix = yaml.safe_load(GITHUB.read_text())["jobs"]["drift"]["strategy"]["matrix"]["stack"]
+    assert matrix == yaml.safe_load(GITLAB.read_text())["drift"]["parallel"]["matrix"][0]["STACK"]
     for stack in matrix:
         assert (CHECKOUT / "stacks" / f"Pulumi.{stack}.yaml").exists()
         assert (CHECKOUT / "policies" / "profiles" / f"{stack}.json").exists()
+
+
+def test_github_pull_request_gets_only_dev_credentials() -> None:
+    workflow: dict[str, Any] = yaml.safe_load(GITHUB.read_text())
+    assert "secrets." not in str(workflow["env"])
+    jobs = workflow["jobs"].values()
+    # A job without `if` runs only after the job that it needs.
+    assert all("if" in job or "needs" in job for job in jobs)
+    unreviewed = [job for job in jobs if "pull_request" in job.get("if", "")]
+    assert {job.get("environment") for job in unreviewed if "secrets." in str(job)} == {"dev-preview"}
+
+
+def test_gitlab_merge_request_gets_only_dev_credentials() -> None:
+    jobs: dict[str, Any] = yaml.safe_load(GITLAB.read_text())
+    unreviewed = [job for job in jobs.values() if "merge_request_event" in str(job)]
+    assert [job["variables"] for job in unreviewed if "extends" in job] == [{"STACK": "dev"}]
+    assert not any("parallel" in job or "environment" in job for job in unreviewed)
