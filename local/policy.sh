@@ -43,30 +43,41 @@ if ! command -v pulumi >/dev/null; then
     [ -z "${PULUMI_CONFIG_PASSPHRASE+set}${PULUMI_CONFIG_PASSPHRASE_FILE+set}" ] || preserved="$preserved|PULUMI_CONFIG_PASSPHRASE"
   fi
   eval "$(printf '%s\n' "$exports" | grep '^export ' | grep -Ev "^export (${preserved#|})=")"
-  case $preserved in
-    *PULUMI_*) init="PATH=\"$(dirname "$(command -v pulumi)"):\$PATH\" $init" ;;
-    *) init="eval \"\$(make -s env)\" && $init" ;;
-  esac
+  init="PATH=\"$(dirname "$(command -v pulumi)"):\$PATH\" $init"
 fi
 # Pulumi runs the program and the policy pack with the first Python on PATH.
 PATH="$PWD/.venv/bin:$PATH"
 export PATH
 
+is_missing() {
+  pulumi stack export --stack "$stack" --non-interactive 2>&1 >/dev/null | grep -q 'no stack named'
+}
+uses_local_backend() {
+  "${PY:-.venv/bin/python}" -m local env 2>/dev/null | grep -qxF "export PULUMI_BACKEND_URL='${PULUMI_BACKEND_URL:-}'"
+}
+
+if [ -f "stacks/Pulumi.$stack.yaml" ] && uses_local_backend && is_missing; then
+  # `pulumi stack init` adds a salt to the stack's file, so create the stack in a temporary project and backend.
+  echo "Stack $stack is not deployed on the local cluster; checking it as a new stack" >&2
+  project=$(mktemp -d)
+  trap 'rm -rf "$project"' EXIT
+  mkdir "$project/stacks" "$project/state"
+  cp -R Pulumi.yaml __main__.py settings.py components valkeyctl policies "$project"
+  sed '/^encryptionsalt:/d' "stacks/Pulumi.$stack.yaml" >"$project/stacks/Pulumi.$stack.yaml"
+  cd "$project"
+  export PULUMI_BACKEND_URL="file://$project/state"
+  pulumi stack init "$stack" --no-select --non-interactive >/dev/null
+fi
+
 echo "Checking stack $stack against $rules" >&2
 code=0
 pulumi preview --stack "$stack" --non-interactive --policy-pack policies --policy-pack-config "$rules" || code=$?
-if [ "$code" != 0 ] && pulumi stack export --stack "$stack" --non-interactive 2>&1 >/dev/null | grep -q 'no stack named'; then
+if [ "$code" != 0 ] && is_missing; then
   backend=${PULUMI_BACKEND_URL:-$(pulumi whoami --verbose --non-interactive 2>/dev/null | sed -n 's/^Backend URL: //p')}
   {
     echo "error: stack $stack does not exist in backend $backend"
     echo "  fix:   set PULUMI_BACKEND_URL to another backend, or create the stack:"
     echo "           $init"
-    case $init in
-      eval*)
-        echo "         This adds an encryptionsalt line for the local environment's empty passphrase to"
-        echo "         stacks/Pulumi.$stack.yaml. Do not commit that line."
-        ;;
-    esac
   } >&2
 fi
 exit "$code"

@@ -48,7 +48,7 @@ def test_gitlab_example_matches_schema() -> None:
 
 def test_gitlab_schema_rejects_invalid_pipeline(tmp_path: Path) -> None:
     invalid = tmp_path / "pipeline.yml"
-    invalid.write_text(GITLAB.read_text().replace("action: prepare", "action: prepared"))
+    invalid.write_text(GITLAB.read_text().replace("action: verify", "action: verified"))
     assert check_gitlab(invalid).returncode == 1
 
 

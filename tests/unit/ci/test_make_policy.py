@@ -12,6 +12,8 @@ from tests.unit.ci.test_examples import CHECKOUT, COMMANDS
 #: A fake `pulumi` that prints the arguments and environment of a preview. Only the stacks in $STACKS exist.
 FAKE_PULUMI = """#!/bin/sh
 case "$1" in whoami) echo "Backend URL: https://logged-in.example"; exit 0 ;; esac
+[ "$2" != init ] || { echo "encryptionsalt: v1" >>"stacks/Pulumi.$3.yaml"; touch created; exit 0; }
+[ ! -e created ] || STACKS="$STACKS $STACK"
 [ "$1" != preview ] || {
   echo "pulumi $*"
   echo "PATH=$PATH"
@@ -136,7 +138,6 @@ def test_custom_backend_disables_local_kubeconfig_and_passphrase(tools: Path) ->
     [
         (True, {"PULUMI_BACKEND_URL": "s3://mine"}, "s3://mine", "pulumi stack init dev"),
         (True, {}, "https://logged-in.example", "pulumi stack init dev"),
-        (False, {}, "file:///local?metadata=skip", 'eval "$(make -s env)" && pulumi stack init dev'),
         (False, {"PULUMI_BACKEND_URL": "s3://mine"}, "s3://mine", 'PATH="{tools}:$PATH" pulumi stack init dev'),
     ],
 )
@@ -152,8 +153,18 @@ def test_missing_stack_error_names_backend_and_init_command(
     lines = result["err"].splitlines()
     backend_line = next(number for number, line in enumerate(lines) if line.endswith(f"in backend {backend}"))
     assert lines[backend_line + 2].strip() == command.replace("{tools}", str(tools))
-    # The local environment has an empty passphrase, so the error warns against committing its encryptionsalt.
-    assert ("encryptionsalt" in result["err"]) is command.startswith("eval")
+
+
+def test_stack_missing_from_local_backend_is_checked_in_a_temporary_project(tools: Path) -> None:
+    stack_file = CHECKOUT / "stacks" / "Pulumi.prod.yaml"
+    before = stack_file.read_text()
+    result = run(tools, on_path=False, stacks="local", STACK="prod")
+    assert result["code"] == "0", result["err"]
+    assert "checking it as a new stack" in result["err"]
+    (backend,) = [line for line in result["out"].splitlines() if line.startswith("PULUMI_BACKEND_URL=file://")]
+    assert "/local?" not in backend
+    assert not Path(backend.removeprefix("PULUMI_BACKEND_URL=file://")).exists()
+    assert stack_file.read_text() == before
 
 
 def test_other_preview_failure_has_no_backend_hint(tools: Path) -> None:
