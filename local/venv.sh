@@ -5,7 +5,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 # The last word names the installation method. Change it to force a reinstall.
-want="$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])') $(sha256sum <constraints.txt) compiled"
+want="$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])') $(sha256sum <constraints.txt) launcher"
 if [ "$(cat .venv/.made-from 2>/dev/null || true)" = "$want" ]; then
   exit 0
 fi
@@ -36,5 +36,12 @@ awk '/^[a-z0-9]/ {take = /^uv==/} take' constraints.txt >.venv/uv-constraints.tx
 .venv/bin/uv pip sync --quiet --compile-bytecode --python .venv/bin/python --require-hashes constraints.txt
 # `uv pip sync` removes unlisted packages, including pip, which `pulumi install` needs.
 .venv/bin/python -m ensurepip >/dev/null
+# The checkout is not installed as a package, so write the launcher that `pip install` would create.
+cat >.venv/bin/valkeyctl <<'LAUNCHER'
+#!/bin/sh
+bin=$(dirname "$0")
+PYTHONPATH="$bin/../.." exec "$bin/python" -P -m valkeyctl "$@"
+LAUNCHER
+chmod +x .venv/bin/valkeyctl
 printf '%s\n' "$want" >.venv/.made-from
 echo "  installed the Python environment in $(($(date +%s) - started)) s" >&2

@@ -1,4 +1,4 @@
-"""Entry point of `python -m valkeyctl`."""
+"""Entry point of the `valkeyctl` command and of `python -m valkeyctl`."""
 
 import errno
 import os

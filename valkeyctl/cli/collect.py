@@ -66,7 +66,7 @@ from valkeyctl.kube.replication import (
     trusted_sentinel_config,
 )
 from valkeyctl.kube.secrets import mounted_password, read_credentials
-from valkeyctl.kube.status import InstanceStatus, parse_status, recorded_primary
+from valkeyctl.kube.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
 
 _MAX_PARALLEL = 4
 
@@ -174,6 +174,7 @@ class Overview:
         owner: `<organization>/<project>/<stack>/<instance>`, or "" if unknown.
         observed_at: The time of the conditions if they come from the status ConfigMap, or "" if they are current.
         failure_by_agent: The failed reconcile was an agent's, not that of `pulumi up`.
+        last_failover: The last failover or switchover that an agent or `pulumi up` recorded.
     """
 
     namespace: str
@@ -193,6 +194,7 @@ class Overview:
     sentinels: Sequence[SentinelOverview] = ()
     observed_at: str = ""
     failure_by_agent: bool = False
+    last_failover: PrimaryChange | None = None
 
 
 def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
@@ -247,6 +249,7 @@ def _recorded(api: Api, found: FoundInstance) -> Overview:
         owner=found.owner,
         observed_at=status.observed_at,
         failure_by_agent=status.failure_details.by_agent,
+        last_failover=status.history.last_change,
     )
 
 
@@ -282,7 +285,10 @@ def _unreachable(
     with suppress(ValkeyctlError):
         pods = read_pod_states(discovery, (*found.desired.members, *discovery.members_from_shard(found.desired.shards)))
         pods = mark_orphans(discovery.api, found.namespace, found.instance, pods)
-    members = [MemberOverview(pod.pod, "unknown", node=pod.node, problem="; ".join(pod_remarks(pod))) for pod in pods]
+    members = [
+        MemberOverview(pod.pod, "unknown", node=pod.node, problem="; ".join(pod_remarks(pod)), shard=pod.member.shard)
+        for pod in pods
+    ]
     return replace(
         recorded, phase=str(Phase.UNREACHABLE), members=members, advice=suggest_fixes(pods), problem=str(error)
     )
@@ -346,7 +352,7 @@ def _observe_cluster(discovery: MemberDiscovery, found: FoundInstance, transport
         leaving=discovery.members_from_shard(desired.shards),
         takeover_after_s=None if detailed is None else detailed.takeover_after_s,
     )
-    dialer = dialer_for(transport, discovery.api, found.namespace, _credentials(discovery.api, found))
+    dialer = dialer_for(transport, discovery.api, found.namespace, credentials_of(discovery.api, found))
     view = observe(spec, discovery(), dialer, timeout_s=STATUS_TIMEOUT_S)
     pods, zones = _with_nodes(discovery, read_pod_states(discovery, spec.all_members))
     # Plan as `pulumi up` does, which may replace outdated Pods before it migrates slots.
@@ -357,7 +363,7 @@ def _observe_cluster(discovery: MemberDiscovery, found: FoundInstance, transport
 
 def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
     api, namespace, instance = discovery.api, found.namespace, found.instance
-    desired, status, credentials = found.desired, found.status, _credentials(api, found)
+    desired, status, credentials = found.desired, found.status, credentials_of(api, found)
     spec = ReplicationSpec(
         instance,
         desired.replicas,
@@ -392,7 +398,8 @@ def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance,
 _OBSERVERS = {CLUSTER: _observe_cluster, REPLICA: _observe_replication_group, FAILOVER: _observe_replication_group}
 
 
-def _credentials(api: Api, found: FoundInstance) -> Credentials:
+def credentials_of(api: Api, found: FoundInstance) -> Credentials:
+    """Read the credentials for the instance's servers. Raises KubeError."""
     reference = found.desired.credentials
     return read_credentials(api, found.namespace, reference, "status ConfigMap", instance=found.instance)
 

@@ -1,28 +1,37 @@
-"""Commands, JSON output and exit codes of `python -m valkeyctl`. Needs only a kubeconfig."""
+"""The commands, options and exit codes of `valkeyctl`. It needs a kubeconfig, but neither Pulumi nor the stack."""
 
 from __future__ import annotations
 
 import json
 import re
+import subprocess
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
-from dataclasses import asdict
-from typing import Annotated, Any, Literal, cast
+import time
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Annotated, Literal
 
 import typer
 from rich.console import Console
 from rich.text import Text
 
-from valkeyctl.cli.collect import FoundInstance, Overview, find_instances, overviews
-from valkeyctl.cli.tables import print_overviews
+from valkeyctl.cli.collect import FoundInstance, Overview, find_instances, overview, overviews
+from valkeyctl.cli.connect import kubectl, port_forward_arguments, prompt_arguments, select_pod
+from valkeyctl.cli.doctor import Level, diagnose
+from valkeyctl.cli.logs import InstanceLogs
+from valkeyctl.cli.report import Report
+from valkeyctl.cli.tables import as_json, print_findings, print_log, print_overviews
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.client import Api, connect, path_of
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
 
 _API_RETRY_S = 3.0
+_WATCH_INTERVAL_S = 2.0
+_SECONDS = {"s": 1, "m": 60, "h": 3600}
 #: Exit codes of `status --exit-code`.
 _READY, _NOT_READY, _UNKNOWN = 0, 1, 2
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
@@ -42,6 +51,26 @@ def _validate_stack(value: str | None) -> str | None:
     return value
 
 
+def _parse_duration(value: str) -> int:
+    """Return the seconds in a duration such as `90s`, `5m` or `2h`."""
+    if not re.fullmatch(r"[1-9][0-9]{0,8}[smh]", value):
+        raise typer.BadParameter(f"'{value}' is not a valid duration: use 90s, 5m or 2h.")
+    return int(value[:-1]) * _SECONDS[value[-1]]
+
+
+Instance = Annotated[str, typer.Argument(callback=_validate_name, help="The name of the instance.")]
+Namespace = Annotated[
+    str | None,
+    typer.Option("--namespace", "-n", callback=_validate_name, help="The namespace to search. Default: all."),
+]
+Context = Annotated[str | None, typer.Option(help="The kubeconfig context. Default: the current context.")]
+Kubeconfig = Annotated[str | None, typer.Option(help="Path to the kubeconfig file. Default: as for kubectl.")]
+Transport = Annotated[
+    Literal["portForward", "direct"],
+    typer.Option(help="How to connect to the servers. Use direct inside the Kubernetes cluster."),
+]
+
+
 @app.callback()
 def main() -> None:
     """Inspect Valkey instances on Kubernetes."""
@@ -49,26 +78,16 @@ def main() -> None:
 
 @app.command()
 def status(
-    *,
-    namespace: Annotated[
-        str | None,
-        typer.Option("--namespace", "-n", callback=_validate_name, help="Show only instances in this namespace."),
-    ] = None,
     instance: Annotated[
-        str | None, typer.Option(callback=_validate_name, help="Show only the instance with this name.")
+        str | None, typer.Argument(callback=_validate_name, help="Show only the instance with this name.")
     ] = None,
+    *,
+    namespace: Namespace = None,
     stack: Annotated[
         str | None, typer.Option(callback=_validate_stack, help="Show only instances of this Pulumi stack.")
     ] = None,
-    context: Annotated[str | None, typer.Option(help="The kubeconfig context. Default: the current context.")] = None,
-    kubeconfig: Annotated[
-        str | None, typer.Option(help="Path to the kubeconfig file. Default: as for kubectl.")
-    ] = None,
-    transport: Annotated[
-        Literal["portForward", "direct"],
-        typer.Option(help="How to connect to the servers. Use direct inside the Kubernetes cluster."),
-    ] = "portForward",
-    as_json: Annotated[bool, typer.Option("--json", help="Print JSON instead of tables.")] = False,
+    watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the status until interrupted.")] = False,
+    json_output: Annotated[bool, typer.Option("--json", help="Print JSON instead of tables.")] = False,
     exit_code: Annotated[
         bool,
         typer.Option(
@@ -77,26 +96,195 @@ def status(
             "and 2 if none was found or their state is unknown.",
         ),
     ] = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+    transport: Transport = "portForward",
 ) -> None:
     """Show each instance's phase, members, unhealthy conditions and suggested fixes.
 
     Exits with 1 if instances cannot be listed, and otherwise 0. With `--exit-code`, the code reflects their health.
     """
-    try:
-        # Retry reads, because an overloaded API server rejects some requests, as it may during an incident.
-        api = connect(kubeconfig, context).with_retries(_API_RETRY_S)
+    if watch and exit_code:
+        raise typer.BadParameter("--watch does not end, so it cannot be combined with --exit-code.")
+
+    def show(api: Api) -> Sequence[Overview]:
         instances = find_instances(api, namespace, instance)
-        found = [item for item in instances if stack is None or item.belongs_to(stack)]
-        results = overviews(api, found, transport)
-    except ValkeyctlError as error:
-        Console(stderr=True, soft_wrap=True).print(Text(f"error: {error.render()}", style="red"))
-        raise typer.Exit(_UNKNOWN if exit_code else 1) from None
-    if as_json:
-        sys.stdout.write(json.dumps([_as_json(item) for item in results], indent=2) + "\n")
-    else:
-        print_overviews(results, if_empty=_not_found_message(api, instances, namespace, instance, stack))
+        results = overviews(api, [item for item in instances if stack is None or item.belongs_to(stack)], transport)
+        if json_output:
+            # While watching, print one document per line, so that a reader can parse them as they arrive.
+            typer.echo(json.dumps([as_json(item) for item in results], indent=None if watch else 2))
+        else:
+            if_empty = "" if results else _not_found_message(api, instances, namespace, instance, stack)
+            print_overviews(results, if_empty=if_empty, clear=watch)
+        return results
+
+    with _exit_on_error(_UNKNOWN if exit_code else 1):
+        api = _connect(kubeconfig, context)
+        results = show(api)
+    if watch:
+        _repeat(lambda: show(api))
     if exit_code:
         raise typer.Exit(exit_code_of(results))
+
+
+@app.command("connect")
+def connect_to_member(
+    instance: Instance,
+    command: Annotated[
+        list[str] | None, typer.Argument(help="A Valkey command to run instead of the prompt. Put it after --.")
+    ] = None,
+    *,
+    namespace: Namespace = None,
+    shard: Annotated[int, typer.Option(min=0, help="Connect to the primary of this shard of a cluster.")] = 0,
+    pod: Annotated[str | None, typer.Option(help="Connect to this member instead of the primary.")] = None,
+    port_forward: Annotated[
+        bool, typer.Option("--port-forward", help="Forward a local port to the server, for local tools.")
+    ] = False,
+    local_port: Annotated[
+        int, typer.Option(min=0, max=65535, help="The local port for --port-forward. 0 selects a free one.")
+    ] = CLIENT_PORT,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+    transport: Transport = "portForward",
+) -> None:
+    """Open an authenticated valkey-cli prompt on the current primary, or forward a local port to it. Needs kubectl."""
+    if port_forward and command:
+        raise typer.BadParameter("--port-forward cannot be combined with a command.")
+    with _exit_on_error():
+        api = _connect(kubeconfig, context)
+        found = _find_one(api, namespace, instance)
+        program = kubectl(found.namespace, kubeconfig, context)
+        target = select_pod(overview(api, found, transport), shard=shard, pod=pod)
+    if port_forward:
+        typer.echo(f"Forwarding to Pod {target}. The port does not follow a failover.", err=True)
+        arguments = port_forward_arguments(target, local_port, found.desired.port)
+    else:
+        arguments = prompt_arguments(target, command or (), terminal=sys.stdin.isatty() and sys.stdout.isatty())
+    raise typer.Exit(subprocess.call([*program, *arguments]))
+
+
+@app.command()
+def logs(
+    instance: Instance,
+    *,
+    namespace: Namespace = None,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Keep printing new lines, also of new Pods.")] = False,
+    container: Annotated[
+        list[str] | None,
+        typer.Option("--container", "-c", help="Show only this container, such as server or agent. Repeatable."),
+    ] = None,
+    since: Annotated[
+        int | None, typer.Option(parser=_parse_duration, metavar="DURATION", help="Skip lines older than, say, 5m.")
+    ] = None,
+    tail: Annotated[int | None, typer.Option(min=0, help="Show at most this many lines of each container.")] = None,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Print the logs of all servers, agents and Sentinels of an instance, merged by time."""
+    query = {name: value for name, value in (("sinceSeconds", since), ("tailLines", tail)) if value is not None}
+    with _exit_on_error():
+        api = _connect(kubeconfig, context)
+        source = InstanceLogs(api, _find_one(api, namespace, instance).namespace, instance, container or ())
+        if not follow and not source.containers():
+            named = f" named {' or '.join(container)}" if container else ""
+            raise ValkeyctlError(
+                f"no container{named} has started",
+                where=instance,
+                remedy=f"Run `valkeyctl status {instance}` to see the state of the Pods.",
+            )
+        print_log(source.follow(query) if follow else source.merged(query))
+
+
+@app.command()
+def doctor(
+    *,
+    namespace: Annotated[
+        str, typer.Option("--namespace", "-n", callback=_validate_name, help="The namespace of the instances.")
+    ] = "valkey",
+    storage_class: Annotated[str, typer.Option(help="The StorageClass to check. Default: the default class.")] = "",
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Check the kubeconfig, version, RBAC, StorageClass, quotas and CRDs before a first `pulumi up`.
+
+    Changes nothing. Exits with 1 if a check reports an error.
+    """
+    with _exit_on_error():
+        findings = list(diagnose(_connect(kubeconfig, context), namespace, storage_class))
+    print_findings(findings)
+    raise typer.Exit(int(any(finding.level is Level.ERROR for finding in findings)))
+
+
+@app.command()
+def report(
+    instance: Instance,
+    *,
+    namespace: Namespace = None,
+    output: Annotated[
+        Path | None, typer.Option("--output", "-o", help="The archive. Default: INSTANCE-report-TIME.tar.gz.")
+    ] = None,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+    transport: Transport = "portForward",
+) -> None:
+    """Write an archive for a bug report: status, Kubernetes objects, logs and INFO, without Secrets or data."""
+    path = output or Path(f"{instance}-report-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.tar.gz")
+    with _exit_on_error():
+        api = _connect(kubeconfig, context)
+        result = Report(api, _find_one(api, namespace, instance), transport)
+        result.collect()
+        try:
+            result.write(path)
+        except OSError as error:
+            raise ValkeyctlError(
+                f"cannot write {path}", cause=str(error.strerror), remedy="Pass another `--output`."
+            ) from error
+    for problem in result.problems:
+        typer.echo(f"warning: {problem}", err=True)
+    typer.echo(f"Wrote {path}. It contains names, addresses and logs, so review it before you share it.")
+
+
+def _connect(kubeconfig: str | None, context: str | None) -> Api:
+    # Retry reads, because an overloaded API server rejects some requests, as it may during an incident.
+    return connect(kubeconfig, context).with_retries(_API_RETRY_S)
+
+
+def _find_one(api: Api, namespace: str | None, instance: str) -> FoundInstance:
+    """Return the only instance with this name. Raises ValkeyctlError if there is none, or more than one."""
+    found = find_instances(api, namespace, instance)
+    if not found:
+        raise ValkeyctlError(
+            _not_found_message(api, (), namespace, instance, None), remedy="List the instances with `valkeyctl status`."
+        )
+    if len(found) > 1:
+        raise ValkeyctlError(
+            f"instance {instance} exists in several namespaces: {', '.join(item.namespace for item in found)}",
+            remedy="Select one with `--namespace`.",
+        )
+    return found[0]
+
+
+def _print_error(error: ValkeyctlError) -> None:
+    Console(stderr=True, soft_wrap=True).print(Text(f"error: {error.render()}", style="red"))
+
+
+@contextmanager
+def _exit_on_error(code: int = 1) -> Generator[None]:
+    try:
+        yield
+    except ValkeyctlError as error:
+        _print_error(error)
+        raise typer.Exit(code) from None
+
+
+def _repeat(action: Callable[[], object]) -> None:
+    """Run `action` periodically until the user interrupts it. Errors are printed, because they may be temporary."""
+    while True:
+        time.sleep(_WATCH_INTERVAL_S)
+        try:
+            action()
+        except ValkeyctlError as error:
+            _print_error(error)
 
 
 def exit_code_of(results: Sequence[Overview]) -> int:
@@ -129,21 +317,3 @@ def _namespace_missing(api: Api, namespace: str) -> bool:
     with suppress(ValkeyctlError):
         return api.find(path_of("v1", "namespaces", None, namespace)) is None
     return False
-
-
-def _as_json(overview: Overview) -> Any:
-    """Return an instance as `status --json` prints it, without the fields that only select what to display."""
-    fields = {**asdict(overview), "todo": [line.text for line in overview.todo]}
-    del fields["failure_by_agent"]
-    fields["failure_of"] = fields.pop("failed_process")  # The documented key, as in the status ConfigMap.
-    return _camel(fields)
-
-
-def _camel(value: Any) -> Any:
-    """Convert dictionary keys to camelCase recursively, to match the stack outputs."""
-    if isinstance(value, dict):
-        mapping = cast("dict[str, Any]", value)
-        return {re.sub(r"_([a-z])", lambda m: m[1].upper(), key): _camel(part) for key, part in mapping.items()}
-    if isinstance(value, list | tuple):
-        return [_camel(part) for part in cast("Sequence[Any]", value)]
-    return value

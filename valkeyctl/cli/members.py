@@ -26,7 +26,13 @@ from valkeyctl.kube.secrets import read_certificates
 
 @dataclass(frozen=True)
 class MemberOverview:
-    """One Pod and its server. `lag` is a replica's replication lag in bytes, or None if unknown."""
+    """One Pod and its server. Sizes are in bytes, and None if unknown.
+
+    Attributes:
+        lag: The replication lag of a replica.
+        used_memory: The memory that counts toward `max_memory`.
+        max_memory: The server's `maxmemory`, or 0 if it has no limit.
+    """
 
     pod: str
     role: str
@@ -37,6 +43,9 @@ class MemberOverview:
     zone: str = ""
     version: str = ""
     problem: str = ""
+    shard: int = 0
+    used_memory: int | None = None
+    max_memory: int | None = None
 
 
 @dataclass(frozen=True)
@@ -103,13 +112,15 @@ def replication_rows(
 
 def _member_row(pod: PodState, outcome: object, zones: Mapping[str, str], problems: Sequence[str]) -> MemberOverview:
     """Build the columns that all topologies have. `outcome` is the result of querying the member's server."""
-    row = MemberOverview(pod.pod, "", node=pod.node, zone=zones.get(pod.node, ""))
+    row = MemberOverview(pod.pod, "", node=pod.node, zone=zones.get(pod.node, ""), shard=pod.member.shard)
     if not isinstance(outcome, NodeView | ServerView):
         role = "absent" if pod.phase == "Absent" else "unreachable"
         return replace(row, role=role, problem="; ".join(filter(None, (*problems, unreachable_reason(pod, outcome)))))
     problems = [*problems, *pod_remarks(pod)]
     if outcome.role is Role.REPLICA and outcome.link is not None and not outcome.link.up:
         problems.append("full sync in progress" if outcome.link.syncing else "replication link down")
+    if outcome.memory is not None:
+        row = replace(row, used_memory=outcome.memory.counted, max_memory=outcome.memory.limit)
     return replace(row, role=str(outcome.role), keys=outcome.keys, version=outcome.version, problem="; ".join(problems))
 
 

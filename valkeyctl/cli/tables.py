@@ -1,28 +1,43 @@
-"""The terminal output of `status`: the phase, the tables of members and Sentinels, and the problems."""
+"""The output of the commands: the tables and JSON of `status`, log lines, and the findings of `doctor`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import asdict
+from typing import Any, cast
+from zlib import crc32
 
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from valkeyctl.cli.collect import Overview, unhealthy_conditions
+from valkeyctl.cli.doctor import Finding, Level
+from valkeyctl.cli.logs import LogLine
 from valkeyctl.cli.members import MemberOverview, SentinelOverview
 from valkeyctl.dataplane.view import Condition
 
 _COLORS = {"Ready": "green", "Initializing": "yellow", "Rebalancing": "yellow", "Degraded": "yellow", "Paused": "cyan"}
 _MAX_STEPS_SHOWN = 8
 _PIPED_WIDTH = 160
+_MIB = 1 << 20
+_LEVEL_COLORS = {Level.OK: "green", Level.NOTE: "cyan", Level.WARNING: "yellow", Level.ERROR: "red"}
+_POD_COLORS = ("cyan", "green", "magenta", "yellow", "blue")
+_CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The tables of `status`.
 
 
-def print_overviews(results: Sequence[Overview], if_empty: str) -> None:
-    """Print each instance to standard output, or `if_empty` if there is none."""
+def print_overviews(results: Sequence[Overview], if_empty: str, *, clear: bool = False) -> None:
+    """Print each instance to standard output, or `if_empty` if there is none. `clear` first clears a terminal."""
     # Leave line wrapping to the terminal, so that a pipe receives whole lines. Only the tables use the width.
     console = Console(soft_wrap=True)
     if not console.is_terminal:
         console.width = _PIPED_WIDTH
+    if clear:
+        console.clear()
     if not results:
         console.print(Text(if_empty))
     for item in results:
@@ -39,6 +54,8 @@ def _show(console: Console, overview: Overview) -> None:
     if overview.server_version:
         line.append(f"  Valkey {overview.server_version}")
     console.print(line)
+    if change := overview.last_failover:
+        console.print(Text(f"last failover or switchover: {change.time}, {change.old_primary} -> {change.new_primary}"))
     if overview.members:
         console.print(_member_table(overview.members))
     if overview.sentinels:
@@ -55,7 +72,7 @@ def _member_table(members: Sequence[MemberOverview]) -> Table:
     # Only the shards of a cluster have slots.
     if sharded := any(member.slots for member in members):
         table.add_column("slots", no_wrap=True)
-    for column in ("keys", "lag"):
+    for column in ("keys", "memory", "lag"):
         table.add_column(column, justify="right", no_wrap=True)
     for column in ("node", "zone", "version"):
         table.add_column(column, no_wrap=True)
@@ -68,6 +85,7 @@ def _member_table(members: Sequence[MemberOverview]) -> Table:
             Text(member.role, style="" if member.role in ("primary", "replica") else "red"),
             *([member.slots] if sharded else []),
             "" if member.keys is None else f"{member.keys:,}",
+            _memory(member),
             "" if member.lag is None else f"{member.lag:,} B",
             member.node,
             member.zone,
@@ -75,6 +93,14 @@ def _member_table(members: Sequence[MemberOverview]) -> Table:
             *problem,
         )
     return table
+
+
+def _memory(member: MemberOverview) -> str:
+    """Format the memory that a server uses, with its share of `maxmemory` if that is set."""
+    if member.used_memory is None:
+        return ""
+    share = f" ({member.used_memory / member.max_memory:.0%})" if member.max_memory else ""
+    return f"{member.used_memory / _MIB:,.0f} MiB{share}"
 
 
 def _sentinel_table(sentinels: Sequence[SentinelOverview]) -> Table:
@@ -138,3 +164,50 @@ def _condition_lines(overview: Overview) -> Iterator[str]:
 def _is_redundant(ready: Condition, overview: Overview, others: bool) -> bool:  # noqa: FBT001
     """Return whether Ready only summarizes what is shown anyway: the plan, or `others` (other unhealthy conditions)."""
     return bool(overview.todo and not overview.busy) or (others and ready.reason != "Blocked")
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The JSON of `status`.
+
+
+def as_json(overview: Overview) -> Any:
+    """Return an instance as `status --json` prints it, without the fields that only select what to display."""
+    fields = {**asdict(overview), "todo": [line.text for line in overview.todo]}
+    del fields["failure_by_agent"]
+    fields["failure_of"] = fields.pop("failed_process")  # The documented key, as in the status ConfigMap.
+    return _camel(fields)
+
+
+def _camel(value: Any) -> Any:
+    """Convert dictionary keys to camelCase recursively, to match the stack outputs."""
+    if isinstance(value, dict):
+        mapping = cast("dict[str, Any]", value)
+        return {re.sub(r"_([a-z])", lambda m: m[1].upper(), key): _camel(part) for key, part in mapping.items()}
+    if isinstance(value, list | tuple):
+        return [_camel(part) for part in cast("Sequence[Any]", value)]
+    return value
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The output of `logs` and `doctor`.
+
+
+def print_log(lines: Iterable[LogLine]) -> None:
+    """Print each line as it arrives, after its time in milliseconds and its container."""
+    console = Console(soft_wrap=True)
+    for line in lines:
+        color = _POD_COLORS[crc32(line.container.pod.encode()) % len(_POD_COLORS)]
+        timestamp = f"{line.time[:23]}Z " if line.time else ""
+        # Clients can write to a server's log, so keep escape sequences from reaching the terminal.
+        text = _CONTROL_CHARACTERS.sub("?", line.text)
+        console.print(Text.assemble((timestamp, "dim"), (str(line.container), color), " ", text))
+
+
+def print_findings(findings: Iterable[Finding]) -> None:
+    """Print each finding in aligned columns, with its fix on the next line."""
+    console = Console(soft_wrap=True)
+    for finding in findings:
+        level, check = f"{finding.level:<9}", f"{finding.check:<14}"
+        lines = [*finding.detail.splitlines(), *([f"fix: {finding.remedy}"] if finding.remedy else [])]
+        indent = " " * len(level + check)
+        console.print(Text.assemble((level, _LEVEL_COLORS[finding.level]), check, f"\n{indent}".join(lines)))

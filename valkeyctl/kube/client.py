@@ -212,8 +212,12 @@ class ResponseStream:
     def __init__(self, response: urllib3.BaseHTTPResponse) -> None:
         self._response = response
 
-    def __iter__(self) -> Iterator[bytes]:
-        return self._response.stream(1 << 16)
+    def lines(self) -> Iterator[bytes]:
+        """Yield each complete line as it arrives, without the newline."""
+        rest = b""
+        for chunk in self._response.stream(1 << 16):
+            *lines, rest = (rest + chunk).split(b"\n")
+            yield from lines
 
     def close(self) -> None:
         """Shut down the stream. Idempotent, and never raises."""
@@ -603,13 +607,10 @@ class ObjectWatch:
 
 def _events(stream: ResponseStream) -> Iterator[Object]:
     """Yield the events of a watch, one JSON object per line. Raises ApiUnreachableError for invalid JSON."""
-    rest = b""
-    for chunk in stream:
-        *lines, rest = (rest + chunk).split(b"\n")
-        for line in lines:
-            if not line.strip():
-                continue
-            try:
-                yield dict(json.loads(line))
-            except ValueError as error:
-                raise ApiUnreachableError("the API server sent a watch event that is not JSON") from error
+    for line in stream.lines():
+        if not line.strip():
+            continue
+        try:
+            yield dict(json.loads(line))
+        except ValueError as error:
+            raise ApiUnreachableError("the API server sent a watch event that is not JSON") from error

@@ -56,6 +56,33 @@ class FailureDetails:
 
 
 @dataclass(frozen=True)
+class PrimaryChange:
+    """A failover or switchover between two Pods. `time` is when it was observed, in RFC 3339 format."""
+
+    time: str
+    old_primary: str
+    new_primary: str
+
+
+@dataclass(frozen=True)
+class PrimaryHistory:
+    """The last known primary Pod of each shard, also of one that has none now, and the last change of a primary."""
+
+    primaries: Mapping[str, str] = field(default_factory=dict[str, str])
+    last_change: PrimaryChange | None = None
+
+    def after(self, primaries: Mapping[str, str], observed_at: str) -> PrimaryHistory:
+        """Return the history after an observation of `primaries`."""
+        observed = {shard: pod for shard, pod in primaries.items() if pod}
+        changes = (
+            PrimaryChange(observed_at, self.primaries[shard], pod)
+            for shard, pod in observed.items()
+            if self.primaries.get(shard, pod) != pod
+        )
+        return PrimaryHistory({**self.primaries, **observed}, next(changes, self.last_change))
+
+
+@dataclass(frozen=True)
 class InstanceStatus:
     """The last observed state of an instance.
 
@@ -74,6 +101,7 @@ class InstanceStatus:
         shards: The cluster's shard count after the last successful `pulumi up`, or 0 if unknown.
         desired: The desired state that was last applied, without `formed`. Agents can write it, so it is untrusted.
         observer: The process that made the observation: "up of acme/valkey/prod" or "agent sessions-s0-0".
+        history: The stored history of primaries. Writes derive it from `primaries`, and ignore this field.
     """
 
     phase: str
@@ -95,6 +123,7 @@ class InstanceStatus:
     observed_at: str = ""
     observer: str = ""
     owner: str = ""
+    history: PrimaryHistory = field(default=PrimaryHistory(), compare=False)
 
 
 def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | None:
@@ -114,7 +143,14 @@ def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | Non
 def write_status(api: Api, namespace: str, instance: str, owner: str, status: InstanceStatus) -> None:
     """Write the whole status, removing the keys of unset fields. Idempotent. Raises KubeError if a request fails."""
     architecture = status.desired.architecture if status.desired else None
-    _upsert(api, namespace, instance, owner, render_status(status), architecture=architecture)
+    _upsert(
+        api,
+        namespace,
+        instance,
+        owner,
+        render_status(status) | _history(api, namespace, instance, status),
+        architecture=architecture,
+    )
 
 
 def ensure_status(
@@ -146,7 +182,20 @@ def write_observed_status(api: Api, namespace: str, instance: str, status: Insta
     }
     if not status.formed:
         data.pop("formed")
-    api.merge(path_of("v1", "configmaps", namespace, status_name(instance)), {"data": data})
+    api.merge(
+        path_of("v1", "configmaps", namespace, status_name(instance)),
+        {"data": data | _history(api, namespace, instance, status)},
+    )
+
+
+def _history(api: Api, namespace: str, instance: str, status: InstanceStatus) -> dict[str, str]:
+    """Return the ConfigMap data that adds the primaries of `status` to the stored history. Raises KubeError."""
+    # While an instance forms, every server starts as a primary, and changes of role are not failovers.
+    if not status.formed or not status.primaries:
+        return {}
+    stored = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
+    history = PrimaryHistory() if stored is None else parse_status(stored).history
+    return {"history": _json(history.after(status.primaries, status.observed_at or _now()))}
 
 
 def write_empty(api: Api, namespace: str, instance: str, *, empty: bool) -> None:
@@ -239,6 +288,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         desired=_load(data, "declared", DesiredState),
         observed_at=data.get("observedAt", ""),
         observer=data.get("observer", ""),
+        history=_load(data, "history", PrimaryHistory) or PrimaryHistory(),
         owner=str((config_map["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
     )
 

@@ -311,7 +311,7 @@ def test_exit_code_reflects_health(api: Api, fake: FakeApi, tmp_path: Path) -> N
     assert run(fake, tmp_path, *options).exit_code == 1
     assert run(fake, tmp_path, *options, "--json").exit_code == 1
     assert run(fake, tmp_path, *options, "--stack", "prdo").exit_code == 2
-    assert run(fake, tmp_path, *options, "--instance", "sesions").exit_code == 2
+    assert run(fake, tmp_path, *options, "sesions").exit_code == 2
     assert run(fake, tmp_path, *options[2:], "-n", "valkye").exit_code == 2
     assert run(fake, tmp_path, *options, "--context", "nope").exit_code == 2
     ready = Overview("valkey", "sessions", "Ready")
@@ -380,9 +380,9 @@ def test_json_output_has_stable_keys(api: Api, fake: FakeApi, tmp_path: Path) ->
     # The keys are camelCase, like the stack outputs.
     assert set(observed[0]) == {
         *("namespace", "instance", "phase", "conditions", "members", "advice", "todo", "failure", "failureOf", "busy"),
-        *("problem", "serverVersion", "architecture", "owner", "sentinels", "observedAt"),
+        *("problem", "serverVersion", "architecture", "owner", "sentinels", "observedAt", "lastFailover"),
     }
-    keys = {"pod", "role", "slots", "lag", "keys", "node", "zone", "version", "problem"}
+    keys = {"pod", "role", "slots", "lag", "keys", "node", "zone", "version", "problem", "shard", "usedMemory", "maxMemory"}
     assert set(observed[0]["members"][0]) == keys
     assert set(observed[0]["conditions"][0]) == {"type", "status", "reason", "message"}
 
@@ -457,8 +457,8 @@ def test_stored_conditions_are_shown_with_their_timestamp(
         (("--transport", "foo"), "'foo' is not one of 'portForward', 'direct'"),
         (("--stack", ""), "'' is not a valid stack name: use prod, valkey/prod or acme/valkey/prod."),
         (("--stack", "a b"), "'a b' is not a valid stack name"),
-        (("--instance", "x=y,z"), "'x=y,z' is not a valid name"),
-        (("--instance", ""), "'' is not a valid name"),
+        (("x=y,z",), "'x=y,z' is not a valid name"),
+        (("",), "'' is not a valid name"),
         (("-n", "a/b"), "'a/b' is not a valid name"),
         (("-n", "a" * 64), "is not a valid name"),
     ],
@@ -484,7 +484,7 @@ def test_output_write_error_has_no_traceback(fake: FakeApi, tmp_path: Path, argu
 
 
 def test_unknown_instance_is_reported(fake: FakeApi, tmp_path: Path) -> None:
-    result = run(fake, tmp_path, "-n", "valkey", "--instance", "cache")
+    result = run(fake, tmp_path, "-n", "valkey", "cache")
     assert result.exit_code == 0
     assert "No instance cache in namespace valkey (context 'fake' of" in result.output
 

@@ -223,7 +223,7 @@ def missing_classes(api: Api, olds: Props, news: Props) -> Iterator[str]:
         return
     names = ", ".join(sorted(str(obj["metadata"]["name"]) for obj in classes)) or "none"
     for where, storage in new.items():
-        if missing := _missing_class(str(storage.get("storageClassName") or ""), classes):
+        if missing := missing_class(str(storage.get("storageClassName") or ""), classes):
             yield (
                 f"{where}.storageClassName: the Kubernetes cluster has no {missing} (available: {names}). Unless "
                 "matching PersistentVolumes were created manually, the PVCs will stay Pending and `pulumi up` will "
@@ -231,7 +231,7 @@ def missing_classes(api: Api, olds: Props, news: Props) -> Iterator[str]:
             )
 
 
-def _missing_class(name: str, classes: Sequence[Object]) -> str:
+def missing_class(name: str, classes: Sequence[Object]) -> str:
     """Describe the missing StorageClass, or return "" if it exists. An empty `name` means the default class."""
     metadata = [obj["metadata"] for obj in classes]
     if name:

@@ -1,0 +1,146 @@
+"""The `connect`, `logs`, `doctor` and `report` commands, without a Kubernetes cluster."""
+
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from typing import Any
+
+import pytest
+
+from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.cli import doctor, logs
+from valkeyctl.cli.collect import Overview
+from valkeyctl.cli.connect import select_pod
+from valkeyctl.cli.doctor import Level, diagnose
+from valkeyctl.cli.logs import Container, InstanceLogs, LogLine, container_statuses
+from valkeyctl.cli.members import MemberOverview
+from valkeyctl.cli.report import REDACTED, redact, sanitized, secret_names
+from valkeyctl.cli.tables import print_log
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.kube.client import Api, Object
+from valkeyctl.kube.errors import ApiBusyError
+from valkeyctl.kube.status import InstanceStatus, PrimaryChange, read_status, write_observed_status, write_status
+
+A, B = Container("a", "server"), Container("b", "agent")
+RUNNING: Object = {"state": {"running": {}}}
+
+
+def instance(*roles: tuple[int, str]) -> Overview:
+    members = [MemberOverview(f"pod{number}", role, shard=shard) for number, (shard, role) in enumerate(roles)]
+    return Overview("valkey", "sessions", "Degraded", members=members)
+
+
+def test_connect_selects_the_current_primary_of_the_shard() -> None:
+    overview = instance((0, "replica"), (0, "primary"), (1, "primary"))
+    assert [select_pod(overview, shard=shard, pod=None) for shard in (0, 1)] == ["pod1", "pod2"]
+    assert select_pod(overview, shard=0, pod="pod0") == "pod0"
+
+
+@pytest.mark.parametrize(
+    ("role", "shard", "pod", "expected"),
+    [
+        ("unreachable", 0, None, "no reachable primary"),
+        ("primary", 0, None, "2 reachable primaries"),
+        ("primary", 1, None, "no shard 1"),
+        ("primary", 0, "other", "not a member"),
+    ],
+)
+def test_connect_does_not_guess_a_member(role: str, shard: int, pod: str | None, expected: str) -> None:
+    with pytest.raises(ValkeyctlError, match=expected):
+        select_pod(instance((0, role), (0, role)), shard=shard, pod=pod)
+
+
+def test_container_that_never_started_has_no_log() -> None:
+    waiting: Object = {"state": {"waiting": {}}}
+    statuses = [{"name": "new", **waiting}, {"name": "server", "restartCount": 3, **waiting}]
+    assert list(container_statuses([{"metadata": {"name": "a"}, "status": {"containerStatuses": statuses}}])) == [A]
+
+
+def test_logs_are_merged_by_time_and_survive_an_unreadable_one(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    lost = Container("c", "server")
+
+    def stream(_self: object, container: Container, *_: object) -> Iterator[LogLine]:
+        if container == lost:
+            raise ApiBusyError("failed", cause="node is down", status=500)
+        return (LogLine(time, container, time) for time in {A: "14", B: "23"}[container])
+
+    monkeypatch.setattr(InstanceLogs, "containers", lambda _: dict.fromkeys((A, B, lost), RUNNING))
+    monkeypatch.setattr(InstanceLogs, "_stream", stream)
+    lines = InstanceLogs(api, "valkey", "sessions").merged({})
+    assert [line.text for line in lines] == ["cannot read this log: node is down", "1", "2", "3", "4"]
+
+
+def test_follow_reopens_a_log_without_repeating_lines(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    responses = iter(["12", "23", "34"])
+    queries: list[Mapping[str, Any]] = []
+
+    def stream(_self: object, container: Container, query: Mapping[str, Any], _timeout_s: float) -> Iterator[LogLine]:
+        queries.append(query)
+        return (LogLine(time, container, "") for time in next(responses, ""))
+
+    monkeypatch.setattr(logs, "_DISCOVERY_INTERVAL_S", 0.01)
+    monkeypatch.setattr(InstanceLogs, "containers", lambda _: {A: RUNNING})
+    monkeypatch.setattr(InstanceLogs, "_stream", stream)
+    followed = islice(InstanceLogs(api, "valkey", "sessions").follow({"tailLines": 2}), 4)
+    assert [line.time for line in followed] == ["1", "2", "3", "4"]
+    assert queries[:2] == [{"tailLines": 2}, {"sinceTime": "2", "follow": "true"}]
+
+
+def test_log_cannot_send_escape_sequences_to_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+    print_log([LogLine("2026-01-02T03:04:05.678901234Z", A, "\x1b[2J[red]x")])
+    assert capsys.readouterr().out == "2026-01-02T03:04:05.678Z a/server ?[2J[red]x\n"
+
+
+def test_doctor_names_what_is_missing(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    get = Api.get
+    monkeypatch.setattr(
+        Api,
+        "get",
+        lambda self, path, *rest: {"gitVersion": "v1.28.3"} if path == "/version" else get(self, path, *rest),
+    )
+    monkeypatch.setattr(doctor, "_is_allowed", lambda _api, _namespace, _resource, verb: verb != "bind")
+    quota = {"spec": {"hard": {"limits.cpu": "2", "pods": "4"}}, "status": {"used": {"pods": "4"}}}
+    fake.put("/api/v1/namespaces/valkey/resourcequotas/team", {"metadata": {"name": "team"}, **quota})
+    problems = [one for one in diagnose(api, "valkey", "gp3") if one.level in (Level.ERROR, Level.WARNING)]
+    expected = [
+        (Level.ERROR, "Kubernetes 1.28 is not supported"),
+        (Level.ERROR, "roles.rbac.authorization.k8s.io: bind"),
+        (Level.ERROR, "StorageClass 'gp3'"),
+        (Level.WARNING, "no pods left"),
+        (Level.WARNING, "requires a CPU limit"),
+    ]
+    for finding, (level, text) in zip(problems, expected, strict=True):
+        assert (finding.level, text in finding.detail) == (level, True), finding
+        assert finding.remedy
+
+
+def test_doctor_stops_if_the_api_server_rejects_the_kubeconfig(api: Api, fake: FakeApi) -> None:
+    fake.fault = lambda _method, _path: 401
+    assert [(one.level, one.check) for one in diagnose(api, "valkey")] == [(Level.ERROR, "kubeconfig")]
+
+
+def test_report_omits_literal_variables_and_finds_every_secret() -> None:
+    variables = [{"name": "TOKEN", "value": "hunter2"}, {"name": "P", "valueFrom": {"secretKeyRef": {"name": "a"}}}]
+    volumes = [{"secret": {"secretName": "b"}}, {"projected": {"sources": [{"secret": {"name": "c"}}]}}]
+    pod = {
+        "metadata": {"annotations": {"kubectl.kubernetes.io/last-applied-configuration": "hunter2"}},
+        "spec": {"containers": [{"env": variables}], "volumes": volumes},
+    }
+    assert "hunter2" not in str(sanitized([pod]))
+    assert "TOKEN" in str(sanitized([pod]))
+    assert sorted(secret_names(pod)) == ["a", "b", "c"]
+    assert redact("on hunter2-long hunter2", ["hunter2", "hunter2-long", "on"]) == f"on {REDACTED} {REDACTED}"
+
+
+def test_last_failover_is_recorded_across_a_time_without_primary(api: Api) -> None:
+    def observe(time: str, **primaries: str) -> PrimaryChange | None:
+        status = InstanceStatus("Ready", primaries=primaries, formed=True, observed_at=time)
+        write_observed_status(api, "valkey", "sessions", status)
+        stored = read_status(api, "valkey", "sessions")
+        assert stored is not None
+        return stored.history.last_change
+
+    write_status(api, "valkey", "sessions", "owner", InstanceStatus("Ready", primaries={"s0": "a"}, formed=True))
+    assert observe("1", s0="a", s1="c") is None
+    assert observe("2", s1="c") is None
+    assert observe("3", s0="b", s1="c") == PrimaryChange("3", "a", "b")
+    assert observe("4", s0="b", s1="c") == PrimaryChange("3", "a", "b")

@@ -1,0 +1,181 @@
+"""`valkeyctl doctor`: read-only checks of a Kubernetes cluster before the first `pulumi up`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import partial
+
+from valkeyctl.kube.client import Api, path_of
+from valkeyctl.kube.errors import ApiForbiddenError, KubeError
+from valkeyctl.operations.preflight.checks import check_kubernetes_version
+from valkeyctl.operations.preflight.storage import missing_class
+
+_MAX_PARALLEL = 8
+_MANAGE = ("get", "list", "create", "patch", "delete")
+#: The verbs that `pulumi up` needs in the namespace, by `<resource>[.<group>][/<subresource>]`. They include those that
+#: it grants to the agents. See docs/how-to/grant-permissions.md.
+DEPLOYER_PERMISSIONS: Mapping[str, Sequence[str]] = {
+    "configmaps": (*_MANAGE, "watch"),
+    "secrets": (*_MANAGE, "watch"),
+    "services": _MANAGE,
+    "serviceaccounts": _MANAGE,
+    "persistentvolumeclaims": _MANAGE,
+    "events": ("get", "list", "create", "patch"),
+    "pods": ("get", "list", "patch", "delete"),
+    "pods/eviction": ("create",),
+    "pods/portforward": ("create", "get"),
+    "statefulsets.apps": _MANAGE,
+    "jobs.batch": ("create", "delete"),
+    "leases.coordination.k8s.io": (*_MANAGE, "update", "watch"),
+    "endpointslices.discovery.k8s.io": _MANAGE,
+    "networkpolicies.networking.k8s.io": _MANAGE,
+    "poddisruptionbudgets.policy": _MANAGE,
+    "roles.rbac.authorization.k8s.io": (*_MANAGE, "bind"),
+    "rolebindings.rbac.authorization.k8s.io": _MANAGE,
+}
+#: The optional custom resources: API version, kind, the spec key that needs it, and the project that provides it.
+_CUSTOM_RESOURCES = (
+    ("cert-manager.io/v1", "Certificate", "networking.tls.certificate.issuerRef", "cert-manager"),
+    ("monitoring.coreos.com/v1", "PodMonitor", "monitoring.podMonitor", "the Prometheus Operator"),
+    ("monitoring.coreos.com/v1", "PrometheusRule", "monitoring.prometheusRule", "the Prometheus Operator"),
+)
+
+
+class Level(StrEnum):
+    """The outcome of a check. Only an error prevents every instance; a warning or note applies to some specs."""
+
+    OK = "ok"
+    NOTE = "note"
+    WARNING = "warning"
+    ERROR = "error"
+
+
+@dataclass(frozen=True)
+class Finding:
+    """The result of a check, with the fix if there is a problem."""
+
+    level: Level
+    check: str
+    detail: str
+    remedy: str = ""
+
+
+def diagnose(api: Api, namespace: str, storage_class: str = "") -> Iterator[Finding]:
+    """Check whether the current user can deploy instances to `namespace`. Changes nothing, and never raises KubeError.
+
+    `storage_class` is the StorageClass to look for, or "" for the default one.
+    """
+    try:
+        version = api.get("/version").get("gitVersion", "of an unknown version")
+    except KubeError as error:
+        yield Finding(Level.ERROR, "kubeconfig", error.problem, error.remedy)
+        return
+    yield Finding(Level.OK, "kubeconfig", f"connected to {api.target.server} ({api.target.origin})")
+    checks: dict[str, Callable[[], Iterator[Finding]]] = {
+        "version": partial(_version, api, version),
+        "namespace": partial(_namespace, api, namespace),
+        "RBAC": partial(_permissions, api, namespace),
+        "StorageClass": partial(_storage_class, api, storage_class),
+        "quotas": partial(_quotas, api, namespace),
+        "CRDs": partial(_custom_resources, api),
+    }
+    for name, check in checks.items():
+        try:
+            yield from check()
+        except ApiForbiddenError as error:
+            yield Finding(Level.WARNING, name, f"not checked: {error.cause}")
+        except KubeError as error:
+            yield Finding(Level.ERROR, name, error.problem, error.remedy)
+
+
+def _version(api: Api, version: str) -> Iterator[Finding]:
+    check_kubernetes_version(api)
+    yield Finding(Level.OK, "version", f"Kubernetes {version}")
+
+
+def _namespace(api: Api, namespace: str) -> Iterator[Finding]:
+    if api.find(path_of("v1", "namespaces", None, namespace)) is not None:
+        yield Finding(Level.OK, "namespace", f"{namespace} exists")
+    elif _is_allowed(api, "", "namespaces", "create"):
+        yield Finding(Level.OK, "namespace", f"{namespace} does not exist, and `pulumi up` may create it")
+    else:
+        detail = f"{namespace} does not exist, and you may not create namespaces"
+        yield Finding(Level.ERROR, "namespace", detail, f"Ask an administrator to create the namespace {namespace}.")
+
+
+def _permissions(api: Api, namespace: str) -> Iterator[Finding]:
+    with ThreadPoolExecutor(_MAX_PARALLEL) as pool:
+        reviews = {
+            resource: {verb: pool.submit(_is_allowed, api, namespace, resource, verb) for verb in verbs}
+            for resource, verbs in DEPLOYER_PERMISSIONS.items()
+        }
+    missing = [
+        f"{resource}: {', '.join(denied)}"
+        for resource, verbs in reviews.items()
+        if (denied := [verb for verb, allowed in verbs.items() if not allowed.result()])
+    ]
+    if missing:
+        detail = "\n".join([f"these permissions are missing in namespace {namespace}:", *missing])
+        yield Finding(Level.ERROR, "RBAC", detail, "Bind the Role in docs/how-to/grant-permissions.md to this user.")
+    else:
+        yield Finding(Level.OK, "RBAC", f"all permissions of a deployer in namespace {namespace}")
+
+
+def _is_allowed(api: Api, namespace: str, resource: str, verb: str) -> bool:
+    """Return whether the current user may use `verb`, according to a SelfSubjectAccessReview, which stores nothing."""
+    qualified, _, subresource = resource.partition("/")
+    plural, _, group = qualified.partition(".")
+    attributes = {"namespace": namespace, "group": group, "resource": plural, "subresource": subresource, "verb": verb}
+    version = "authorization.k8s.io/v1"
+    review = {"apiVersion": version, "kind": "SelfSubjectAccessReview", "spec": {"resourceAttributes": attributes}}
+    return bool(api.create(path_of(version, "selfsubjectaccessreviews"), review)["status"]["allowed"])
+
+
+def _storage_class(api: Api, name: str) -> Iterator[Finding]:
+    classes = api.items(path_of("storage.k8s.io/v1", "storageclasses"))
+    available = ", ".join(sorted(item["metadata"]["name"] for item in classes)) or "none"
+    if missing := missing_class(name, classes):
+        yield Finding(
+            Level.ERROR if name else Level.WARNING,
+            "StorageClass",
+            f"there is no {missing} (available: {available})",
+            "For instances with `persistence`, set `persistence.storageClassName` to an available class.",
+        )
+    else:
+        yield Finding(Level.OK, "StorageClass", f"{name or 'a default class'} exists (available: {available})")
+
+
+def _quotas(api: Api, namespace: str) -> Iterator[Finding]:
+    quotas = api.items(path_of("v1", "resourcequotas", namespace))
+    if not quotas:
+        yield Finding(Level.OK, "quotas", f"no ResourceQuota in namespace {namespace}")
+    ranges = api.items(path_of("v1", "limitranges", namespace)) if quotas else []
+    has_default_cpu = any("cpu" in limit.get("default", {}) for item in ranges for limit in item["spec"]["limits"])
+    for quota in quotas:
+        name, hard = f"ResourceQuota {quota['metadata']['name']}", quota["spec"].get("hard", {})
+        used = quota.get("status", {}).get("used", {})
+        usage = ", ".join(f"{resource} {used.get(resource, '0')} of {limit}" for resource, limit in hard.items())
+        if exhausted := [resource for resource, limit in hard.items() if used.get(resource) == limit]:
+            remedy = "Raise the quota if the instances need these resources."
+            yield Finding(Level.WARNING, "quotas", f"{name} has no {', '.join(exhausted)} left: {usage}", remedy)
+        else:
+            yield Finding(Level.OK, "quotas", f"{name}: {usage}")
+        if "limits.cpu" in hard and not has_default_cpu:
+            yield Finding(
+                Level.WARNING,
+                "quotas",
+                f"{name} requires a CPU limit on every container, and instances set none by default",
+                "Set `limits.cpu` in `resources`, `agent.resources`, `exporter.resources` and `sentinel.resources`.",
+            )
+
+
+def _custom_resources(api: Api) -> Iterator[Finding]:
+    for version, kind, key, provider in _CUSTOM_RESOURCES:
+        served = api.find(f"/apis/{version}") or {}
+        if any(resource["kind"] == kind for resource in served.get("resources", [])):
+            yield Finding(Level.OK, "CRDs", f"{kind} is installed")
+        else:
+            yield Finding(Level.NOTE, "CRDs", f"{kind} is not installed; `{key}` needs {provider}")
