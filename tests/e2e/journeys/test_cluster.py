@@ -12,7 +12,7 @@ from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
-from tests.e2e.journeys import steps
+from tests.e2e.journeys import commands, steps
 
 SPEC = small(version="8.1", persistence=steps.RETAINED_VOLUMES, config={"hz": 20})
 
@@ -63,6 +63,8 @@ def test_first_up(deployment: Deployment[Cluster], cluster: Cluster) -> None:
     (status,) = json.loads(stack.valkeyctl("status", "--namespace", stack.namespace, "--exit-code", "--json"))
     roles = {pod: "primary" if node.is_primary else "replica" for pod, node in nodes.items()}
     assert {member["pod"]: member["role"] for member in status["members"]} == roles
+    assert all(0 < member["usedMemory"] < member["maxMemory"] for member in status["members"])
+    assert status["lastFailover"] is None
 
 
 def test_second_up_changes_nothing(deployment: Deployment[Cluster]) -> None:
@@ -176,6 +178,7 @@ def test_switchover(deployment: Deployment[Cluster], cluster: Cluster) -> None:
     with deployment.writing(must_recover=True):
         deployment.apply(primaries={1: int(candidate[-1])})
         assert primaries(cluster.ready()) == {**primaries(before), 1: candidate}
+    assert commands.status(deployment.stack, INSTANCE)["lastFailover"]["newPrimary"] == candidate
     assert steps.process_ids(deployment) == processes
     deployment.assert_nothing_lost()
 

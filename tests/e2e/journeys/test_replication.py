@@ -4,6 +4,7 @@ The `failover` instance has two writers: one uses the `-rw` Service, the other f
 """
 
 import json
+from pathlib import Path
 
 import pytest
 
@@ -13,7 +14,7 @@ from tests.e2e.harness.group_pair import GroupPair, deploy_group_pair
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks
 from tests.e2e.harness.sandbox import Sandbox
-from tests.e2e.journeys import steps
+from tests.e2e.journeys import commands, steps
 
 
 @pytest.fixture(scope="module")
@@ -47,6 +48,13 @@ def test_first_up(deployment: GroupPair) -> None:
         )
         with pytest.raises(AssertionError, match="ReadOnlyError"):
             client.write(read_only, 1, first=1000)
+
+
+def test_valkeyctl_commands(deployment: GroupPair, kube: Kube, tmp_path: Path) -> None:
+    stack, pods = deployment.stack, primaries(deployment)
+    commands.connect_and_follow_logs(stack, "orders", pods["orders"], tmp_path)
+    commands.collect_report(kube, stack, "cache", pods["cache"], tmp_path)
+    commands.run_doctor(kube, stack, tmp_path)
 
 
 def test_second_up_changes_nothing(deployment: GroupPair) -> None:
@@ -131,6 +139,7 @@ def test_switchover(deployment: GroupPair) -> None:
     with deployment.writing(must_recover=True):
         deployment.apply(handover={"to": "any", "token": "first"})
         assert all(pod != before[name] for name, pod in primaries(scaled).items())
+        assert commands.status(deployment.stack, "cache")["lastFailover"]["oldPrimary"] == before["cache"]
         # Put both primaries on the Pod that the scale-in removes.
         deployment.apply(handover=None, primary=2)
         assert primaries(scaled) == {instance.name: instance.pod(2) for instance in deployment.instances}

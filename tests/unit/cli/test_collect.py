@@ -382,7 +382,20 @@ def test_json_output_has_stable_keys(api: Api, fake: FakeApi, tmp_path: Path) ->
         *("namespace", "instance", "phase", "conditions", "members", "advice", "todo", "failure", "failureOf", "busy"),
         *("problem", "serverVersion", "architecture", "owner", "sentinels", "observedAt", "lastFailover"),
     }
-    keys = {"pod", "role", "slots", "lag", "keys", "node", "zone", "version", "problem", "shard", "usedMemory", "maxMemory"}
+    keys = {
+        "pod",
+        "role",
+        "slots",
+        "lag",
+        "keys",
+        "node",
+        "zone",
+        "version",
+        "problem",
+        "shard",
+        "usedMemory",
+        "maxMemory",
+    }
     assert set(observed[0]["members"][0]) == keys
     assert set(observed[0]["conditions"][0]) == {"type", "status", "reason", "message"}
 
