@@ -153,7 +153,8 @@ RULES: tuple[Rule, ...] = (
         "anti-affinity",
         "A primary and its replicas must run on different nodes.",
         "if they share a node, one node failure takes down every copy of the data",
-        f"add a Pod anti-affinity or a topology spread constraint with the topologyKey {redundancy.HOST}",
+        "set scheduling.node.spread.shard; in other workloads, add a Pod anti-affinity or a topology spread constraint "
+        f"with the topologyKey {redundancy.HOST}",
         check=redundancy.anti_affinity,
         parameters={"strength": _STRENGTH},
     ),
@@ -161,8 +162,17 @@ RULES: tuple[Rule, ...] = (
         "zone-spread",
         "A primary and its replicas must be spread across zones.",
         "if they share a zone, one zone outage takes down every copy of the data and the majority needed for failover",
-        f"add a topology spread constraint with the topologyKey {redundancy.ZONE}",
+        "set scheduling.zone.spread.shard, and allow more than one zone; in other workloads, add a topology spread "
+        f"constraint with the topologyKey {redundancy.ZONE}",
         check=redundancy.zone_spread,
+        parameters={"strength": _STRENGTH},
+    ),
+    Rule(
+        "primary-spread",
+        "The primaries of a ValkeyCluster must be spread across nodes or zones.",
+        "only primaries vote in a failover, so losing a node or zone with most of them leaves no majority",
+        "set scheduling.zone.spread.primaries or scheduling.node.spread.primaries",
+        stack_check=redundancy.primary_spread,
         parameters={"strength": _STRENGTH},
     ),
     Rule(

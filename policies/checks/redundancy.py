@@ -33,8 +33,10 @@ _ROLES = {
 }
 _ROLE_WORD = re.compile(rf"[-_]?\b({'|'.join(_ROLES)})\b")
 _ROLE_LABELS = ("app.kubernetes.io/component", "component", "app.kubernetes.io/role", "role")
+_ORDINAL_LABEL = "apps.kubernetes.io/pod-index"
 #: Labels that are unique to each Pod of a StatefulSet.
-_PER_POD_LABELS = ("apps.kubernetes.io/pod-index", "statefulset.kubernetes.io/pod-name")
+_PER_POD_LABELS = (_ORDINAL_LABEL, "statefulset.kubernetes.io/pod-name")
+_SHARD_LABEL = "valkeyctl/shard"
 
 
 def replicas(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
@@ -164,6 +166,48 @@ def zone_spread(resource: Resource, params: Params, _: Context) -> Iterator[Viol
         yield Violation(resource, f"no {_constraint(params)} spreads its Pods across zones ({ZONE})")
 
 
+def primary_spread(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report a `ValkeyCluster` whose initial primaries, the Pods with ordinal 0, can all be scheduled on one node."""
+    strict = params["strength"] == "required"
+    crowded = (
+        Violation(workload, f"no {_constraint(params)} spreads the cluster's primaries across nodes or zones")
+        for workload in workloads_in_scope(resources, params)
+        if _is_cluster_shard(workload) and pod_count(workload) and not _spreads_primaries(workload, strict=strict)
+    )
+    yield from once_per_instance(crowded, params)
+
+
+def _spreads_primaries(workload: Resource, *, strict: bool) -> bool:
+    spec = pod_spec(workload)
+    if has_unknown(at(spec, "topologySpreadConstraints")):
+        return True
+    first_pod = {**as_map(pod_labels(workload)), _ORDINAL_LABEL: "0"}
+    by_ordinal = [
+        term
+        for term in _spread_constraints(spec, strict=strict)
+        if at(term, "topologyKey") in (HOST, ZONE) and _counts_by(term, _ORDINAL_LABEL)
+    ]
+    # A rule for all Pods is enough if it allows only one of them per node or zone.
+    exclusive = [term for term in _anti_affinities(spec, strict=strict) if at(term, "topologyKey") in (HOST, ZONE)]
+    return any(
+        at(term, "labelSelector") is not None
+        and not _counts_by(term, _SHARD_LABEL)
+        and selects(at(term, "labelSelector"), first_pod) is not False
+        for term in (*by_ordinal, *exclusive)
+    )
+
+
+def _is_cluster_shard(resource: Resource) -> bool:
+    """Return whether the workload runs servers of a `ValkeyCluster`."""
+    is_cluster = at(pod_labels(resource), "app.kubernetes.io/component") == "cluster"
+    return resource.is_from_component and resource.kind in REPLICATED and is_cluster
+
+
+def _counts_by(term: Any, label: str) -> bool:
+    """Return whether an anti-affinity term or a spread constraint counts only the Pods with one value of `label`."""
+    return label in as_list(at(term, "matchLabelKeys")) or label in as_map(at(term, "labelSelector", "matchLabels"))
+
+
 def disruption_budget(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
     """Report workloads without a PodDisruptionBudget, and budgets that allow too many evictions."""
     yield from once_per_instance(_budget_violations(resources, params), params)
@@ -257,22 +301,33 @@ def _is_spread_out(resource: Resource, params: Params, key: str) -> bool | None:
 def _has_spreading_term(resource: Resource, key: str, *, strict: bool) -> bool:
     """Return whether an anti-affinity or a spread constraint may separate the Pods. `strict` ignores soft ones."""
     spec = pod_spec(resource)
+    # A component has all copies of a shard under one scheduling spec, so pinning it leaves none in another zone.
     if key == ZONE and _is_pinned_to_zone(spec):
-        return True
+        return not resource.is_from_component
     affinity, spread = at(spec, "affinity", "podAntiAffinity"), at(spec, "topologySpreadConstraints")
     if has_unknown(affinity) or has_unknown(spread):
         return True
-    required = as_list(at(affinity, "requiredDuringSchedulingIgnoredDuringExecution"))
-    preferred = [
-        at(term, "podAffinityTerm") for term in as_list(at(affinity, "preferredDuringSchedulingIgnoredDuringExecution"))
-    ]
-    hard_spread = [term for term in as_list(spread) if at(term, "whenUnsatisfiable") != "ScheduleAnyway"]
-    anti_affinities, constraints = (required, hard_spread) if strict else ([*required, *preferred], as_list(spread))
     # Anti-affinity by zone also implies different nodes.
     keys = (key, ZONE) if key == HOST else (key,)
-    terms = [term for term in anti_affinities if at(term, "topologyKey") in keys]
-    terms += [term for term in constraints if at(term, "topologyKey") == key]
+    terms = [term for term in _anti_affinities(spec, strict=strict) if at(term, "topologyKey") in keys]
+    constraints = [term for term in _spread_constraints(spec, strict=strict) if at(term, "topologyKey") == key]
+    # An even spread of all Pods of a cluster can still put a whole shard in one place.
+    terms += [term for term in constraints if not _is_cluster_shard(resource) or _counts_by(term, _SHARD_LABEL)]
     return any(_applies_to_own_pods(term, resource) for term in terms)
+
+
+def _anti_affinities(spec: Any, *, strict: bool) -> list[Any]:
+    """Return the Pod anti-affinity terms of a Pod spec. `strict` omits the preferred ones."""
+    affinity = at(spec, "affinity", "podAntiAffinity")
+    required = as_list(at(affinity, "requiredDuringSchedulingIgnoredDuringExecution"))
+    preferred = as_list(at(affinity, "preferredDuringSchedulingIgnoredDuringExecution"))
+    return [*required, *(at(term, "podAffinityTerm") for term in preferred if not strict)]
+
+
+def _spread_constraints(spec: Any, *, strict: bool) -> list[Any]:
+    """Return the topology spread constraints of a Pod spec. `strict` omits the soft ones."""
+    constraints = as_list(at(spec, "topologySpreadConstraints"))
+    return [term for term in constraints if not strict or at(term, "whenUnsatisfiable") != "ScheduleAnyway"]
 
 
 def _is_pinned_to_zone(spec: Any) -> bool:

@@ -56,6 +56,17 @@ def in_zones(*zones: str) -> dict[str, Any]:
     return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}
 
 
+CLUSTER = {**LABELS, "app.kubernetes.io/component": "cluster"}
+ORDINAL, SHARD = "apps.kubernetes.io/pod-index", "valkeyctl/shard"
+
+
+def cluster_shard(*constraints: dict[str, Any], affinity: Any = None) -> Resource:
+    """Return a StatefulSet of a `ValkeyCluster` that has only the given scheduling rules."""
+    spec = pod_spec(affinity=affinity, topologySpreadConstraints=[*constraints])
+    workload = statefulset(template={"metadata": {"labels": {**CLUSTER, SHARD: "0"}}, "spec": spec})
+    return replace(workload, urn=f"urn:pulumi:x::valkey::valkey:index:Cluster${workload.type}::{workload.name}")
+
+
 BAD: Cases = {
     "replicas-declared": {
         "no replicas": one(statefulset(replicas=1.0), "has no replica; the minimum is 1"),
@@ -133,7 +144,23 @@ BAD: Cases = {
             strength="required",
         ),
     },
+    "primary-spread": {
+        "no rule": one(cluster_shard(), "no scheduling constraint spreads the cluster's primaries"),
+        "spread of all Pods": one(cluster_shard(zone_spread(CLUSTER)), "primaries"),
+        "anti-affinity within a shard": one(
+            cluster_shard(affinity=required_anti_affinity(labelSelector={"matchLabels": {SHARD: "0"}})), "primaries"
+        ),
+        "ScheduleAnyway with strength required": one(
+            cluster_shard(zone_spread({**CLUSTER, ORDINAL: "0"}, whenUnsatisfiable="ScheduleAnyway")),
+            "no hard scheduling constraint",
+            strength="required",
+        ),
+    },
     "zone-spread": {
+        "component pinned to one zone": one(
+            cluster_shard(zone_spread({SHARD: "0"}), affinity=in_zones("a")), "across zones"
+        ),
+        "spread of all Pods of a cluster": one(cluster_shard(zone_spread(CLUSTER)), "across zones"),
         "no spread constraint": one(
             pods(topologySpreadConstraints=[]), "no scheduling constraint spreads its Pods across zones"
         ),
@@ -259,7 +286,14 @@ GOOD: Cases = {
             strength="required",
         ),
     },
+    "primary-spread": {
+        "spread of ordinal 0": one(cluster_shard(zone_spread({**CLUSTER, ORDINAL: "0"})), strength="required"),
+        "spread by ordinal": one(cluster_shard(zone_spread(CLUSTER, matchLabelKeys=[ORDINAL]))),
+        "one Pod per node": one(cluster_shard(affinity=required_anti_affinity(labelSelector={"matchLabels": CLUSTER}))),
+        "not a ValkeyCluster": one(pods(topologySpreadConstraints=[])),
+    },
     "zone-spread": {
+        "shard pinned to two zones": one(cluster_shard(zone_spread({SHARD: "0"}), affinity=in_zones("a", "b"))),
         "single Pod": one(statefulset(replicas=1.0, spec=pod_spec(topologySpreadConstraints=[]))),
         "paused": one(statefulset(replicas=0.0, spec=pod_spec(topologySpreadConstraints=[]))),
         "pinned by nodeSelector": one(
