@@ -21,7 +21,7 @@ from .args.instance import SecretKey, secret_name_problems, unbounded_memory_war
 from .args.replication import FailoverArgs, ReplicaArgs
 from .config.render import config_data, persists_data, settings_input, start_hash, start_script
 from .config.versions import version_label
-from .manifests import rbac, statefulset, tls
+from .manifests import admission, rbac, statefulset, tls
 from .manifests.metadata import NO_WAIT, Identity, selector, template_labels
 from .manifests.network import headless_spec, policy_spec, service_spec
 from .manifests.pod import PodAgent, ServerPod
@@ -157,6 +157,12 @@ class ValkeyInstance(pulumi.ComponentResource):
         All other children depend on it, so it carries the component's `depends_on`, such as the namespace.
         """
         args = self._spec
+        namespace = pulumi.Output.from_input(args.namespace)
+        policies = [namespace.apply(policy.name) for policy in self._write_policies()]
+        objects = [
+            *self._objects(),
+            *((admission.API_VERSION, kind, name) for kind in admission.KINDS for name in policies),
+        ]
         return Preflight(
             self._instance,
             connection=self._access.connection,
@@ -165,7 +171,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             owner=self._owner,
             namespace=args.namespace,
             instance=self._instance,
-            objects=[{"apiVersion": version, "kind": kind, "name": name} for version, kind, name in self._objects()],
+            objects=[{"apiVersion": version, "kind": kind, "name": name} for version, kind, name in objects],
             storage=statefulset.storage_of(args.persistence),
             persistent=persists_data(args),
             settings=settings_input(args)["live"],
@@ -271,6 +277,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 opts=opts,
             ),
             *self._create_agent_resources(preflight),
+            *self._create_admission_policies(preflight),
         ]
         if self._spec.auth.password_secret is None:
             resources.append(self._create_password(names.secret, PASSWORD_KEY, preflight))
@@ -324,6 +331,26 @@ class ValkeyInstance(pulumi.ComponentResource):
                 opts=opts,
             ),
         ]
+
+    def _write_policies(self) -> list[admission.WritePolicy]:
+        enabled = self._spec.agent.admission_policy
+        return list(admission.write_policies(self._names, cluster=self._spec.cluster_mode)) if enabled else []
+
+    def _create_admission_policies(self, preflight: Preflight) -> list[pulumi.Resource]:
+        """Create the ValidatingAdmissionPolicies for the agents and their bindings, if the spec enables them."""
+        namespace, api = pulumi.Output.from_input(self._spec.namespace), kubernetes.admissionregistration.v1
+        resources: list[pulumi.Resource] = []
+        for policy in self._write_policies():
+            name = f"{self._names.agent}-{policy.resource}"
+            metadata = self._identity.cluster_metadata(namespace.apply(policy.name))
+            opts = self._child_options(preflight, provider=self._access.objects)
+            resources += [
+                api.ValidatingAdmissionPolicy(name, metadata=metadata, spec=namespace.apply(policy.spec), opts=opts),
+                api.ValidatingAdmissionPolicyBinding(
+                    name, metadata=metadata, spec=namespace.apply(policy.binding_spec), opts=opts
+                ),
+            ]
+        return resources
 
     def _create_statefulset(
         self, shard: int, preflight: Preflight, before: Sequence[pulumi.Resource]

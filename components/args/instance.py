@@ -235,6 +235,11 @@ class Agent(Model):
         "leave repairs to `pulumi up`. The agents still gate server starts, fail over from a crashed primary, and "
         "apply settings.",
     )
+    admission_policy: bool = Field(
+        default=False,
+        description="Creates ValidatingAdmissionPolicies that limit the agents' writes to Pods and EndpointSlices to "
+        "the fields that they need. Requires Kubernetes 1.30, and cluster-wide permissions for the deployer.",
+    )
     log: Literal["text", "json"] = Field(
         default="text", description="Log format of the agents: one line of plain text or JSON per event."
     )

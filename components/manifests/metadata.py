@@ -73,3 +73,7 @@ class Identity:
             "labels": self.labels(shard),
             "annotations": {OWNER_ANNOTATION: self.owner, **FORCE_APPLY, **(annotations or {})},
         }
+
+    def cluster_metadata(self, name: pulumi.Input[str]) -> ObjectMetaArgsDict:
+        """Return the metadata of a cluster-scoped object."""
+        return {"name": name, "labels": self.labels(), "annotations": {OWNER_ANNOTATION: self.owner, **FORCE_APPLY}}

@@ -31,6 +31,8 @@ PLURALS: Mapping[str, str] = {
     "ServiceAccount": "serviceaccounts",
     "StatefulSet": "statefulsets",
 }
+#: The kinds in an instance that belong to no namespace.
+CLUSTER_SCOPED = frozenset({"ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"})
 _MAX_PARALLEL = 4
 
 
@@ -92,7 +94,7 @@ def find_objects(api: Api, namespace: str, wanted: Collection[ObjectRef]) -> dic
 
     def list_kind(kind: tuple[str, str]) -> dict[ObjectRef, Object]:
         try:
-            items = api.items(path_of(kind[0], plural_of(api, *kind), namespace), metadata_only=True)
+            items = api.items(_path_of(api, *kind, namespace), metadata_only=True)
         except ApiNotFoundError:  # The namespace or the CRD does not exist.
             return {}
         return {ObjectRef(*kind, str(item["metadata"]["name"])): item for item in items}
@@ -134,10 +136,14 @@ def delete_owned(api: Api, namespace: str, wanted: Collection[ObjectRef], owners
     removed: list[ObjectRef] = []
     for ref, existing in sorted(find_objects(api, namespace, wanted).items(), key=lambda item: item[0]):
         if owner_of(existing) in owners and not terminating(existing):
-            path = path_of(ref.api_version, plural_of(api, ref.api_version, ref.kind), namespace, ref.name)
+            path = _path_of(api, ref.api_version, ref.kind, namespace, ref.name)
             if api.delete(path, uid=str(existing["metadata"]["uid"])):
                 removed.append(ref)
     return removed
+
+
+def _path_of(api: Api, api_version: str, kind: str, namespace: str, name: str | None = None) -> str:
+    return path_of(api_version, plural_of(api, api_version, kind), None if kind in CLUSTER_SCOPED else namespace, name)
 
 
 def plural_of(api: Api, api_version: str, kind: str) -> str:
@@ -177,7 +183,7 @@ def release_fields(api: Api, namespace: str, found: Mapping[ObjectRef, Object]) 
         managers: list[Object] = item["metadata"].get("managedFields") or []
         released = [{**entry, "fieldsV1": _MARK} if _is_pulumi_manager(entry) else entry for entry in managers]
         if released != managers and not terminating(item):
-            path = path_of(ref.api_version, plural_of(api, ref.api_version, ref.kind), namespace, ref.name)
+            path = _path_of(api, ref.api_version, ref.kind, namespace, ref.name)
             api.merge(path, {"metadata": {"managedFields": released}})
 
 

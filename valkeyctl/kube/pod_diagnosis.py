@@ -53,18 +53,21 @@ def pod_conditions(states: Sequence[PodState]) -> tuple[Condition, ...]:
     """Return the conditions PodsScheduled, PodsStarted and PodsOutdated, with the affected Pods and the causes."""
     unscheduled = [f for f in states if not f.scheduled]
     unstarted = [f for f in states if f.scheduled and (f.reason == NODE_LOST or f.terminating or not f.started)]
-    outdated = [f.pod for f in states if f.outdated]
     fallback_reason = "PodAbsent" if all(f.phase == "Absent" for f in unscheduled) else "PodUnschedulable"
     return (
         _condition("PodsScheduled", unscheduled, fallback_reason),
         _condition("PodsStarted", unstarted, "ContainersNotRunning"),
-        Condition(
-            "PodsOutdated",
-            Status.TRUE if outdated else Status.FALSE,
-            "RevisionBehind" if outdated else "AllCurrent",
-            f"still on the previous template: {', '.join(outdated)}" if outdated else "",
-        ),
+        _outdated_condition(states),
     )
+
+
+def _outdated_condition(states: Sequence[PodState]) -> Condition:
+    behind = [state.pod for state in states if state.outdated and not state.changed_images]
+    changed = [f"{state.pod}: {image}" for state in states for image in state.changed_images]
+    if not behind and not changed:
+        return Condition("PodsOutdated", Status.FALSE, "AllCurrent")
+    lines = [*changed[:_CAUSES_SHOWN], *([f"still on the previous template: {', '.join(behind)}"] if behind else [])]
+    return Condition("PodsOutdated", Status.TRUE, "ImageChanged" if changed else "RevisionBehind", "; ".join(lines))
 
 
 def pending_rollout(states: Sequence[PodState]) -> tuple[str, ...]:
@@ -93,7 +96,8 @@ def _pending_without_reason(state: PodState) -> bool:
 
 def pod_remarks(state: PodState) -> list[str]:
     """Return the remarks for the status table about a Pod whose server responds."""
-    return [*filter(None, (state.reason, state.recent_oom_kill)), *(["old Pod template"] if state.outdated else [])]
+    outdated = "image changed" if state.changed_images else "old Pod template"
+    return [*filter(None, (state.reason, state.recent_oom_kill)), *([outdated] if state.outdated else [])]
 
 
 def log_hints(states: Sequence[PodState], outcomes: Mapping[Member, object]) -> list[str]:
@@ -127,7 +131,9 @@ def unreachable_reason(state: PodState, outcome: object) -> str:
 
 def _advice(group: Sequence[PodState]) -> Iterator[str]:
     state = group[0]
-    if state.reason in _IMAGE_REASONS:
+    if any(image.container == state.container for image in state.changed_images):
+        yield "run `pulumi up` to replace the Pods whose image was changed"
+    elif state.reason in _IMAGE_REASONS:
         setting = f"{_image_setting(state)}: {state.image}" if state.image else _image_setting(state)
         yield f"check {setting} (the name, the tag, and that the nodes can reach the registry)"
     elif state.reason == NODE_LOST:

@@ -13,6 +13,7 @@ from valkeyctl.dataplane.model import Member, one_line, pluralize
 from valkeyctl.kube.client import Api, Object, age_s, path_of, terminating
 from valkeyctl.kube.discovery import M, MemberDiscovery, PodDiscovery, is_server_running
 from valkeyctl.kube.errors import ApiBusyError, ApiConflictError, ApiForbiddenError, ApiNotFoundError
+from valkeyctl.kube.image_drift import ChangedImage, changed_images
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     NAME_LABEL,
@@ -68,7 +69,9 @@ class PodState:
         phase: The Pod's phase, or "Absent" if its StatefulSet has no such Pod.
         zone: The zone of its node, if the Pod has the zone label.
         started: All containers are running.
-        outdated: The Pod was created from an older template than the StatefulSet's current one.
+        outdated: The Pod was created from an older template than the StatefulSet's current one, or has
+            `changed_images`.
+        changed_images: The images that were changed after the Pod was created from the current template.
         reason: A CamelCase reason for the Pod's problem, or "" if there is none.
         message: A one-line description of the problem.
         uid: The UID, which distinguishes Pods of the same name.
@@ -94,6 +97,7 @@ class PodState:
     started: bool = False
     ready: bool = False
     outdated: bool = False
+    changed_images: tuple[ChangedImage, ...] = ()
     terminating: bool = False
     reason: str = ""
     message: str = ""
@@ -143,6 +147,8 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         reason = TERMINATING
     if _is_on_lost_node(pod, conditions):
         reason, message = NODE_LOST, f"node {node} is unreachable"
+    outdated = _outdated(metadata, workload)
+    changed = tuple(changed_images(pod, workload)) if workload and not outdated else ()
     return PodState(
         member=member,
         pod=str(metadata["name"]),
@@ -152,7 +158,8 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         scheduled=bool(node),
         started=bool(containers) and all("running" in (c.get("state") or {}) for c in containers),
         ready=(conditions.get("Ready") or {}).get("status") == "True",
-        outdated=_outdated(metadata, workload),
+        outdated=outdated or bool(changed),
+        changed_images=changed,
         terminating=terminating(pod),
         reason=reason,
         message=message,

@@ -27,6 +27,7 @@ from valkeyctl.dataplane.replication.election import ReplicationState, decide_pr
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.view import NodeView, Role, View
+from valkeyctl.kube.image_drift import ChangedImage
 from valkeyctl.kube.pods import PodState
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -98,6 +99,7 @@ class RolloutPod:
     outdated: bool = False
     running: bool = True
     terminating: bool = False
+    changed_images: tuple[ChangedImage, ...] = ()
 
     @property
     def replaceable(self) -> bool:
@@ -117,6 +119,7 @@ def rollout_pods(pods: Sequence[PodState], *, revision: str = "") -> Pods:
             outdated=_is_outdated(pod, revision or pod.template_revision),
             running=pod.server_running,
             terminating=pod.terminating,
+            changed_images=pod.changed_images,
         )
         for pod in pods
     }
@@ -373,7 +376,7 @@ def migration_waits_for_rollout(spec: Spec, view: View, pods: Pods, version: str
 
 def preview_rollout(instance: ObservedInstance, pods: Pods) -> tuple[str, ...]:
     """Return preview lines: one per shard with outdated Pods, in rollout order, then one per remaining switchover."""
-    lines: list[str] = []
+    lines = describe_image_drift(pods)
     if stopped := sorted(member for member, pod in pods.items() if pod.outdated and not pod.running):
         lines.append(f"replace Pods that are not running: {', '.join(map(str, stopped))}")
     outdated = {member for member, pod in pods.items() if pod.outdated and pod.running}
@@ -385,6 +388,11 @@ def preview_rollout(instance: ObservedInstance, pods: Pods) -> tuple[str, ...]:
         if primary is not None and primary not in outdated and desired is not None and desired != primary.ordinal:
             lines.append(describe_switchover(primary, Member(shard.index, desired)))
     return tuple(lines)
+
+
+def describe_image_drift(pods: Pods) -> list[str]:
+    """Return one preview line for each image that was changed on a Pod."""
+    return [f"revert drift on {member}: {image}" for member, pod in pods.items() for image in pod.changed_images]
 
 
 def describe_switchover(primary: Member, target: Member | None) -> str:

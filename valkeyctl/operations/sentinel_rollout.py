@@ -33,6 +33,7 @@ from valkeyctl.operations.rollout_plan import (
     Pods,
     Replace,
     RolloutPod,
+    describe_image_drift,
     outdated_and_stopped,
     rollout_pods,
 )
@@ -337,7 +338,7 @@ def preview_sentinel_rollout(props: Props) -> list[str]:
         ]
         planned = rollout_pods(pods, revision=str(props.get("workload_revision") or ""))
         if outdated := [member for member, pod in planned.items() if pod.outdated]:
-            return [*lines, f"replace Sentinels: {_describe_order(outdated)}"]
+            return [*lines, *describe_image_drift(planned), f"replace Sentinels: {_describe_order(outdated)}"]
         with sentinels.connect() as connections:
             _, stale_password = connections.query()
         if stale_password:

@@ -101,11 +101,17 @@ def test_agents_revert_valkey_drift(deployment: Deployment[Cluster], cluster: Cl
     deployment.assert_nothing_lost()
 
 
-def test_up_reverts_kubernetes_drift(deployment: Deployment[Cluster], kube: Kube) -> None:
-    stack, expected = deployment.stack, {f"PodDisruptionBudget {INSTANCE}": "update"}
+def test_up_reverts_kubernetes_drift(deployment: Deployment[Cluster], cluster: Cluster, kube: Kube) -> None:
+    stack, replica = deployment.stack, probe.replica_of(cluster.ready(), 0).pod
+    expected = {f"PodDisruptionBudget {INSTANCE}": "update", f"SlotAssignment {INSTANCE}": "update"}
     kube.kubectl(stack.namespace, "patch", "pdb", INSTANCE, "--type", "merge", "-p", '{"spec":{"maxUnavailable":3}}')
-    assert stack.run("preview").changes() == expected
+    as_agent = f"--as=system:serviceaccount:{stack.namespace}:{INSTANCE}-agent"
+    kube.kubectl(stack.namespace, "set", "image", f"pod/{replica}", f"server={steps.MISSING_IMAGE}", as_agent)
+    preview = stack.run("preview")
+    assert preview.changes() == expected
+    assert f"container server has image {steps.MISSING_IMAGE}" in preview.output
     assert stack.up().changes() == expected
+    assert steps.MISSING_IMAGE not in json.dumps(cluster.pods()[replica]["spec"])
     (budget,) = kube.items("poddisruptionbudgets", stack.namespace)
     assert budget["spec"]["maxUnavailable"] == 1
 

@@ -1,0 +1,122 @@
+"""ValidatingAdmissionPolicies that limit the agents' writes to the fields that they need (`agent.admissionPolicy`).
+
+RBAC restricts which objects an agent may write, but not which fields. With `patch` on a Pod it could change an image,
+and with an EndpointSlice it could add endpoints to any Service of the namespace. Requires Kubernetes 1.30.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from valkeyctl.dataplane.model import CLIENT_PORT
+from valkeyctl.kube.endpointslices import MANAGED_LABEL, SERVICE_LABEL
+from valkeyctl.kube.labels import MANAGER, ROLE_LABEL, STILL_SERVING_ANNOTATION
+
+from ..names import Names
+
+if TYPE_CHECKING:
+    from pulumi_kubernetes.admissionregistration.v1 import (
+        ValidatingAdmissionPolicyBindingSpecArgsDict,
+        ValidatingAdmissionPolicySpecArgsDict,
+    )
+
+API_VERSION = "admissionregistration.k8s.io/v1"
+KINDS = ("ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding")
+
+
+@dataclass(frozen=True)
+class WritePolicy:
+    """The rules for the agents' writes to one resource. `rules` maps each denial message to a CEL expression."""
+
+    names: Names
+    group: str
+    resource: str
+    rules: Mapping[str, str]
+
+    def name(self, namespace: str) -> str:
+        """Return the name of the policy and its binding. It includes the namespace, because both are cluster-scoped."""
+        return f"valkey.{namespace}.{self.names.instance}.{self.resource}"
+
+    def spec(self, namespace: str) -> ValidatingAdmissionPolicySpecArgsDict:
+        """Return the policy spec. It applies only to the agents' ServiceAccount, so it cannot block anyone else."""
+        agent = f"system:serviceaccount:{namespace}:{self.names.agent}"
+        return {
+            "failure_policy": "Fail",
+            "match_constraints": {
+                "namespace_selector": {"match_labels": {"kubernetes.io/metadata.name": namespace}},
+                "resource_rules": [
+                    {
+                        "api_groups": [self.group],
+                        "api_versions": ["v1"],
+                        "operations": ["CREATE", "UPDATE"],
+                        "resources": [self.resource],
+                    }
+                ],
+            },
+            "match_conditions": [{"name": "agent", "expression": f"request.userInfo.username == '{agent}'"}],
+            "validations": [
+                {"expression": expression, "message": f"a Valkey agent {message}", "reason": "Forbidden"}
+                for message, expression in self.rules.items()
+            ],
+        }
+
+    def binding_spec(self, namespace: str) -> ValidatingAdmissionPolicyBindingSpecArgsDict:
+        """Return the spec of the binding that enforces the policy."""
+        return {"policy_name": self.name(namespace), "validation_actions": ["Deny"]}
+
+
+def write_policies(names: Names, *, cluster: bool) -> Iterator[WritePolicy]:
+    """Yield the policy for Pods and, for a replication group, the policy for EndpointSlices."""
+    yield WritePolicy(names, "", "pods", _pod_rules())
+    if not cluster:
+        yield WritePolicy(names, "discovery.k8s.io", "endpointslices", _endpoint_slice_rules(names))
+
+
+def _pod_rules() -> dict[str, str]:
+    return {
+        "may not change the spec of a Pod": "object.spec == oldObject.spec",
+        f"may change only the label {ROLE_LABEL}": _only_key_changed("labels", ROLE_LABEL),
+        f"may change only the annotation {STILL_SERVING_ANNOTATION}": _only_key_changed(
+            "annotations", STILL_SERVING_ANNOTATION
+        ),
+        "may not change the owners, finalizers or generateName of a Pod": _unchanged(
+            ("ownerReferences", "finalizers", "generateName")
+        ),
+    }
+
+
+def _endpoint_slice_rules(names: Names) -> dict[str, str]:
+    """Return the rules for the `-rw` and `-ro` slices. An admission policy cannot check an address against a Pod."""
+    labels = "object.metadata.labels"
+    is_own = (
+        f"{labels}['{SERVICE_LABEL}'] == object.metadata.name && {labels}['{MANAGED_LABEL}'] == '{MANAGER}' "
+        "&& object.addressType != 'FQDN' && !has(object.metadata.ownerReferences) && !has(object.metadata.finalizers)"
+    )
+    is_member = (
+        "has(e.targetRef) && e.targetRef.kind == 'Pod' && e.targetRef.namespace == request.namespace "
+        f"&& e.targetRef.name.matches('^{names.workload(0)}-[0-9]+$')"
+    )
+    same_metadata = _unchanged(("labels", "annotations", "ownerReferences", "finalizers"))
+    return {
+        "may create an EndpointSlice only for the Service of the same name": f"oldObject != null || ({is_own})",
+        "may not change the metadata of an EndpointSlice": f"oldObject == null || ({same_metadata})",
+        "may list only the Pods of its instance as endpoints": _for_all("endpoints", "e", is_member),
+        f"may list only port {CLIENT_PORT}": _for_all("ports", "p", f"has(p.port) && p.port == {CLIENT_PORT}"),
+    }
+
+
+def _for_all(field: str, variable: str, condition: str) -> str:
+    """Return an expression for a list of the object. The API server represents an empty one as null or omits it."""
+    return f"!has(object.{field}) || dyn(object.{field}) == null || object.{field}.all({variable}, {condition})"
+
+
+def _unchanged(fields: Sequence[str]) -> str:
+    return " && ".join(f"object.metadata.?{field} == oldObject.metadata.?{field}" for field in fields)
+
+
+def _only_key_changed(field: str, key: str) -> str:
+    """Return an expression that holds if the metadata map `field` differs at most in `key`."""
+    new, old = (f"{name}.metadata.?{field}.orValue({{}})" for name in ("object", "oldObject"))
+    return " && ".join(f"{one}.all(k, k == '{key}' || {new}[?k] == {old}[?k])" for one in (new, old))

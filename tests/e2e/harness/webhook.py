@@ -1,0 +1,81 @@
+"""A mutating admission webhook that rewrites the images of new Pods, as registry mirrors and image verifiers do."""
+
+import base64
+import json
+import socket
+import threading
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import yaml
+
+from tests.certificates import Authority
+from tests.e2e.harness.kube import Kube, Object
+
+_WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
+
+
+@contextmanager
+def rewriting_images(kube: Kube, namespace: str, folder: Path, rewrite: Callable[[str], str]) -> Generator[None]:
+    """Apply `rewrite` to every image of the Pods that are created in `namespace` during the block.
+
+    The webhook runs in this process, and keeps its certificates in `folder`.
+    """
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            body = json.dumps({**review, "request": None, "response": _response(review["request"], rewrite)}).encode()
+            self.send_response(200)
+            self.send_header("Content-Type", "application/json")
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+        def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class's parameter name
+            """Log nothing."""
+
+    address, authority = _address_toward_api_server(kube), Authority(folder)
+    with ThreadingHTTPServer((address, 0), Handler) as server:
+        server.socket = authority.server(address).wrap_socket(server.socket, server_side=True)
+        webhook = {
+            "name": "images.example.com",
+            "admissionReviewVersions": ["v1"],
+            "sideEffects": "None",
+            "timeoutSeconds": 30,
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
+            "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}],
+            "clientConfig": {
+                "url": f"https://{address}:{server.server_port}/",
+                "caBundle": base64.b64encode(authority.ca.read_bytes()).decode(),
+            },
+        }
+        kube.request("POST", _WEBHOOKS, {"metadata": {"name": namespace}, "webhooks": [webhook]})
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield
+        finally:
+            server.shutdown()
+            kube.request("DELETE", f"{_WEBHOOKS}/{namespace}")
+
+
+def _response(request: Object, rewrite: Callable[[str], str]) -> Object:
+    patch = [
+        {"op": "replace", "path": f"/spec/{field}/{index}/image", "value": rewrite(container["image"])}
+        for field in ("initContainers", "containers")
+        for index, container in enumerate(request["object"]["spec"].get(field, []))
+    ]
+    encoded = base64.b64encode(json.dumps(patch).encode()).decode()
+    return {"uid": request["uid"], "allowed": True, "patchType": "JSONPatch", "patch": encoded}
+
+
+def _address_toward_api_server(kube: Kube) -> str:
+    """Return this host's address on the route to the API server, which runs in another network namespace."""
+    server = urlsplit(yaml.safe_load(Path(kube.kubeconfig).read_text())["clusters"][0]["cluster"]["server"])
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        probe.connect((server.hostname, server.port))
+        return probe.getsockname()[0]

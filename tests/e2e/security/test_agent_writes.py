@@ -1,0 +1,151 @@
+"""What a compromised agent can change: `pulumi up` reverts changed images, and the admission policy denies them.
+
+The steps share one `failover` instance and run in order. A webhook rewrites the Valkey image of every new Pod.
+"""
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.e2e.harness import replication
+from tests.e2e.harness.client import PYTHON
+from tests.e2e.harness.deployment import Deployment
+from tests.e2e.harness.kube import Kube, Object, eventually
+from tests.e2e.harness.replication import FAILOVER, RECOVERY_TIMEOUT_S, ReplicationGroup
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox
+from tests.e2e.harness.webhook import rewriting_images
+from tests.e2e.journeys.steps import MISSING_IMAGE
+
+ADMISSION = "/apis/admissionregistration.k8s.io/v1"
+OTHER_PYTHON = "python:3.13-slim"
+SENTINEL_POD = f"{INSTANCE}-sentinel-0"
+
+
+def qualified(image: str) -> str:
+    return f"docker.io/{image}" if image.startswith("valkey/") else image
+
+
+def policy_objects(kube: Kube, namespace: str) -> list[str]:
+    """Return the API paths of the admission policies and bindings for a namespace."""
+    return [
+        f"{ADMISSION}/{plural}/{item['metadata']['name']}"
+        for plural in ("validatingadmissionpolicies", "validatingadmissionpolicybindings")
+        for item in kube.request("GET", f"{ADMISSION}/{plural}")["items"]
+        if item["metadata"]["name"].startswith(f"valkey.{namespace}.")
+    ]
+
+
+@pytest.fixture(scope="module")
+def deployment(module_sandbox: Sandbox, kube: Kube) -> Iterator[Deployment[ReplicationGroup]]:
+    with rewriting_images(kube, module_sandbox.namespace, module_sandbox.folder / "webhook", qualified):
+        group = replication.deploy_group(module_sandbox, FAILOVER, replicas=1)
+        yield Deployment(group.stack, (group,))
+    for path in policy_objects(kube, module_sandbox.namespace):
+        kube.request("DELETE", path)
+
+
+@pytest.fixture
+def group(deployment: Deployment[ReplicationGroup]) -> ReplicationGroup:
+    return deployment.instances[0]
+
+
+def as_agent(group: ReplicationGroup, *arguments: str) -> None:
+    """Run kubectl with the agents' identity. Raises AssertionError with kubectl's message if it fails."""
+    group.kube.kubectl(group.namespace, *arguments, f"--as=system:serviceaccount:{group.namespace}:{INSTANCE}-agent")
+
+
+def images(group: ReplicationGroup) -> dict[tuple[str, str], str]:
+    """Return the image of every container of the instance, by Pod and container name."""
+    return {
+        (pod["metadata"]["name"], container["name"]): container["image"]
+        for pod in group.kube.items("pods", group.namespace, f"app.kubernetes.io/instance={INSTANCE}")
+        for container in (*pod["spec"]["initContainers"], *pod["spec"]["containers"])
+    }
+
+
+def test_image_rewritten_at_admission_is_not_drift(group: ReplicationGroup) -> None:
+    assert images(group)[group.pod(0), "server"].startswith("docker.io/")
+    assert not any("replaced Pod" in result.output for result in group.stack.results)
+    group.stack.run("preview", "--expect-no-changes")
+
+
+def test_up_reverts_changed_images(deployment: Deployment[ReplicationGroup], group: ReplicationGroup) -> None:
+    deployment.write(100)
+    before, primary = images(group), group.primary()
+    (replica,) = group.pods().keys() - {primary}
+    as_agent(group, "set", "image", f"pod/{primary}", f"agent={OTHER_PYTHON}")
+    forged = "--field-manager=kube-controller-manager"
+    as_agent(group, "set", "image", f"pod/{replica}", f"server={MISSING_IMAGE}", forged)
+    group.kube.kubectl(group.namespace, "set", "image", f"pod/{SENTINEL_POD}", f"sentinel={MISSING_IMAGE}")
+    facts = [f"agent has image {OTHER_PYTHON}", *(f"{one} has image {MISSING_IMAGE}" for one in ("server", "sentinel"))]
+
+    def reported() -> bool:
+        status = group.stack.valkeyctl("status", "--namespace", group.namespace, "--json")
+        return all(fact in status for fact in facts)
+
+    eventually("status reports the three images", reported, timeout_s=RECOVERY_TIMEOUT_S, pause_s=2)
+    preview = group.stack.run("preview", "--expect-no-changes", expect=-1)
+    assert [fact for fact in facts if fact not in preview.output] == []
+    group.stack.up()
+    assert images(group) == before
+    group.healed()
+    deployment.assert_nothing_lost()
+
+
+def test_admission_policy_denies_other_writes(deployment: Deployment[Any], group: ReplicationGroup) -> None:
+    pod, rw = f"pod/{group.pod(0)}", f"endpointslice/{group.rw}"
+    foreign = {"addresses": ["10.9.9.9"], "targetRef": {"kind": "Pod", "name": "app", "namespace": group.namespace}}
+    writes: list[tuple[str, Object, str]] = [
+        (pod, {"spec": {"activeDeadlineSeconds": 1}}, "spec of a Pod"),
+        (pod, {"metadata": {"labels": {"app": "other"}}}, "only the label"),
+        (pod, {"metadata": {"labels": {"valkeyctl/shard": None}}}, "only the label"),
+        (pod, {"metadata": {"annotations": {"valkeyctl/revision": "0"}}}, "only the annotation"),
+        (pod, {"metadata": {"finalizers": ["example.com/stuck"]}}, "finalizers"),
+        (rw, {"metadata": {"labels": {"kubernetes.io/service-name": "app"}}}, "metadata of an EndpointSlice"),
+        (rw, {"endpoints": [foreign]}, "only the Pods of its instance"),
+        (rw, {"ports": [{"name": "valkey", "port": 22}]}, "only port 6379"),
+    ]
+
+    def denial(target: str, patch: Object) -> str | None:
+        try:
+            as_agent(group, "patch", target, "--dry-run=server", "--type=merge", "-p", json.dumps(patch))
+        except AssertionError as error:
+            return str(error)
+        return None
+
+    assert denial(*writes[0][:2]) is None, "RBAC alone allows this write"
+    before = deployment.pod_uids()
+    deployment.apply(agent={"image": PYTHON, "admissionPolicy": True})
+    assert deployment.pod_uids() == before
+    for target, patch, message in writes:
+        assert message in eventually(f"{patch} is denied", lambda t=target, p=patch: denial(t, p), timeout_s=30)
+    with pytest.raises(AssertionError, match="may not change the spec of a Pod"):
+        as_agent(group, "set", "image", pod, f"agent={OTHER_PYTHON}")
+    for value in ("primary", None):
+        metadata = {"labels": {"valkeyctl/role": value}, "annotations": {"valkeyctl/still-serving": value}}
+        assert denial(pod, {"metadata": metadata}) is None
+
+
+def test_agents_work_under_admission_policy(deployment: Deployment[Any], group: ReplicationGroup) -> None:
+    group.kube.delete("endpointslices", group.namespace, group.ro)
+    old_primary = group.primary()
+    with deployment.writing(must_recover=True):
+        group.evict(old_primary)
+        new_primary = group.healed().primary.pod
+    assert new_primary != old_primary
+    deployment.assert_nothing_lost()
+    eventually(
+        "the new primary has its role label",
+        lambda: group.pods()[new_primary]["metadata"]["labels"].get("valkeyctl/role") == "primary",
+        timeout_s=RECOVERY_TIMEOUT_S,
+    )
+    for pod in group.pods():
+        assert "ValidatingAdmissionPolicy" not in group.sandbox.log_of(group.namespace, pod, "agent")
+
+
+def test_destroy_deletes_admission_policies(group: ReplicationGroup) -> None:
+    assert len(policy_objects(group.kube, group.namespace)) == 4
+    group.stack.destroy()
+    assert policy_objects(group.kube, group.namespace) == []
