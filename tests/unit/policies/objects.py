@@ -199,7 +199,7 @@ def everything() -> list[Resource]:
 
 def unrelated(original: Resource) -> Resource:
     """Return the resource with `valkey` replaced by `postgres` everywhere, which puts it out of scope."""
-    return Resource(original.urn, original.type, original.name, _renamed(original.props), original.protect)
+    return Resource(_renamed(original.urn), original.type, original.name, _renamed(original.props), original.protect)
 
 
 def _renamed(value: Any) -> Any:
