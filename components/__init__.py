@@ -16,7 +16,15 @@ from valkeyctl.providers import Connection, Namespace
 
 from .args.cluster import ClusterArgs, Migration, Rollout, Takeover
 from .args.instance import Agent, AgentResources, Amounts, Auth, Persistence, Resources, SecretKey
-from .args.networking import Certificate, Networking, Tls
+from .args.networking import (
+    ApiServerEgress,
+    Certificate,
+    IssuerReference,
+    Networking,
+    NetworkPolicy,
+    NetworkPolicyPeer,
+    Tls,
+)
 from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs, referenced_sentinel_owner
 from .args.scheduling import NodeScheduling, Scheduling, Spread, SpreadRule, Toleration, ZonePinning, ZoneScheduling
 from .args.sentinel import Sentinel, SentinelArgs, SentinelReference, SentinelResources
@@ -30,6 +38,7 @@ __all__ = [
     "Agent",
     "AgentResources",
     "Amounts",
+    "ApiServerEgress",
     "Auth",
     "AutomaticFailover",
     "Certificate",
@@ -37,9 +46,12 @@ __all__ = [
     "Connection",
     "FailoverArgs",
     "Handover",
+    "IssuerReference",
     "ManagedProvider",
     "Migration",
     "Namespace",
+    "NetworkPolicy",
+    "NetworkPolicyPeer",
     "Networking",
     "NodeScheduling",
     "Persistence",

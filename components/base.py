@@ -13,17 +13,20 @@ import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.model import CLIENT_PORT
+from valkeyctl.kube.labels import CLUSTER_DOMAIN_VARIABLE
 from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignment, SlotAssignment
 from valkeyctl.providers.agent_bundle import agent_bundle
 
 from .args.cluster import ClusterArgs
 from .args.instance import SecretKey, secret_name_problems, unbounded_memory_warning
 from .args.replication import FailoverArgs, ReplicaArgs
+from .certificate import certificate_objects, create_certificate
 from .config.render import config_data, persists_data, settings_input, start_hash, start_script
 from .config.versions import version_label
 from .manifests import admission, rbac, statefulset, tls
 from .manifests.metadata import NO_WAIT, Identity, selector, template_labels
-from .manifests.network import headless_spec, policy_spec, service_spec
+from .manifests.network import headless_spec, service_spec
+from .manifests.network_policy import server_policy_spec
 from .manifests.pod import PodAgent, ServerPod
 from .manifests.rbac import Rule
 from .manifests.scheduling import Labels, colocation_warnings, dry_run_scheduling, selector_warnings
@@ -104,6 +107,9 @@ class ValkeyInstance(pulumi.ComponentResource):
         )
         self._access = access_of(self, name, args.connection)
         self._files = config_data(args)
+        self._tls_secret = args.tls.secret_of(name) if args.tls else None
+        #: The resources that provide the TLS Secret, once `_create_prerequisites` has run.
+        self._certificate: Sequence[pulumi.Resource] = ()
         self._password = args.auth.password_secret or SecretKey(name=self._names.secret, key=PASSWORD_KEY)
         self._warn_about_scheduling()
 
@@ -146,7 +152,7 @@ class ValkeyInstance(pulumi.ComponentResource):
     @property
     def _credentials(self) -> dict[str, pulumi.Input[str] | None]:
         return tls.credentials_with_tls(
-            {"user": None, "secretName": self._password.name, "key": self._password.key}, self._spec.tls
+            {"user": None, "secretName": self._password.name, "key": self._password.key}, self._tls_secret
         )
 
     _child_options = child_options
@@ -184,7 +190,8 @@ class ValkeyInstance(pulumi.ComponentResource):
             allow_data_loss=args.allow_data_loss,
             port=CLIENT_PORT,
             credentials=self._credentials,
-            tls=tls.preflight_input(args.tls, self._certificate_names()),
+            tls=self._tls_input(),
+            cluster_domain=args.networking.cluster_domain,
             paused=args.paused,
             **inputs,
             opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
@@ -204,6 +211,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             "instance": self._instance,
             "replicas": args.replicas,
             "port": CLIENT_PORT,
+            "cluster_domain": args.networking.cluster_domain,
             "credentials": self._credentials,
             "timeout_s": args.timeout_s,
             "allow_data_loss": args.allow_data_loss,
@@ -214,6 +222,27 @@ class ValkeyInstance(pulumi.ComponentResource):
             "version": version_label(args.server_image),
             "paused": args.paused,
         }
+
+    def _tls_input(self) -> dict[str, Any] | None:
+        return tls.preflight_input(self._spec.networking, self._instance, self._certificate_names())
+
+    def _create_certificate(self, preflight: Preflight) -> list[pulumi.Resource]:
+        """Create the cert-manager Certificate if the spec has an issuer, and return what the Pods must wait for."""
+        tls_input = self._tls_input()
+        if tls_input is None or tls_input["issuerRef"] is None:
+            return []
+        issued = create_certificate(
+            self,
+            preflight,
+            self._access,
+            tls=tls_input,
+            metadata=self._identity.metadata(tls_input["secretName"], annotations=NO_WAIT),
+            namespace=self._spec.namespace,
+            instance=self._instance,
+            architecture=self._identity.architecture,
+            timeout_s=self._spec.timeout_s,
+        )
+        return [issued]
 
     def _certificate_names(self) -> tls.CertificateNames:
         """Return the DNS names that the TLS certificate must cover (Pods) and should cover (Services)."""
@@ -230,7 +259,8 @@ class ValkeyInstance(pulumi.ComponentResource):
             ("v1", "Service", names.headless),
             ("v1", "Service", names.service),
             ("policy/v1", "PodDisruptionBudget", names.service),
-            ("networking.k8s.io/v1", "NetworkPolicy", names.service),
+            *([("networking.k8s.io/v1", "NetworkPolicy", names.service)] if args.networking.policy.enabled else []),
+            *certificate_objects(args.tls, self._instance),
             ("v1", "ConfigMap", names.agent),
             ("v1", "ServiceAccount", names.agent),
             (f"{rbac.RBAC}/v1", "Role", names.agent),
@@ -248,6 +278,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         """Create the resources that must exist before the first Pod."""
         names, metadata = self._names, self._identity.metadata
         opts = self._child_options(preflight, provider=self._access.objects)
+        self._certificate = self._create_certificate(preflight)
         resources: list[pulumi.Resource] = [
             kubernetes.core.v1.ConfigMap(
                 names.config_map,
@@ -270,18 +301,27 @@ class ValkeyInstance(pulumi.ComponentResource):
             kubernetes.policy.v1.PodDisruptionBudget(
                 names.service, metadata=metadata(names.service), spec=budget_spec(self._instance), opts=opts
             ),
-            kubernetes.networking.v1.NetworkPolicy(
-                names.service,
-                metadata=metadata(names.service),
-                spec=policy_spec(self._instance),
-                opts=opts,
-            ),
+            *self._create_network_policy(preflight),
+            *self._certificate,
             *self._create_agent_resources(preflight),
             *self._create_admission_policies(preflight),
         ]
         if self._spec.auth.password_secret is None:
             resources.append(self._create_password(names.secret, PASSWORD_KEY, preflight))
         return resources
+
+    def _create_network_policy(self, preflight: Preflight) -> list[pulumi.Resource]:
+        name, policy = self._names.service, self._spec.networking.policy
+        if not policy.enabled:
+            return []
+        return [
+            kubernetes.networking.v1.NetworkPolicy(
+                name,
+                metadata=self._identity.metadata(name),
+                spec=server_policy_spec(self._instance, policy, cluster=self._spec.cluster_mode),
+                opts=self._child_options(preflight, provider=self._access.objects),
+            )
+        ]
 
     def _create_password(self, secret: str, key: str, *after: pulumi.Resource) -> Password:
         return Password(
@@ -403,11 +443,12 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     def _environment(self) -> Mapping[str, str]:
         """Return the additional environment variables of the server and agent containers."""
-        return tls.ENVIRONMENT if self._spec.tls else {}
+        domain = self._spec.networking.cluster_domain
+        return (tls.ENVIRONMENT if self._spec.tls else {}) | ({CLUSTER_DOMAIN_VARIABLE: domain} if domain else {})
 
     def _volumes(self) -> Sequence[VolumeArgsDict]:
         """Return the additional volumes of the Pods."""
-        return [tls.volume(self._spec.tls)] if self._spec.tls else []
+        return [tls.volume(self._tls_secret)] if self._tls_secret else []
 
     def _mounts(self) -> Sequence[VolumeMountArgsDict]:
         """Return the additional volume mounts of the server container."""

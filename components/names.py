@@ -114,6 +114,7 @@ class Names:
             self.agent,
             self.status,
             self.desired_state,
+            certificate_name(self.instance),
         )
         if architecture == CLUSTER:
             yield from (self.workload(shard) for shard in range(MAX_SHARDS))
@@ -136,6 +137,11 @@ class SentinelNames:
     def claim(self, ordinal: int) -> str:
         """Return the name of a Sentinel's PVC: `<claim template>-<Pod>`."""
         return f"data-{self.set_name}-{ordinal}"
+
+
+def certificate_name(owner: str) -> str:
+    """Return the name of the cert-manager Certificate of an instance or a set of Sentinels, and of its Secret."""
+    return f"{owner}-cert"
 
 
 def instance_name_problem(name: str) -> str:

@@ -265,13 +265,14 @@ class ValkeyFailover(ValkeyReplicationGroup):
                 str(n): _from_namespace(namespace, partial(sentinel_id, f"{self._sentinel_names.set_name}-{n}"))
                 for n in members
             },
-            "credentials": operator_credentials(self._sentinel_names, self._failover.tls),
+            "credentials": operator_credentials(self._sentinel_names, self._tls_secret),
             "monitor_as": {**operator_credentials(self._sentinel_names, None), "user": SENTINEL},
             "own": settings.reference is None,
         }
 
     def _address(self, ordinal: int, namespace: str) -> str:
-        return f"{sentinel_host(self._sentinel_names.name, namespace, ordinal)}:{SENTINEL_PORT}"
+        host = sentinel_host(self._sentinel_names.name, namespace, ordinal, self._failover.networking.cluster_domain)
+        return f"{host}:{SENTINEL_PORT}"
 
     def _sentinel_storage(self) -> Mapping[str, Any] | bool | None:
         return None if self._failover.sentinel.reference else storage_of(self._sentinel_persistence()) or False
@@ -283,7 +284,9 @@ class ValkeyFailover(ValkeyReplicationGroup):
             self._instance,
             self._sentinel_args(),
             ResourceOptions(parent=self),
-            context=InstanceContext(preflight, self._access, self._failover.paused, self._failover.timeout_s),
+            context=InstanceContext(
+                preflight, self._access, self._failover.paused, self._failover.timeout_s, self._certificate
+            ),
         )
 
     def _pod_labels(self) -> list[Labels]:
@@ -350,7 +353,12 @@ class ValkeyFailover(ValkeyReplicationGroup):
         if self._failover.sentinel.reference is not None:
             return super()._objects()
         persistent = self._sentinel_persistence() is not None
-        own = sentinel_objects(self._sentinel_names, self._failover.sentinel.replicas, persistent=persistent)
+        own = sentinel_objects(
+            self._sentinel_names,
+            self._failover.sentinel.replicas,
+            persistent=persistent,
+            network_policy=self._failover.networking.policy.enabled,
+        )
         return [*super()._objects(), *own]
 
 

@@ -15,13 +15,14 @@ from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, CRASHES_ON_SWITCHOVE
 from valkeyctl.kube.labels import SENTINEL
 from valkeyctl.providers import Password, Preflight, SentinelMonitor
 
-from .args.networking import Tls
 from .args.sentinel import SentinelArgs
 from .base import component_type, owner_of, revision_of
+from .certificate import certificate_objects, create_certificate
 from .config.render import CLIENT_PORT
 from .config.versions import version_label
 from .manifests import sentinel, statefulset
 from .manifests.metadata import NO_WAIT, selector, template_labels
+from .manifests.network_policy import sentinel_policy_spec
 from .manifests.scheduling import selector_warnings
 from .manifests.sentinel import SentinelPods, config_data, start_hash
 from .manifests.tls import CertificateNames, credentials_with_tls, preflight_input
@@ -38,12 +39,14 @@ class InstanceContext:
         access: The instance's providers and connection.
         paused: Whether the instance is paused, which also stops its Sentinels.
         timeout_s: Time limit in seconds for one `pulumi up` of the instance.
+        certificate: The resources that provide the instance's certificate, which its Sentinels share.
     """
 
     preflight: Preflight
     access: KubernetesAccess
     paused: bool
     timeout_s: int
+    certificate: Sequence[pulumi.Resource]
 
 
 #: Time limit in seconds for one `pulumi up` of a standalone set of Sentinels.
@@ -106,7 +109,9 @@ class ValkeySentinel(pulumi.ComponentResource):
             )
         self._timeout_s = context.timeout_s if context else TIMEOUT_S
         self._access = context.access if context else access_of(self, self._names.set_name, self._args.connection)
-        self._files = config_data(tls=self._args.tls is not None)
+        tls = self._args.tls
+        self._tls_secret = tls.secret_of(name if context else self._names.set_name) if tls else None
+        self._files = config_data(tls=tls is not None, client_auth=tls.client_auth if tls else "none")
         pods = SentinelPods(
             names=self._names,
             namespace=self._args.namespace,
@@ -114,7 +119,8 @@ class ValkeySentinel(pulumi.ComponentResource):
             image=self._args.server_image,
             settings=self._args,
             config_hash=start_hash(self._files),
-            tls=self._args.tls,
+            tls=self._tls_secret,
+            cluster_domain=self._args.networking.cluster_domain,
             paused=context is not None and context.paused,
         )
         self._pods = replace(pods, revision=revision_of(sentinel.pod_template(pods)))
@@ -123,7 +129,8 @@ class ValkeySentinel(pulumi.ComponentResource):
         for warning in selector_warnings(self._args.scheduling, pod_labels, pods.selector):
             pulumi.log.warn(f"Sentinels of {name}: {warning}", self)
         preflight = context.preflight if context else self._create_preflight(opts)
-        self.workload = self._create_statefulset(preflight)
+        certificate = context.certificate if context else self._create_certificate(preflight)
+        self.workload = self._create_statefulset(preflight, certificate)
         self.monitor = self._create_monitor(self.workload)
 
         self.namespace = pulumi.Output.from_input(self._args.namespace)
@@ -149,7 +156,13 @@ class ValkeySentinel(pulumi.ComponentResource):
     def _create_preflight(self, opts: ResourceOptions | None) -> Preflight:
         """Create the `Preflight` of a standalone set. It carries the component's `depends_on` for all children."""
         args = self._args
-        objects = sentinel_objects(self._names, args.replicas, persistent=args.persistence is not None)
+        objects = sentinel_objects(
+            self._names,
+            args.replicas,
+            persistent=args.persistence is not None,
+            network_policy=args.networking.policy.enabled,
+        )
+        objects += certificate_objects(args.tls, self._names.set_name)
         return Preflight(
             self._names.set_name,
             connection=self._access.connection,
@@ -163,11 +176,49 @@ class ValkeySentinel(pulumi.ComponentResource):
             version=version_label(args.server_image),
             port=CLIENT_PORT,
             architecture=SENTINEL,
-            tls=preflight_input(args.tls, sentinel_certificate_names(self._names, args.replicas)),
+            tls=self._tls_input(),
+            cluster_domain=args.networking.cluster_domain,
             opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
         )
 
-    def _create_statefulset(self, preflight: Preflight) -> kubernetes.apps.v1.StatefulSet:
+    def _tls_input(self) -> dict[str, Any] | None:
+        names = sentinel_certificate_names(self._names, self._args.replicas)
+        return preflight_input(self._args.networking, self._names.set_name, names)
+
+    def _create_certificate(self, preflight: Preflight) -> list[pulumi.Resource]:
+        """Create the cert-manager Certificate of a standalone set if the spec has an issuer."""
+        tls_input = self._tls_input()
+        if tls_input is None or tls_input["issuerRef"] is None:
+            return []
+        issued = create_certificate(
+            self,
+            preflight,
+            self._access,
+            tls=tls_input,
+            metadata=self._pods.metadata(tls_input["secretName"], NO_WAIT),
+            namespace=self._args.namespace,
+            instance=self._names.set_name,
+            architecture=SENTINEL,
+            timeout_s=self._timeout_s,
+        )
+        return [issued]
+
+    def _create_network_policy(self, preflight: Preflight) -> list[pulumi.Resource]:
+        name, policy = self._names.set_name, self._args.networking.policy
+        if not policy.enabled:
+            return []
+        return [
+            kubernetes.networking.v1.NetworkPolicy(
+                name,
+                metadata=self._pods.metadata(name),
+                spec=sentinel_policy_spec(self._pods.selector, policy),
+                opts=self._child_options(preflight, provider=self._access.objects),
+            )
+        ]
+
+    def _create_statefulset(
+        self, preflight: Preflight, certificate: Sequence[pulumi.Resource]
+    ) -> kubernetes.apps.v1.StatefulSet:
         """Create the StatefulSet, and the resources that must exist before its first Pod."""
         name, pods = self._names.set_name, self._pods
         child_opts = self._child_options(preflight, provider=self._access.objects)
@@ -187,9 +238,8 @@ class ValkeySentinel(pulumi.ComponentResource):
             kubernetes.policy.v1.PodDisruptionBudget(
                 name, metadata=pods.metadata(name), spec=sentinel.budget_spec(pods), opts=child_opts
             ),
-            kubernetes.networking.v1.NetworkPolicy(
-                name, metadata=pods.metadata(name), spec=sentinel.policy_spec(pods), opts=child_opts
-            ),
+            *self._create_network_policy(preflight),
+            *certificate,
             *self._create_passwords(preflight),
             *self._create_claims(preflight),
         ]
@@ -243,7 +293,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             set_name=self._names.set_name,
             replicas=self._args.replicas,
             port=SENTINEL_PORT,
-            credentials=operator_credentials(self._names, self._args.tls),
+            credentials=operator_credentials(self._names, self._tls_secret),
             workload_revision=self._pods.revision,
             paused=self._pods.paused,
             timeout_s=self._timeout_s,
@@ -251,9 +301,9 @@ class ValkeySentinel(pulumi.ComponentResource):
         )
 
 
-def operator_credentials(names: SentinelNames, tls: Tls | None) -> dict[str, pulumi.Input[str] | None]:
+def operator_credentials(names: SentinelNames, tls_secret: str | None) -> dict[str, pulumi.Input[str] | None]:
     """Return the `credentials` input with which `pulumi up` authenticates to the Sentinels."""
-    return credentials_with_tls({"user": OPERATOR, "secretName": names.set_name, "key": OPERATOR_KEY}, tls)
+    return credentials_with_tls({"user": OPERATOR, "secretName": names.set_name, "key": OPERATOR_KEY}, tls_secret)
 
 
 def sentinel_certificate_names(names: SentinelNames, replicas: int) -> CertificateNames:
@@ -261,13 +311,15 @@ def sentinel_certificate_names(names: SentinelNames, replicas: int) -> Certifica
     return CertificateNames([f"{names.set_name}-{n}.{names.set_name}" for n in range(replicas)], [names.set_name])
 
 
-def sentinel_objects(names: SentinelNames, replicas: int, *, persistent: bool) -> list[tuple[str, str, str]]:
+def sentinel_objects(
+    names: SentinelNames, replicas: int, *, persistent: bool, network_policy: bool
+) -> list[tuple[str, str, str]]:
     """Return the API version, kind and name of each Kubernetes object of a set of Sentinels."""
     kinds = (
         ("v1", "ConfigMap"),
         ("v1", "Service"),
         ("policy/v1", "PodDisruptionBudget"),
-        ("networking.k8s.io/v1", "NetworkPolicy"),
+        *([("networking.k8s.io/v1", "NetworkPolicy")] if network_policy else []),
         ("v1", "Secret"),
         ("apps/v1", "StatefulSet"),
     )

@@ -1,28 +1,181 @@
-"""The `networking` key of an instance or a set of Sentinels."""
+"""The `networking` key of an instance or a set of Sentinels: TLS, the NetworkPolicy and the cluster domain."""
 
 from __future__ import annotations
 
-from pydantic import Field
+import re
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any, Literal, Self
+
+from pydantic import AfterValidator, Field, model_validator
 
 from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE
 
-from .validation import Model, ObjectName
+from ..names import certificate_name, object_name_problem
+from .validation import Model, ObjectName, Problem, fail, list_of, raise_problems
+
+# ----------------------------------------------------------------------------------------------------------------------
+# TLS.
+
+
+def _dns_name(value: str) -> str:
+    if object_name_problem(value.removeprefix("*.")):
+        fail("must be a lowercase DNS name, such as cache.example.com or *.cache.example.com")
+    return value
+
+
+class IssuerReference(Model):
+    """A reference to a cert-manager issuer."""
+
+    name: ObjectName = Field(description="Name of the issuer. An `Issuer` must be in the instance's namespace.")
+    kind: str = Field(default="Issuer", description="`Issuer`, `ClusterIssuer`, or the kind of an external issuer.")
+    group: ObjectName = Field(default="cert-manager.io", description="API group of the issuer.")
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        if self.group == "cert-manager.io" and self.kind not in ("Issuer", "ClusterIssuer"):
+            reason = "must be Issuer or ClusterIssuer; for an external issuer, also set group"
+            raise_problems([Problem(("kind",), self.kind, reason)])
+        return self
 
 
 class Certificate(Model):
-    """Source of the certificate that servers and Sentinels present."""
+    """Source of the certificate that servers and Sentinels present: an existing Secret, or cert-manager."""
 
-    secret_name: ObjectName = Field(
+    secret_name: ObjectName | None = Field(
+        default=None,
         description=f"Name of a Secret in the instance's namespace with `{CERT_FILE}`, `{KEY_FILE}` and `{CA_FILE}`. "
         "The certificate must allow server and client authentication, and cover the DNS names of the Pods and "
-        "Services. Running servers reload a renewed certificate."
+        "Services. Running servers reload a renewed certificate. Mutually exclusive with `issuerRef`.",
     )
+    issuer_ref: IssuerReference | None = Field(
+        default=None,
+        description="Creates a cert-manager Certificate from this issuer with all DNS names of the instance, and "
+        f"waits for its Secret, `<instance>-cert`. The issuer must provide `{CA_FILE}`. Can be changed only while the "
+        "instance is paused.",
+    )
+    dns_names: Annotated[Sequence[Annotated[str, AfterValidator(_dns_name)]], list_of("[cache.example.com]")] | None = (
+        Field(default=None, description="Additional DNS names for the certificate that `issuerRef` requests.")
+    )
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        if self.secret_name is None and self.issuer_ref is None:
+            fail("requires secretName, or issuerRef for cert-manager")
+        if self.secret_name is not None and self.issuer_ref is not None:
+            fail("secretName and issuerRef are mutually exclusive; remove one, or set it to null if it is a default")
+        if self.dns_names and self.issuer_ref is None:
+            raise_problems([Problem(("dnsNames",), self.dns_names, "requires issuerRef")])
+        return self
+
+
+ClientAuth = Literal["none", "optional", "required"]
 
 
 class Tls(Model):
     """TLS settings. They apply to all connections: clients, replication, the cluster bus and Sentinels."""
 
     certificate: Certificate = Field(description="Source of the certificate.")
+    client_auth: ClientAuth = Field(
+        default="none",
+        description=f"Whether servers and Sentinels request a client certificate that is signed by a CA in `{CA_FILE}`"
+        ". `optional` verifies one if it is presented. Clients need a password in any case. A change applies to new "
+        "connections, and restarts only the Sentinels.",
+    )
+
+    def secret_of(self, owner: str) -> str:
+        """Return the name of the Secret with the certificate of the instance or set of Sentinels named `owner`."""
+        return self.certificate.secret_name or certificate_name(owner)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The NetworkPolicy.
+
+
+class NetworkPolicyPeer(Model):
+    """A Kubernetes NetworkPolicyPeer. The values are passed through, and the API server validates them."""
+
+    pod_selector: Mapping[str, Any] | None = Field(
+        default=None, description="Label selector for Pods, in the instance's namespace unless there is another."
+    )
+    namespace_selector: Mapping[str, Any] | None = Field(default=None, description="Label selector for namespaces.")
+    ip_block: Mapping[str, Any] | None = Field(
+        default=None, description="Range of IP addresses: `cidr`, and optionally `except`. Excludes the selectors."
+    )
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        if (self.pod_selector is None and self.namespace_selector is None) == (self.ip_block is None):
+            fail("must have either ipBlock, or podSelector and/or namespaceSelector")
+        return self
+
+
+Peers = Annotated[Sequence[NetworkPolicyPeer], list_of("[{podSelector: {matchLabels: {app: web}}}]")]
+
+
+def _port(value: int) -> int:
+    return value if 0 < value < 1 << 16 else fail("must be a port, 1 to 65535")
+
+
+class ApiServerEgress(Model):
+    """The destination of the egress rule for the Kubernetes API server."""
+
+    to: Annotated[Peers, Field(min_length=1)] | None = Field(
+        default=None,
+        description="NetworkPolicy peers that match the addresses of `kubectl -n default get endpointslice "
+        "kubernetes`. Defaults to any address, because those of a managed control plane change.",
+    )
+    ports: Annotated[Sequence[Annotated[int, AfterValidator(_port)]], list_of("[6443]"), Field(min_length=1)] | None = (
+        Field(default=None, description="TCP ports of that EndpointSlice. Defaults to 443 and 6443.")
+    )
+
+
+class NetworkPolicy(Model):
+    """Settings of the NetworkPolicies of the servers and Sentinels."""
+
+    enabled: bool = Field(
+        default=True,
+        description="Whether to create NetworkPolicies. Without them, protect the cluster bus yourself: it has no "
+        "password.",
+    )
+    clients: Peers | None = Field(
+        default=None,
+        description="NetworkPolicy peers that may connect to ports 6379 and 26379. If omitted, any source may. An "
+        "empty list allows none. Members and Sentinels can always connect to each other.",
+    )
+    egress: bool = Field(
+        default=False,
+        description="Allows the Pods to connect to each other, to DNS and to the API server, and denies all other "
+        "egress. Required in a namespace that denies egress by default.",
+    )
+    api_server: ApiServerEgress | None = Field(
+        default=None, description="Narrows or corrects the egress rule for the API server. Requires `egress`."
+    )
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        if not self.enabled:
+            reason = "has no effect with enabled: false; remove one"
+            rules = {"clients": self.clients, "egress": self.egress or None}
+            raise_problems(Problem((key,), value, reason) for key, value in rules.items() if value is not None)
+        if self.api_server is not None and not self.egress:
+            raise_problems([Problem(("apiServer",), self.api_server, "requires egress: true")])
+        return self
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The `networking` key.
+
+#: Leaves room for the longest Pod name, Service name and namespace within the 253 characters of a DNS name.
+MAX_CLUSTER_DOMAIN = 63
+
+
+def _cluster_domain(value: str) -> str:
+    if len(value) > MAX_CLUSTER_DOMAIN or object_name_problem(value) or re.match(r"svc(\.|$)", value):
+        fail(
+            f"must be a DNS name of at most {MAX_CLUSTER_DOMAIN} characters such as cluster.local, without a leading "
+            "svc or a final dot"
+        )
+    return value
 
 
 class Networking(Model):
@@ -32,4 +185,11 @@ class Networking(Model):
         default=None,
         description="Makes servers and Sentinels accept only TLS. If omitted, traffic is not encrypted. Can be added "
         "or removed only while the instance is paused.",
+    )
+    policy: NetworkPolicy = Field(default=NetworkPolicy(), description="Settings of the NetworkPolicies.")
+    cluster_domain: Annotated[str, AfterValidator(_cluster_domain)] | None = Field(
+        default=None,
+        description="DNS domain of the Kubernetes cluster, usually `cluster.local`. Makes the host names that servers "
+        "and Sentinels announce, and those in the outputs, fully qualified. If omitted, they end in `.svc` and depend "
+        "on the client's DNS search path. Can be changed only while the instance is paused.",
     )

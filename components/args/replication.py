@@ -225,6 +225,9 @@ def sentinel_problems(instances: Mapping[str, InstanceSettings]) -> Iterator[Pro
                 instance.tls,
                 f"the Sentinels of {reference.name} {tls_state}; set networking.tls on both instances or on neither",
             )
+        elif owner is not None and owner.networking.cluster_domain != instance.networking.cluster_domain:
+            reason = f"must be the same as for {reference.name}, whose Sentinels monitor this instance"
+            yield Problem((name, "networking", "clusterDomain"), instance.networking.cluster_domain, reason)
         elif isinstance(owner, FailoverSettings) and _replicas_differ(reference, owner.sentinel.replicas):
             reason = f"{reference.name} has {owner.sentinel.replicas} Sentinels; omit the key to use that number"
             yield Problem((*path, "replicas"), reference.replicas, reason)

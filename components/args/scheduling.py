@@ -10,7 +10,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, mod
 from valkeyctl.kube.labels import HOST_LABEL, ZONE_LABEL
 
 from ..names import label_key_problem, label_value_problem
-from .validation import Model, ObjectName, Path, Problem, fail, raise_problems, render_path
+from .validation import Model, ObjectName, Path, Problem, fail, list_of, raise_problems, render_path
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Fields that are passed through to the Pod spec.
@@ -38,13 +38,6 @@ def _taint_key(value: str) -> str:
 
 def _label_value(value: Any) -> str:
     return fail(problem) if (problem := _value_problem(value)) else value
-
-
-def _list(example: str) -> BeforeValidator:
-    def check(value: object) -> object:
-        return value if isinstance(value, list | tuple) else fail(f"must be a list, such as {example}")
-
-    return BeforeValidator(check)
 
 
 def _plain_name(value: object) -> object:
@@ -110,7 +103,7 @@ def _toleration_problems(args: Toleration) -> list[Problem]:
 
 
 PullSecrets = Annotated[
-    Sequence[Annotated[ObjectName, BeforeValidator(_plain_name)]], _list("[registry]"), AfterValidator(_unique)
+    Sequence[Annotated[ObjectName, BeforeValidator(_plain_name)]], list_of("[registry]"), AfterValidator(_unique)
 ]
 
 
@@ -178,7 +171,7 @@ class ZonePinning(Model):
     """The zones in which the Pods may run."""
 
     zones: Annotated[
-        Sequence[Annotated[str, PlainValidator(_label_value)]], _list("[zone-a, zone-b]"), AfterValidator(_zones)
+        Sequence[Annotated[str, PlainValidator(_label_value)]], list_of("[zone-a, zone-b]"), AfterValidator(_zones)
     ] = Field(description=f"Allowed values of the node label `{ZONE_LABEL}`.")
 
 
@@ -199,7 +192,7 @@ class Scheduling(Model):
         default=None,
         description="Labels that a node must have to run the Pods, such as `{disk: ssd}`.",
     )
-    tolerations: Annotated[Sequence[Toleration], _list("[{key: dedicated, value: valkey}]")] | None = Field(
+    tolerations: Annotated[Sequence[Toleration], list_of("[{key: dedicated, value: valkey}]")] | None = Field(
         default=None, description="Tolerations of the Pods. See *tolerations*."
     )
     priority_class_name: ObjectName | None = Field(
@@ -211,7 +204,7 @@ class Scheduling(Model):
     topology_spread_constraints: (
         Annotated[
             Sequence[Annotated[Mapping[str, Any], PlainValidator(_constraint)]],
-            _list("[{maxSkew: 1, topologyKey: …, whenUnsatisfiable: …, labelSelector: …}]"),
+            list_of("[{maxSkew: 1, topologyKey: …, whenUnsatisfiable: …, labelSelector: …}]"),
         ]
         | None
     ) = Field(

@@ -12,7 +12,7 @@ from fractions import Fraction
 from types import UnionType
 from typing import Annotated, Any, NoReturn
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, ValidationError
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, ValidationError
 from pydantic.alias_generators import to_camel
 from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError
 
@@ -36,6 +36,7 @@ _REASONS = {
     "string_type": "must be a string",
     "dict_type": "must be a map",
     "missing": "is required",
+    "too_short": "must not be empty",
 }
 
 
@@ -317,6 +318,15 @@ class Model(BaseModel):
         validate_by_name=True,
         validate_by_alias=True,
     )
+
+
+def list_of(example: str) -> BeforeValidator:
+    """Return a validator that rejects anything but a list, with `example` in the message."""
+
+    def check(value: object) -> object:
+        return value if isinstance(value, list | tuple) else fail(f"must be a list, such as {example}")
+
+    return BeforeValidator(check)
 
 
 def _object_name(value: str) -> str:

@@ -203,8 +203,7 @@ def _defaults(args: Settings) -> dict[str, str]:
         # The AOF holds all but the last second of writes, so additional RDB snapshots would only cost forks.
         "appendonly": "yes" if persistent else "no",
         "save": "",
-        # Clients authenticate with the password, and few applications have client certificates.
-        **({"tls-auth-clients": "no"} if args.tls else {}),
+        **(tls.client_auth_directive(args.tls.client_auth) if args.tls else {}),
     }
     if args.resources.limits.memory:
         limit = size_bytes(args.resources.limits.memory)

@@ -25,6 +25,7 @@ _RESERVED: tuple[tuple[str, str], ...] = (
         "tls-port tls-cluster tls-replication tls-*-file tls-*-file-pass tls-ca-cert-dir tls-auto-reload-interval",
         "use `networking.tls`",
     ),
+    ("tls-auth-clients", "use `networking.tls.clientAuth`"),
     ("rdma-*", "only TCP is supported"),
     # Topology and replication.
     (

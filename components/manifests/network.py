@@ -1,4 +1,4 @@
-"""The Services and the NetworkPolicy of an instance."""
+"""The Services of an instance."""
 
 from __future__ import annotations
 
@@ -10,11 +10,6 @@ from .metadata import selector
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import ServicePortArgsDict, ServiceSpecArgsDict
-    from pulumi_kubernetes.meta.v1 import LabelSelectorArgsDict
-    from pulumi_kubernetes.networking.v1 import NetworkPolicySpecArgsDict
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Services.
 
 _CLIENTS: ServicePortArgsDict = {"name": "valkey", "port": CLIENT_PORT, "target_port": "valkey", "protocol": "TCP"}
 
@@ -41,26 +36,4 @@ def headless_spec(instance: str) -> ServiceSpecArgsDict:
         "publish_not_ready_addresses": True,
         "selector": selector(instance),
         "ports": [_CLIENTS],
-    }
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# NetworkPolicy.
-
-
-def policy_spec(instance: str) -> NetworkPolicySpecArgsDict:
-    """Return a NetworkPolicy that opens the client port to everyone, and all other ports only to the members.
-
-    This protects the cluster bus, which has no authentication, and the agents' peer API. Kubelet probes still work,
-    because Kubernetes always allows traffic from a Pod's own node. Members can reach each other on any port, so Pods
-    that were created with other ports stay connected.
-    """
-    members: LabelSelectorArgsDict = {"match_labels": selector(instance)}
-    return {
-        "pod_selector": members,
-        "policy_types": ["Ingress"],
-        "ingress": [
-            {"ports": [{"port": CLIENT_PORT, "protocol": "TCP"}]},
-            {"from_": [{"pod_selector": members}]},
-        ],
     }

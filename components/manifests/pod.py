@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING
 from valkeyctl.agent.env import AGENT_PORT, METRICS_PORT
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.labels import (
+    CLUSTER_DOMAIN_VARIABLE,
     NO_MESH_ANNOTATIONS,
     NO_MESH_LABELS,
     PASSWORD_VOLUME,
     REVISION_ANNOTATION,
     SERVER_CONTAINER,
+    pod_host,
 )
 from valkeyctl.providers.agent_bundle import BUNDLE_FILE
 
@@ -95,13 +97,13 @@ def resource_requirements(resources: Resources) -> ResourceRequirementsArgsDict:
 
 def pod_environment(names: Names, extra: Mapping[str, str] | None = None) -> list[EnvVarArgsDict]:
     """Return the variables that identify the Pod, followed by `extra`, which can reference them as in `$(POD_NAME)`."""
-
+    host = pod_host(names.instance, "$(POD_NAMESPACE)", "$(POD_NAME)", (extra or {}).get(CLUSTER_DOMAIN_VARIABLE))
     return [
         from_field("POD_NAME", "metadata.name"),
         from_field("POD_NAMESPACE", "metadata.namespace"),
         from_field("POD_IP", "status.podIP"),
         # The host name that peers and clients use, and verify the TLS certificate against.
-        {"name": "POD_HOST", "value": f"$(POD_NAME).{names.headless}.$(POD_NAMESPACE).svc"},
+        {"name": "POD_HOST", "value": host},
         *({"name": name, "value": value} for name, value in (extra or {}).items()),
     ]
 

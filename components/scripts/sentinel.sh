@@ -40,7 +40,7 @@ is_hostname() {
 is_server() {
   is_hostname "$2" || return 1
   case "$2" in
-  *".${1#*.}-headless.${1%%.*}.svc") return 0 ;;
+  *".${1#*.}-headless.${1%%.*}.svc${CLUSTER_DOMAIN:+.$CLUSTER_DOMAIN}") return 0 ;;
   *) return 1 ;;
   esac
 }

@@ -25,6 +25,7 @@ while read -r keyword rest; do
     case "$domain" in svc.*) dns_suffix=".${domain#svc.}." ;; esac
   done
 done <"${VALKEY_RESOLV_CONF:-/etc/resolv.conf}"
+[ -z "${CLUSTER_DOMAIN:-}" ] || dns_suffix="."
 
 # Sets $text to the content of file $1, with a final newline.
 read_file() {
@@ -53,7 +54,7 @@ while :; do
       "sentinel monitor" | "sentinel known-replica" | "sentinel known-slave" | "sentinel known-sentinel")
         case "$host" in
         *[!A-Za-z0-9.-]* | -* | .*) ;;
-        *.svc) add_host "$host" ;;
+        *".svc${CLUSTER_DOMAIN:+.$CLUSTER_DOMAIN}") add_host "$host" ;;
         esac
         ;;
       esac

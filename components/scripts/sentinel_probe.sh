@@ -3,14 +3,23 @@
 # probe does not authenticate: a NOAUTH or `maxclients` error also proves that the Sentinel responds.
 set -eu
 
-# Skip verification, so that an expired certificate does not fail the probe. The connection is local and carries no
-# secret.
-tls="${VALKEY_TLS:+--tls --insecure}"
-reply=$(echo PING | "${VALKEY_CLI:-valkey-cli}" -p "${VALKEY_PORT:-26379}" $tls 2>&1 | tr -d '\r') || true
-case "$reply" in
-*PONG* | *NOAUTH* | *NOPERM* | *"max number of clients"*) exit 0 ;;
-*)
-  echo "PING failed: $reply"
-  exit 1
-  ;;
-esac
+# Succeeds if the Sentinel replies to PING or rejects the TLS handshake. The arguments are options of valkey-cli.
+responds() {
+  reply=$(echo PING | "${VALKEY_CLI:-valkey-cli}" -p "${VALKEY_PORT:-26379}" "$@" 2>&1 | tr -d '\r') || true
+  case "$reply" in
+  *PONG* | *NOAUTH* | *NOPERM* | *"max number of clients"* | *" alert "*) return 0 ;;
+  *) return 1 ;;
+  esac
+}
+
+tls="${VALKEY_TLS:-}"
+if [ -z "$tls" ]; then
+  responds && exit 0
+else
+  # An invalid certificate must not fail the probe, so skip verification, and retry without a client certificate. The
+  # connection is local and carries no secret.
+  responds --tls --insecure --cert "$tls/tls.crt" --key "$tls/tls.key" && exit 0
+  responds --tls --insecure && exit 0
+fi
+echo "PING failed: $reply"
+exit 1

@@ -36,7 +36,15 @@ from components.args.instance import (  # noqa: E402
     Resources,
     SecretKey,
 )
-from components.args.networking import Certificate, Networking, Tls  # noqa: E402
+from components.args.networking import (  # noqa: E402
+    ApiServerEgress,
+    Certificate,
+    IssuerReference,
+    Networking,
+    NetworkPolicy,
+    NetworkPolicyPeer,
+    Tls,
+)
 from components.args.replication import AutomaticFailover, Handover, ReplicaArgs  # noqa: E402
 from components.args.scheduling import (  # noqa: E402
     PodSettings,
@@ -187,11 +195,6 @@ def defaults() -> Iterator[str]:
                 "yes with `persistence`, otherwise no",
                 "A crash loses only the last one or two seconds of writes.",
             ),
-            (
-                "`tls-auth-clients`",
-                "no, with `tls`",
-                "Clients authenticate with a password, and few have a certificate.",
-            ),
             ("`save`", '""', "RDB snapshots in addition to the AOF would only cost memory and time."),
         ]
     )
@@ -250,6 +253,10 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "networking": partial(keys, Networking),
     "tls": partial(keys, Tls),
     "certificate": partial(keys, Certificate),
+    "issuer": partial(keys, IssuerReference),
+    "network-policy": partial(keys, NetworkPolicy),
+    "network-policy-peer": partial(keys, NetworkPolicyPeer),
+    "api-server": partial(keys, ApiServerEgress),
     "agent": partial(keys, Agent),
     "migration": partial(keys, Migration),
     "rollout": partial(keys, Rollout),

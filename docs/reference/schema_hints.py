@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from components.args.instance import NODE_TIMEOUT_MS
+from components.args.networking import MAX_CLUSTER_DOMAIN
 from components.args.sentinel import SentinelSettings
 from components.config.versions import DEFAULT_VERSION, RELEASES, image_of
 from components.names import MAX_INSTANCE_NAME, MAX_SENTINEL_OWNER
@@ -59,6 +60,16 @@ SCHEMAS: Mapping[str, Schema] = {
     "Persistence.storage_class_name": _OBJECT_NAME,
     "SecretKey.name": _OBJECT_NAME,
     "Certificate.secret_name": _OBJECT_NAME,
+    "Certificate.dns_names": {"type": "array", "items": {"type": "string", "pattern": r"^(\*\.)?[a-z0-9][a-z0-9.-]*$"}},
+    "IssuerReference.name": _OBJECT_NAME,
+    "IssuerReference.group": _OBJECT_NAME,
+    "Networking.cluster_domain": {**_OBJECT_NAME, "maxLength": MAX_CLUSTER_DOMAIN},
+    **{f"NetworkPolicyPeer.{key}": {"type": "object"} for key in ("pod_selector", "namespace_selector", "ip_block")},
+    "ApiServerEgress.ports": {
+        "type": "array",
+        "items": {"type": "integer", "minimum": 1, "maximum": 65535},
+        "minItems": 1,
+    },
     "SecretKey.key": {"type": "string", "maxLength": 253, "pattern": r"^[-._a-zA-Z0-9]+$"},
     "Instance.image": {"type": "string", "allOf": [{"pattern": _PINNED}, {"not": {"pattern": _TOO_OLD}}]},
     # The enum gives editors completions; the pattern accepts any other release of a supported minor version.
@@ -219,6 +230,23 @@ EXAMPLES: Mapping[str, Any] = {
     "Instance.auth": {"passwordSecret": {"name": "sessions-password"}},
     "Instance.networking": {"tls": {"certificate": {"secretName": "sessions-tls"}}},
     "Networking.tls": {"certificate": {"secretName": "sessions-tls"}},
+    "Networking.policy": {"clients": [{"podSelector": {"matchLabels": {"app": "web"}}}], "egress": True},
+    "Networking.cluster_domain": "cluster.local",
+    "NetworkPolicy.enabled": False,
+    "NetworkPolicy.clients": [{"podSelector": {"matchLabels": {"app": "web"}}}],
+    "NetworkPolicy.egress": True,
+    "NetworkPolicy.api_server": {"ports": [8443]},
+    "NetworkPolicyPeer.pod_selector": {"matchLabels": {"app": "web"}},
+    "NetworkPolicyPeer.namespace_selector": {"matchLabels": {"kubernetes.io/metadata.name": "shop"}},
+    "NetworkPolicyPeer.ip_block": {"cidr": "10.0.0.0/16"},
+    "ApiServerEgress.to": [{"ipBlock": {"cidr": "10.0.0.0/28"}}],
+    "ApiServerEgress.ports": [8443],
+    "Certificate.issuer_ref": {"name": "internal-ca", "kind": "ClusterIssuer"},
+    "Certificate.dns_names": ["sessions.example.com"],
+    "IssuerReference.name": "internal-ca",
+    "IssuerReference.kind": "ClusterIssuer",
+    "IssuerReference.group": "cert-manager.io",
+    "Tls.client_auth": "required",
     "Tls.certificate": {"secretName": "sessions-tls"},
     "Instance.agent": {"log": "json"},
     "Instance.rollout": {"maxParallelShards": 2},

@@ -12,7 +12,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TextIO
 
-from valkeyctl.dataplane.model import BUS_PORT, CLIENT_PORT, Address, Member, member_of_host
+from valkeyctl.dataplane.model import BUS_PORT, CLIENT_PORT, Address, Member, member_of_host, service_of_host
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA, bus_port
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -94,7 +94,9 @@ class Environment:
 
     def member_of(self, host: str) -> Member | None:
         """Return the member whose server announces `host`, or None if the name is not of this instance."""
-        return member_of_host(self.instance, host) if host.partition(".")[2] == self.domain else None
+        # Servers and Sentinels of a replication group connect to such names, so the whole domain must match there.
+        in_node_table = self.architecture == CLUSTER and service_of_host(host) == service_of_host(self.host)
+        return member_of_host(self.instance, host) if in_node_table or host.partition(".")[2] == self.domain else None
 
 
 def read_environment(variables: Mapping[str, str]) -> Environment:

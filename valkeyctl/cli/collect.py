@@ -372,7 +372,7 @@ def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance,
         empty=bool(status and status.empty),
     )
     watch = trusted_sentinel_config(desired.sentinel_config, namespace, instance)
-    members = GroupMembers(namespace, instance, desired.replicas, desired.port)
+    members = GroupMembers(namespace, instance, desired.replicas, desired.port, desired.cluster_domain)
     observed = observe_replication_group(
         spec,
         discovery,

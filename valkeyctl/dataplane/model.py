@@ -186,6 +186,14 @@ def pod_name(instance: str, member: Member) -> str:
     return f"{instance}-{member}"
 
 
+def service_of_host(host: str) -> str:
+    """Return `<service>.<namespace>.svc` from the host name of a Pod, without any cluster domain.
+
+    A node table outlives a change of the cluster domain, and has the former names until each node announces itself.
+    """
+    return ".".join(host.split(".")[1:4])
+
+
 def member_of_host(instance: str, host: str) -> Member | None:
     """Return the member whose Pod has the DNS name `host`, or None if it is not a Pod name of this instance.
 

@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Protocol
 
 from valkeyctl.dataplane.info import Memory
-from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.model import Endpoint, Member, service_of_host
 from valkeyctl.dataplane.slots import SlotSet
 
 
@@ -257,8 +257,8 @@ class View:
 
     @cached_property
     def domains(self) -> frozenset[str]:
-        """Return the instance's DNS domains: the members' host names without their first label."""
-        return frozenset(endpoint.host.partition(".")[2] for endpoint in self.endpoints.values())
+        """Return the instance's DNS domains: the `service_of_host` of the members' host names."""
+        return frozenset(service_of_host(endpoint.host) for endpoint in self.endpoints.values())
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -149,6 +149,7 @@ class DesiredState:
         architecture: `cluster`, `replica` or `failover`.
         shards: The number of shards. A replication group is one shard.
         replicas: The number of replicas per primary.
+        cluster_domain: The last labels of the members' host names, or None if the names end in `.svc`.
         credentials: The credentials for authenticating to the servers.
         persistent: The members keep their data on volumes, so all volumes being empty is data loss.
         heal: Agents may restore the desired state by themselves. If false, only `pulumi up` does.
@@ -162,6 +163,7 @@ class DesiredState:
     shards: int = 1
     replicas: int
     port: int = CLIENT_PORT
+    cluster_domain: str | None = None
     credentials: SecretReference | None = None
     persistent: bool = False
     heal: bool = True
@@ -243,13 +245,17 @@ class GroupMembers:
     instance: str
     replicas: int
     port: int
+    cluster_domain: str | None
 
     @property
     def addresses(self) -> Mapping[Member, Address]:
         """The DNS name and port of each member."""
         members = [Member(0, ordinal) for ordinal in range(self.replicas + 1)]
         names = {member: pod_name(self.instance, member) for member in members}
-        return {m: Address(pod_host(self.instance, self.namespace, name), self.port) for m, name in names.items()}
+        return {
+            m: Address(pod_host(self.instance, self.namespace, name, self.cluster_domain), self.port)
+            for m, name in names.items()
+        }
 
 
 def layout_of(named: Mapping[str, str]) -> Layout:

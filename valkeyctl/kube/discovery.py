@@ -17,11 +17,14 @@ from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import Api, Object, age_s, path_of, terminating
 from valkeyctl.kube.errors import ApiForbiddenError
 from valkeyctl.kube.labels import (
+    CLUSTER_DOMAIN_VARIABLE,
+    SENTINEL_CONTAINER,
     SERVER_CONTAINER,
     STILL_SERVING_ANNOTATION,
     bus_port,
     pod_host,
     selector,
+    service_host,
     workload_name,
 )
 
@@ -171,12 +174,20 @@ def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoi
     return Endpoint(
         member=member,
         pod=name,
-        host=pod_host(instance, namespace, name),
+        host=pod_host(instance, namespace, name, cluster_domain_of(pod)),
         address=str(address),
         port=port,
         bus_port=bus_port(instance, namespace),
         terminating=leaving,
     )
+
+
+def cluster_domain_of(pod: Object) -> str | None:
+    """Return the cluster domain in the host name that a server or Sentinel Pod announces, if it has one."""
+    containers: list[Object] = (pod.get("spec") or {}).get("containers") or []
+    own = (container for container in containers if container.get("name") in (SERVER_CONTAINER, SENTINEL_CONTAINER))
+    variables: list[Object] = [variable for container in own for variable in container.get("env") or []]
+    return next((variable.get("value") for variable in variables if variable["name"] == CLUSTER_DOMAIN_VARIABLE), None)
 
 
 def _still_serving(pod: Object) -> bool:
@@ -363,7 +374,7 @@ class SentinelDiscovery(PodDiscovery[Sentinel]):
         if member is None or not address or not running or terminating(pod):
             return None
         name = str(pod["metadata"]["name"])
-        host = f"{name}.{self.set_name}.{self.namespace}.svc"
+        host = f"{name}.{service_host(self.set_name, self.namespace, cluster_domain_of(pod))}"
         return Endpoint(member=member, pod=name, host=host, address=str(address), port=self.port)
 
 

@@ -43,7 +43,11 @@ SYSTEM_VOLUME = "system"
 TLS_VOLUME = "tls"
 #: The container that runs a Sentinel.
 SENTINEL_CONTAINER = "sentinel"
+#: The environment variable of server and Sentinel Pods with `networking.clusterDomain`, if that is set.
+CLUSTER_DOMAIN_VARIABLE = "CLUSTER_DOMAIN"
 FIRST_BUS_PORT, BUS_PORTS = 20_000, 10_000
+#: The API version of cert-manager's Certificates and CertificateRequests.
+CERT_MANAGER_API = "cert-manager.io/v1"
 #: The name of this program as a field manager, EndpointSlice manager and Event source.
 MANAGER = "valkeyctl"
 #: The reason of the Event with which an agent reports that its server rejected the desired settings.
@@ -79,9 +83,14 @@ def workload_name(instance: str, shard: int) -> str:
     return f"{instance}-s{shard}"
 
 
-def pod_host(instance: str, namespace: str, pod: str) -> str:
+def service_host(service: str, namespace: str, cluster_domain: str | None) -> str:
+    """Return the DNS name of a Service. Without `cluster_domain`, it depends on the DNS search path of Pods."""
+    return f"{service}.{namespace}.svc.{cluster_domain}" if cluster_domain else f"{service}.{namespace}.svc"
+
+
+def pod_host(instance: str, namespace: str, pod: str, cluster_domain: str | None) -> str:
     """Return the DNS name that a Pod's server announces, and that its certificate is verified against."""
-    return f"{pod}.{instance}-headless.{namespace}.svc"
+    return f"{pod}.{service_host(f'{instance}-headless', namespace, cluster_domain)}"
 
 
 def bus_port(instance: str, namespace: str) -> int:
@@ -138,10 +147,10 @@ def sentinel_set_name(name: str) -> str:
     return f"{name}-sentinel"
 
 
-def sentinel_host(name: str, namespace: str, ordinal: int) -> str:
-    """Return the DNS name that a Sentinel announces: `<name>-sentinel-<n>.<name>-sentinel.<namespace>.svc`."""
+def sentinel_host(name: str, namespace: str, ordinal: int, cluster_domain: str | None) -> str:
+    """Return the DNS name that a Sentinel announces."""
     set_name = sentinel_set_name(name)
-    return f"{set_name}-{ordinal}.{set_name}.{namespace}.svc"
+    return f"{set_name}-{ordinal}.{service_host(set_name, namespace, cluster_domain)}"
 
 
 def monitored_name(instance: str, namespace: str) -> str:

@@ -162,7 +162,9 @@ def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, ret
     resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
     status = read_status(api, ref.namespace, ref.instance)
     recorded_spec = status.desired if status else None
-    members = GroupMembers(ref.namespace, ref.instance, size - 1, port)
+    members = GroupMembers(
+        ref.namespace, ref.instance, size - 1, port, recorded_spec.cluster_domain if recorded_spec else None
+    )
     return LiveGroup(
         api=api,
         ref=ref,

@@ -15,7 +15,7 @@ from valkeyctl.kube.desired_state import (
     ReplicationSection,
     SentinelConfig,
 )
-from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name
+from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name, service_host
 from valkeyctl.kube.serialization import JSON_KEY, decode, json_key
 
 Props = Mapping[str, Any]
@@ -161,7 +161,7 @@ class AssignmentInputs(DesiredState):
     @property
     def group(self) -> GroupMembers:
         """The DNS names of a replication group's desired members."""
-        return GroupMembers(self.namespace, self.instance, self.replicas, self.port)
+        return GroupMembers(self.namespace, self.instance, self.replicas, self.port, self.cluster_domain)
 
 
 def input_keys() -> tuple[str, ...]:
@@ -238,7 +238,7 @@ def endpoint_outputs(desired: AssignmentInputs) -> dict[str, Any]:
     instance, port, credentials = desired.instance, desired.port, desired.credentials or {}
 
     def host(service: str) -> str:
-        return f"{service}.{desired.namespace}.svc"
+        return service_host(service, desired.namespace, desired.cluster_domain)
 
     def uri(service: str) -> str:
         return f"{'valkeys' if credentials.get('tls') else 'valkey'}://{host(service)}:{port}"

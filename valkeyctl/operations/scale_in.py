@@ -29,7 +29,7 @@ from valkeyctl.dataplane.steps import Wait, format_slots
 from valkeyctl.dataplane.view import JobState, NodeView, Role, View
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import GroupMembers, SentinelConfig, read_desired_state, write_desired_state
-from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery
+from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
 from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.labels import status_name, workload_name
@@ -334,7 +334,8 @@ def deregister_departing_sentinels(
     group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
     if group is None or not holds_data(group.api, ref):
         return
-    members = GroupMembers(ref.namespace, ref.instance, len(group.spec.members) - 1, desired.port)
+    domain = next(map(cluster_domain_of, group.discovery.pods()), None)
+    members = GroupMembers(ref.namespace, ref.instance, len(group.spec.members) - 1, desired.port, domain)
     with _under_lease(group.api, ref, engine, show_progress) as context, ExitStack() as stack:
         published = read_desired_state(group.api, ref.namespace, ref.instance)
         if published is not None and published.replication is not None and published.sentinel_config is not None:

@@ -3,6 +3,7 @@
 from valkeyctl.providers.agent_bundle import AgentCode
 from valkeyctl.providers.assignment import PrimaryAssignment, ShardGuard, SlotAssignment
 from valkeyctl.providers.base import Connection
+from valkeyctl.providers.certificate import IssuedCertificate
 from valkeyctl.providers.namespace import Namespace
 from valkeyctl.providers.password import Password
 from valkeyctl.providers.preflight import Preflight
@@ -11,6 +12,7 @@ from valkeyctl.providers.sentinels import SentinelMonitor
 __all__ = [
     "AgentCode",
     "Connection",
+    "IssuedCertificate",
     "Namespace",
     "Password",
     "Preflight",

@@ -29,6 +29,7 @@ _UPDATE_KEYS = (
     "architecture",
     "sentinels",
     "tls",
+    "cluster_domain",
     *CONNECTION_KEYS,
 )
 
@@ -58,6 +59,7 @@ class PreflightProvider(Provider):
                 refuse_kubernetes_cluster_change(olds, inputs)
             running = checks.running_pods(inputs)
             checks.check_tls_change(inputs, running)  # Before the checks that `allow_data_loss` can override.
+            checks.check_cluster_domain(inputs, running)
             if checks.has_servers(inputs):
                 checks.check_architecture(inputs)  # Before the volume checks, whose fix would not help.
             # Before the checks that treat orphaned Pods as missing.
@@ -189,6 +191,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         port: int = 6379,
         credentials: Mapping[str, pulumi.Input[str] | None] | None = None,
         tls: Mapping[str, Any] | None = None,
+        cluster_domain: str | None = None,
         paused: bool = False,
         architecture: str | None = None,
         sentinels: Mapping[str, Any] | None = None,
@@ -211,7 +214,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
                 settings.
             dry_run_placement: Scheduling fields of the Pod of that temporary server.
             replicas: Number of replicas per primary.
-            tls: `{"secretName", "members", "services"}` for `check_certificates`, or None without TLS.
+            tls: The argument of `check_certificates`, or None without TLS.
             architecture: "replica" or "failover". None or "cluster" means a cluster. "sentinel" means a standalone set
                 of Sentinels, which skips the checks and steps for servers.
             sentinels: The `sentinel` input of `PrimaryAssignment`. Sentinels are deregistered before a scale-in.
@@ -240,6 +243,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "port": port,
             "credentials": dict(credentials) if credentials is not None else None,
             "tls": dict(tls) if tls is not None else None,
+            "cluster_domain": cluster_domain,
             "paused": paused,
             "architecture": architecture,
             "sentinels": dict(sentinels) if sentinels is not None else None,

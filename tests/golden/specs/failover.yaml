@@ -3,7 +3,10 @@ valkey:instances:
   queue:
     architecture: failover
     persistence: {size: 5Gi}
-    networking: {tls: {certificate: {secretName: queue-tls}}}
+    networking:
+      tls: {certificate: {issuerRef: {name: internal-ca, kind: ClusterIssuer}}, clientAuth: required}
+      policy: {clients: [{namespaceSelector: {}, podSelector: {matchLabels: {app: worker}}}], egress: true}
+      clusterDomain: cluster.local
     minReplicasToWrite: 1
     sentinel:
       downAfterMilliseconds: 2000

@@ -381,3 +381,17 @@ def _free_port(address: str) -> int:
     with socket.socket() as probe:
         probe.bind((address, 0))
         return int(probe.getsockname()[1])
+
+
+def test_saved_state_is_kept_only_for_the_current_cluster_domain(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pod = SentinelPod(tmp_path, "9.1", host="sessions-sentinel-0.sessions-sentinel.data.svc.k8s.example")
+    environment = {**pod.environment("true"), "CLUSTER_DOMAIN": "k8s.example"}
+    monkeypatch.setattr(pod, "environment", lambda _program: environment)
+    monitor = f"sentinel monitor {NAME} {HOST.format(0)}.k8s.example 6379 2"
+    former = f"sentinel known-replica {NAME} {HOST.format(1)} 6379"
+    pod.state_file.write_text(f"{monitor}\n{former}\n")
+    lines = pod.render_config()
+    assert monitor in lines
+    assert former not in lines

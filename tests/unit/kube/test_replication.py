@@ -100,7 +100,7 @@ def test_replica_count_and_quorum_do_not_change_set_identity() -> None:
 
 
 def test_sentinel_spec_uses_stable_dns_names() -> None:
-    members = GroupMembers("valkey", "sessions", 1, 6379)
+    members = GroupMembers("valkey", "sessions", 1, 6379, None)
     config = parse_sentinel_config(INPUTS, "valkey")
     assert config is not None
     spec = sentinel_spec(config, members, Credentials("_sentinel", "secret"), (sentinel(3),))
@@ -116,7 +116,7 @@ def test_server_certificates_replace_deleted_sentinel_tls_secret(
     fake.put("/api/v1/namespaces/valkey/secrets/sessions-sentinel", {"data": {"operator": "c2VjcmV0"}})
     config = parse_sentinel_config({**INPUTS, "credentials": {**INPUTS["credentials"], "tls": "former"}}, "valkey")
     assert config is not None
-    members = GroupMembers("valkey", "sessions", 1, 6379)
+    members = GroupMembers("valkey", "sessions", 1, 6379, None)
     current = Certificates(*Authority(tmp_path).secret("a").values())
     access = previous_sentinel_access_of(config, members, api, "direct", Credentials(None, "password", current))
     assert access is not None

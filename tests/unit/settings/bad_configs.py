@@ -285,8 +285,8 @@ BAD: dict[str, Bad] = {
         '.config.port = "7000": is reserved: clients, peers and probes depend on the listening addresses',
     ),
     "TLS by settings": _bad(
-        {"config": {"tls-port": 6380, "tls-auth-clients": True}},
-        ".config.tls-auth-clients = (hidden): has no effect without TLS; set networking.tls",
+        {"config": {"tls-port": 6380, "tls-protocols": "TLSv1.3"}},
+        '.config.tls-protocols = "TLSv1.3": has no effect without TLS; set networking.tls',
         '.config.tls-port = "6380": is reserved: use `networking.tls`',
     ),
     "TLS without certificates": _bad({"networking": {"tls": {}}}, ".networking.tls.certificate: is required"),

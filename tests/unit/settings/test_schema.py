@@ -58,7 +58,7 @@ PROGRAM_ONLY = {
 
 
 #: Instance keys without a default. They are required unless `valkey:defaults` can supply them.
-REQUIRED = ("size", "name", "afterSeconds", "token", "zones", "secretName")
+REQUIRED = ("size", "name", "afterSeconds", "token", "zones", "certificate")
 
 
 def generator() -> ModuleType:

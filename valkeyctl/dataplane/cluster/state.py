@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cached_property
 
-from valkeyctl.dataplane.model import Member, Spec, member_of_host
+from valkeyctl.dataplane.model import Member, Spec, member_of_host, service_of_host
 from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet, planned_layout, slots_moved, union
 from valkeyctl.dataplane.view import (
     Absent,
@@ -104,7 +104,7 @@ def find_stale_nodes(spec: Spec, view: View) -> tuple[StaleNode, ...]:
 
 def _classify(spec: Spec, view: View, node_id: str, entries: Mapping[Member, Peer]) -> StaleNode:
     host = next((peer.host for peer in entries.values() if peer.host), "")
-    member = member_of_host(spec.instance, host) if host.partition(".")[2] in view.domains else None
+    member = member_of_host(spec.instance, host) if service_of_host(host) in view.domains else None
     if member is None:
         member = _member_at_address(view, list(entries.values()))
     if member is not None and member in view.outcomes:

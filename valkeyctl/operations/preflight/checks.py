@@ -11,7 +11,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.desired_state import SentinelConfig, published_architecture
-from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, shard_of
+from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of, shard_of
 from valkeyctl.kube.errors import ApiError, KubeError, SecretMissingError
 from valkeyctl.kube.labels import (
     CLUSTER,
@@ -32,6 +32,7 @@ from valkeyctl.kube.ownership import ObjectRef, check_ownership, find_objects, o
 from valkeyctl.kube.pods import Orphan, delete_pod, find_orphans
 from valkeyctl.kube.secrets import (
     is_pod_running,
+    mounted_certificates,
     mounts_password_secret,
     password_in_use,
     password_restore_commands,
@@ -40,6 +41,7 @@ from valkeyctl.kube.secrets import (
 )
 from valkeyctl.kube.status import InstanceStatus, parse_status, read_status
 from valkeyctl.operations.live_instance import SecretReference, find_instance
+from valkeyctl.operations.preflight.cert_manager import refuse_issuer_change
 from valkeyctl.operations.preflight.crds import refuse_missing_crds
 from valkeyctl.operations.preflight.immutable import (
     ChangeRefusedError,
@@ -55,7 +57,7 @@ from valkeyctl.operations.preflight.storage import (
     refuse_without_last_primaries,
     with_accepted_sizes,
 )
-from valkeyctl.operations.preflight.tls import PodGroup, check_certificates, refuse_incompatible_tls
+from valkeyctl.operations.preflight.tls import PAUSE_FIRST_REMEDY, PodGroup, check_certificates, refuse_incompatible_tls
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, is_unknown, parse_sentinel_config
 from valkeyctl.operations.rollout_plan import VersionedServer, nodes_blocking_downgrade
@@ -282,11 +284,34 @@ def _running_sentinels(ref: InstanceRef, name: str) -> Sequence[Object]:
 
 
 def check_tls_change(props: Props, running: Sequence[Object]) -> None:
-    """Reject enabling or disabling TLS, or changing the CA, while servers or Sentinels are running."""
+    """Reject enabling or disabling TLS, or changing the CA or the issuer, while servers or Sentinels are running."""
     ref, secret = instance_ref_of(props), str((props.get("tls") or {}).get("secretName") or "")
     refuse_incompatible_tls(ref, secret, running, PodGroup.SERVERS if has_servers(props) else PodGroup.SHARED_SENTINELS)
     if (sentinels := sentinels_of(props)) is not None and sentinels.own and sentinels.set_name:
         refuse_incompatible_tls(ref, secret, _running_sentinels(ref, sentinels.set_name), PodGroup.OWN_SENTINELS)
+    issuer = (props.get("tls") or {}).get("issuerRef")
+    if issuer and secret in map(mounted_certificates, running):
+        refuse_issuer_change(ref, secret, issuer)
+
+
+def check_cluster_domain(props: Props, running: Sequence[Object]) -> None:
+    """Reject a cluster domain other than that of the running servers and of their own or shared Sentinels."""
+    sentinels, desired = sentinels_of(props), props.get("cluster_domain")
+    monitors = (
+        _running_sentinels(instance_ref_of(props), sentinels.set_name) if sentinels and sentinels.set_name else ()
+    )
+    for pod in (*running, *monitors):
+        if (current := cluster_domain_of(pod)) != desired:
+            is_shared = not has_servers(props) or (pod in monitors and sentinels is not None and not sentinels.own)
+            raise ChangeRefusedError(
+                f"cannot use {desired or 'no domain'} while Pod {pod['metadata']['name']} runs with "
+                f"{current or 'no domain'}",
+                where="networking.clusterDomain",
+                cause="servers and Sentinels identify each other by their host names",
+                remedy="Use the same value for a set of Sentinels and its instances. To change it, create a new set."
+                if is_shared
+                else PAUSE_FIRST_REMEDY,
+            )
 
 
 def check_version_change(olds: Props, props: Props) -> None:
@@ -303,8 +328,11 @@ def check_version_change(olds: Props, props: Props) -> None:
 
 
 def check_certificate(props: Props, engine: Engine, *, planning: bool = False) -> None:
-    """Reject an unusable TLS certificate. With `planning`, the Secret may be missing: the run may still create it."""
-    if props.get("tls"):
+    """Reject an unusable TLS certificate. With `planning`, the Secret may be missing: the run may still create it.
+
+    A certificate from an issuer is skipped. `IssuedCertificate` checks it once it exists.
+    """
+    if props.get("tls") and not props["tls"].get("issuerRef"):
         check_certificates(instance_ref_of(props), props["tls"], engine, planning=planning)
 
 

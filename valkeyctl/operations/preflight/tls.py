@@ -10,6 +10,7 @@ from valkeyctl.dataplane.tls import Certificates, verify_certificates
 from valkeyctl.dataplane.view import join_truncated
 from valkeyctl.kube.client import Object
 from valkeyctl.kube.errors import SecretMissingError
+from valkeyctl.kube.labels import service_host
 from valkeyctl.kube.secrets import mounted_certificates, read_certificates
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.progress import Engine
@@ -33,11 +34,13 @@ def check_certificates(ref: InstanceRef, tls: Props, engine: Engine, *, planning
 
     Args:
         tls: A map of `secretName`, the host names that the certificate must cover (`members`), and those that clients
-            may use (`services`). The names exclude the namespace suffix.
+            may use (`services`). These names exclude the namespace and `clusterDomain`.
         planning: Whether a missing Secret is only a warning, because the program may still create it.
     """
-    secret, suffix = str(tls["secretName"]), f".{ref.namespace}.svc"
-    members, services = ([f"{name}{suffix}" for name in tls.get(kind) or ()] for kind in ("members", "services"))
+    secret, domain = str(tls["secretName"]), tls.get("clusterDomain")
+    members, services = (
+        [service_host(name, ref.namespace, domain) for name in tls.get(kind) or ()] for kind in ("members", "services")
+    )
     try:
         result = verify_certificates(read_certificates(kube_client(ref), ref.namespace, secret), [*members, *services])
     except SecretMissingError as error:
@@ -84,10 +87,10 @@ def _wildcard_names(names: Sequence[str]) -> list[str]:
 # mutually trusted. A rollout that changed either would cut some of them off. The checks use the running Pods, because
 # the previous update may have been interrupted.
 
-_PAUSE_FIRST_REMEDY = (
-    "Revert the change. If the instance has `persistence`, apply `paused: true` first, and then change `tls` and "
-    "resume in a later `pulumi up`. If it was never Ready, remove it from the program for one `pulumi up`. Otherwise "
-    "create a new instance and copy the data."
+PAUSE_FIRST_REMEDY = (
+    "Revert the change. If the instance has `persistence`, apply `paused: true` first, and then make the change "
+    "and resume in a later `pulumi up`. If it was never Ready, remove it from the program for one `pulumi up`. "
+    "Otherwise create a new instance and copy the data."
 )
 _NEW_SET_REMEDY = (
     "Revert the change. Create a new set of Sentinels, and reference it from each instance when you change its `tls`."
@@ -127,7 +130,7 @@ def refuse_tls_toggle(current: Collection[str], secret: str, group: PodGroup) ->
             f"cannot {'enable' if secret else 'disable'} TLS while {group} are running",
             cause="Pods with and without TLS cannot connect to each other during a rolling update",
             where="networking.tls",
-            remedy=_NEW_SET_REMEDY if group is PodGroup.SHARED_SENTINELS else _PAUSE_FIRST_REMEDY,
+            remedy=_NEW_SET_REMEDY if group is PodGroup.SHARED_SENTINELS else PAUSE_FIRST_REMEDY,
         )
 
 

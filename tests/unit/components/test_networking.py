@@ -1,0 +1,117 @@
+"""Tests of the resources that `networking` declares: NetworkPolicies, the Certificate, and host names."""
+
+from typing import Any
+
+import pytest
+
+from components import SentinelArgs, ValkeySentinel, create_instance
+from components.args.defaults import INSTANCE_MODELS, to_args
+from tests.unit.components.recording import Program, record
+
+ARCHITECTURES = ("cluster", "failover", "replica")
+WEB = {"namespaceSelector": {}, "podSelector": {"matchLabels": {"app_name": "web"}}}
+ISSUED = {"certificate": {"issuerRef": {"name": "ca"}}}
+
+
+def declare(architecture: str, **networking: Any) -> Program:
+    if architecture == "sentinel":
+        args = SentinelArgs.model_validate({"networking": networking})
+        return record(lambda: dict(ValkeySentinel("sessions", args).summary))
+    instance = INSTANCE_MODELS[architecture].model_validate({"architecture": architecture, "networking": networking})
+    return record(lambda: dict(create_instance("sessions", to_args(instance)).summary))
+
+
+def rules_for(policy: dict[str, Any], direction: str, port: int) -> list[dict[str, Any]]:
+    """Return the rules that allow a TCP port."""
+    allowed = {"port": port, "protocol": "TCP"}
+    return [rule for rule in policy["spec"].get(direction, []) if allowed in rule.get("ports", [allowed])]
+
+
+def selects(peer: dict[str, Any], workload: dict[str, Any]) -> bool:
+    labels = workload["spec"]["template"]["metadata"]["labels"]
+    return "podSelector" in peer and peer["podSelector"]["matchLabels"].items() <= labels.items()
+
+
+@pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
+@pytest.mark.parametrize("clients", [None, [], [WEB]])
+def test_client_port_is_open_only_to_clients(architecture: str, clients: list[Any] | None) -> None:
+    policies = declare(architecture, policy={"clients": clients}).of("NetworkPolicy")
+    assert policies
+    for policy in policies:
+        rules = rules_for(policy.inputs, "ingress", 26379 if policy.name.endswith("sentinel") else 6379)
+        assert any(not rule.get("from") for rule in rules) == (clients is None)
+        assert any(rule.get("from") == [WEB] for rule in rules) == bool(clients)
+        assert policy.inputs["spec"]["policyTypes"] == ["Ingress"]
+
+
+def test_servers_and_sentinels_reach_each_other_under_the_strictest_policy() -> None:
+    stack = declare("failover", policy={"clients": [], "egress": True})
+    groups = [
+        (stack[f"StatefulSet {workload}"].inputs, stack[f"NetworkPolicy {policy}"].inputs, port)
+        for workload, policy, port in (("sessions-s0", "sessions", 6379), ("sessions-sentinel",) * 2 + (26379,))
+    ]
+    for source, source_policy, _ in groups:
+        for target, target_policy, port in groups:
+            assert any(selects(p, target) for rule in rules_for(source_policy, "egress", port) for p in rule["to"])
+            assert any(selects(p, source) for rule in rules_for(target_policy, "ingress", port) for p in rule["from"])
+
+
+def test_api_server_rule_can_be_narrowed() -> None:
+    to = [{"ipBlock": {"cidr": "10.0.0.0/28"}}]
+    stack = declare("cluster", policy={"egress": True, "apiServer": {"to": to, "ports": [8443]}})
+    egress = stack["NetworkPolicy sessions"].inputs["spec"]["egress"]
+    assert {"to": to, "ports": [{"port": 8443, "protocol": "TCP"}]} in egress
+    assert {port["port"] for rule in egress if "to" not in rule for port in rule["ports"]} == {53}
+
+
+@pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
+def test_disabled_policy_is_neither_created_nor_claimed(architecture: str) -> None:
+    stack = declare(architecture, policy={"enabled": False})
+    assert stack.of("NetworkPolicy") == []
+    assert "NetworkPolicy" not in {item["kind"] for item in stack.of("Preflight")[0].inputs["objects"]}
+
+
+@pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
+def test_all_pods_wait_for_one_issued_certificate(architecture: str) -> None:
+    stack = declare(architecture, tls=ISSUED)
+    name = "sessions-sentinel-cert" if architecture == "sentinel" else "sessions-cert"
+    (certificate,) = stack.of("Certificate")
+    assert certificate.inputs["spec"]["secretName"] == name
+    claimed = {item["kind"] for item in stack.of("Preflight")[0].inputs["objects"] if item["name"] == name}
+    assert claimed == {"Certificate", "Secret"}
+    for workload in stack.of("StatefulSet"):
+        assert {f"IssuedCertificate {name}", certificate.label} <= stack.below(workload.label)
+        volumes = workload.inputs["spec"]["template"]["spec"]["volumes"]
+        assert [volume["secret"]["secretName"] for volume in volumes if volume["name"] == "tls"] == [name]
+
+
+def test_certificate_covers_short_qualified_and_additional_names() -> None:
+    tls = {"certificate": {**ISSUED["certificate"], "dnsNames": ["cache.example.com"]}}
+    (certificate,) = declare("cluster", tls=tls, clusterDomain="k8s.example").of("Certificate")
+    assert certificate.inputs["spec"]["dnsNames"] == [
+        "sessions.valkey.svc",
+        "*.sessions-headless.valkey.svc",
+        "sessions.valkey.svc.k8s.example",
+        "*.sessions-headless.valkey.svc.k8s.example",
+        "cache.example.com",
+    ]
+
+
+@pytest.mark.parametrize(("client_auth", "value"), [("none", "no"), ("optional", "optional"), ("required", "yes")])
+def test_client_auth_applies_to_servers_without_restart_and_to_sentinels(client_auth: str, value: str) -> None:
+    stack, default = (declare("failover", tls={**ISSUED, **more}) for more in ({"clientAuth": client_auth}, {}))
+    assert f'tls-auth-clients "{value}"\n' in stack["ConfigMap sessions-config"].inputs["data"]["live.conf"]
+    assert f"tls-auth-clients {value}\n" in stack["ConfigMap sessions-sentinel"].inputs["data"]["sentinel.conf"]
+    assert stack["StatefulSet sessions-s0"].inputs == default["StatefulSet sessions-s0"].inputs
+
+
+@pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
+def test_cluster_domain_qualifies_every_host_name(architecture: str) -> None:
+    inputs = str(
+        [
+            resource.inputs
+            for resource in declare(architecture, clusterDomain="k8s.example")
+            if "data" not in resource.inputs
+        ]
+    )
+    assert inputs.count(".svc") == inputs.count(".svc.k8s.example") > 0

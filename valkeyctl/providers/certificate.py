@@ -1,0 +1,84 @@
+"""The dynamic resource that waits for a cert-manager Certificate."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import pulumi
+from pulumi import dynamic
+
+from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of
+from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.pulumi_compat import engine
+
+_UPDATE_KEYS = ("namespace", "instance", "tls", *CONNECTION_KEYS)
+
+
+class IssuedCertificateProvider(Provider):
+    """The provider of IssuedCertificate. Pulumi pickles it by reference, so its import path must not change."""
+
+    def on_check(self, olds: Props, news: Props) -> Props:
+        """Validate a certificate that was issued for the same inputs, so that a preview reports a failed renewal."""
+        from valkeyctl.operations.preflight.tls import check_certificates  # noqa: PLC0415
+
+        if olds and not changed(olds, news, _UPDATE_KEYS):
+            check_certificates(instance_ref_of(news), news["tls"], engine(), planning=True)
+        return news
+
+    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
+        """Report a change if the requested certificate differs."""
+        return dynamic.DiffResult(changes=bool(changed(olds, news, _UPDATE_KEYS)))
+
+    def on_create(self, props: Props) -> dynamic.CreateResult:
+        """Wait for the certificate and validate it; see `on_update`."""
+        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", self.on_update({}, props))
+
+    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+        """Wait for the certificate, and run the checks that `Preflight` runs for an existing Secret. Read-only.
+
+        Raises CertificateNotIssuedError, ChangeRefusedError, SecretMissingError, or API errors.
+        """
+        from valkeyctl.operations.preflight import checks  # noqa: PLC0415
+        from valkeyctl.operations.preflight.cert_manager import wait_until_issued  # noqa: PLC0415
+        from valkeyctl.operations.preflight.tls import check_certificates  # noqa: PLC0415
+
+        ref = instance_ref_of(news)
+        wait_until_issued(ref, str(news["tls"]["secretName"]), engine(), timeout_s=float(news["timeout_s"]))
+        check_certificates(ref, news["tls"], engine(), planning=False)
+        checks.check_tls_change(news, checks.running_pods(news))
+        return dict(news)
+
+
+class IssuedCertificate(dynamic.Resource, module="valkey", name="IssuedCertificate"):
+    """The result of a cert-manager Certificate: a Secret that is ready for use. The workloads depend on it."""
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        connection: Connection,
+        namespace: pulumi.Input[str],
+        instance: str,
+        architecture: str,
+        tls: Mapping[str, Any],
+        timeout_s: float,
+        opts: pulumi.ResourceOptions | None = None,
+    ) -> None:
+        """Declare the wait.
+
+        Args:
+            instance: As for `Preflight`.
+            architecture: As for `Preflight`.
+            tls: As for `Preflight`. The Certificate has the same name as its Secret.
+            timeout_s: Seconds to wait for cert-manager.
+        """
+        props: dict[str, Any] = {
+            **connection.props(),
+            "namespace": namespace,
+            "instance": instance,
+            "architecture": architecture,
+            "tls": dict(tls),
+            "timeout_s": timeout_s,
+        }
+        super().__init__(IssuedCertificateProvider(), name, props, with_secret_outputs(opts))
