@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, unquote, urlencode, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
 import urllib3
@@ -38,6 +38,7 @@ from valkeyctl.kube.labels import MANAGER
 # Connections to one API server: TLS, proxy, connection pool and fail-fast state.
 
 FAIL_FAST_S = 3.0
+SOCKS_SCHEMES = ("socks5", "socks5h")
 
 
 class ApiConnection:
@@ -156,7 +157,22 @@ def _pool(target: ApiTarget, tls: ssl.SSLContext | None, proxy: str | None) -> u
         if target.insecure:
             settings["cert_reqs"] = "CERT_NONE"
             settings["assert_hostname"] = False
-    return urllib3.ProxyManager(proxy, **settings) if proxy else urllib3.PoolManager(**settings)
+    if not proxy:
+        return urllib3.PoolManager(**settings)
+    url = urlsplit(proxy)
+    username, password = unquote(url.username or ""), unquote(url.password or "")
+    if url.scheme in SOCKS_SCHEMES:
+        from urllib3.contrib.socks import SOCKSProxyManager  # noqa: PLC0415 - agents do not have PySocks
+
+        # As for kubectl, the proxy resolves the server's name.
+        return SOCKSProxyManager(url._replace(scheme="socks5h").geturl(), username, password, **settings)
+    if url.scheme not in ("http", "https"):
+        raise KubeconfigError(
+            f"{target.origin}: the proxy scheme '{url.scheme}' is not supported",
+            remedy="Start `proxy-url` with http://, https:// or socks5://.",
+        )
+    headers = urllib3.make_headers(proxy_basic_auth=f"{username}:{password}") if username else None
+    return urllib3.ProxyManager(proxy, proxy_headers=headers, **settings)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -395,7 +411,8 @@ class Api:
         if self.retry_s <= 0:
             self._link.fail_fast()
         credential = self._link.credentials.current()
-        request_headers = {"User-Agent": "valkeyctl", **headers}
+        request_headers = urllib3.HTTPHeaderDict({"User-Agent": "valkeyctl", **headers})
+        request_headers.extend(self.target.impersonation_headers)
         if credential.authorization:
             request_headers["Authorization"] = credential.authorization
         timeout = streamed or self._timeout()

@@ -11,9 +11,10 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, cast
+from urllib.parse import quote
 
 from valkeyctl.kube.errors import KubeconfigError
 
@@ -28,6 +29,21 @@ SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 # The key under which a cluster or user entry stores its kubeconfig's directory, for resolving relative paths.
 _BASE = "\0base"
+
+#: The fields of each kind of entry, all of which are honored. Responses are never compressed, so `disable-compression`
+#: always holds. Source: https://kubernetes.io/docs/reference/config-api/kubeconfig.v1/.
+_FIELDS = {
+    "cluster": (
+        *("server", "tls-server-name", "insecure-skip-tls-verify", "proxy-url", "disable-compression"),
+        *("certificate-authority", "certificate-authority-data"),
+    ),
+    "user": (
+        *("client-certificate", "client-certificate-data", "client-key", "client-key-data"),
+        *("token", "tokenFile", "username", "password", "auth-provider", "exec"),
+        *("as", "as-uid", "as-groups", "as-user-extra"),
+    ),
+    "context": ("cluster", "user", "namespace"),
+}
 
 
 @dataclass(frozen=True)
@@ -54,6 +70,21 @@ class ApiTarget:
     user: Mapping[str, Any] = field(default_factory=dict[str, Any], repr=False)
     raw: Mapping[str, Any] = field(default_factory=dict[str, Any], repr=False)
     context: str | None = None
+
+    @property
+    def impersonation_headers(self) -> list[tuple[str, str]]:
+        """The HTTP headers for the user entry's `as` fields. A name repeats if it has several values.
+
+        Source: https://kubernetes.io/docs/reference/access-authn-authz/authentication/#user-impersonation.
+        """
+        extra: Mapping[str, list[str]] = self.user.get("as-user-extra") or {}
+        values: dict[str, list[Any]] = {
+            "User": [self.user.get("as")],
+            "Uid": [self.user.get("as-uid")],
+            "Group": self.user.get("as-groups") or [],
+            **{f"Extra-{quote(key, safe='')}": items for key, items in extra.items()},
+        }
+        return [(f"Impersonate-{name}", str(item)) for name, items in values.items() for item in items if item]
 
 
 def resolve(kubeconfig: str | None, context: str | None) -> ApiTarget:
@@ -184,6 +215,24 @@ def _find_entry(document: Mapping[str, Any], kind: str, name: object, inner: str
     raise KubeconfigError(f"{where} has no {inner} '{name}'; available: {', '.join(names) or 'none'}")
 
 
+def _check_fields(origin: str, **entries: Mapping[str, Any]) -> None:
+    """Raise KubeconfigError for a field that would be ignored, because it may select another identity or route."""
+    for kind, entry in entries.items():
+        if unknown := sorted(str(key) for key in entry if key not in (*_FIELDS[kind], "extensions", _BASE)):
+            raise KubeconfigError(
+                f"{origin}: unsupported field in the {kind} entry: {', '.join(unknown)}",
+                remedy="Correct or remove the field.",
+            )
+    user = entries["user"]
+    if not user.get("as") and (others := [key for key in ("as-uid", "as-groups", "as-user-extra") if user.get(key)]):
+        raise KubeconfigError(f"{origin}: {others[0]} requires `as`", remedy="Set `as` to the user to impersonate.")
+    if (user.get("exec") or {}).get("interactiveMode") == "Always":
+        raise KubeconfigError(
+            f"{origin}: the credential plugin has `interactiveMode: Always`, but runs without a terminal",
+            remedy="Log in with kubectl first, and set `interactiveMode` to IfAvailable.",
+        )
+
+
 def _from_document(document: Mapping[str, Any], context: str | None, where: str) -> ApiTarget:
     name = context or document.get("current-context")
     if not name:
@@ -195,6 +244,7 @@ def _from_document(document: Mapping[str, Any], context: str | None, where: str)
     cluster = _find_entry(document, "clusters", context_entry.get("cluster"), "cluster", where)
     user = _find_entry(document, "users", context_entry["user"], "user", where) if context_entry.get("user") else {}
     origin = f"context '{name}' of {where}"
+    _check_fields(origin, cluster=cluster, user=user, context=context_entry)
     server = str(cluster.get("server") or "").rstrip("/")
     if not server:
         raise KubeconfigError(f"{origin}: cluster '{context_entry.get('cluster')}' has no server")
@@ -269,10 +319,11 @@ def credentials_of(target: ApiTarget) -> CredentialCache:
     user, where = target.user, target.origin
     if user.get("auth-provider"):
         return CredentialCache(lambda: _from_auth_provider(target))
-    if user.get("token"):
-        return CredentialCache(lambda: _with_certificate(user, where, f"Bearer {user['token']}"))
+    # As in kubectl, the file takes precedence, because it may be rotated.
     if user.get("tokenFile"):
         return CredentialCache(lambda: _from_token_file(user, where))
+    if user.get("token"):
+        return CredentialCache(lambda: _with_certificate(user, where, f"Bearer {user['token']}"))
     if user.get("exec"):
         return CredentialCache(lambda: _from_plugin(target, user["exec"]))
     if user.get("username"):
@@ -294,7 +345,7 @@ def _from_token_file(user: Mapping[str, Any], where: str) -> Credential:
         token = path.read_text().strip() if path else ""
     except OSError as error:
         raise KubeconfigError(f"{where}: cannot read the token file", cause=str(error)) from error
-    return Credential(f"Bearer {token}", expires_in_s=TOKEN_FILE_TTL_S + EXPIRY_MARGIN_S)
+    return replace(_with_certificate(user, where, f"Bearer {token}"), expires_in_s=TOKEN_FILE_TTL_S + EXPIRY_MARGIN_S)
 
 
 def _from_plugin(target: ApiTarget, spec: Mapping[str, Any]) -> Credential:
@@ -331,8 +382,8 @@ def _from_plugin(target: ApiTarget, spec: Mapping[str, Any]) -> Credential:
         raise KubeconfigError(f"{where} returned neither a token nor a certificate")
     return Credential(
         f"Bearer {token}" if token else None,
-        status.get("clientCertificateData"),
-        status.get("clientKeyData"),
+        status.get("clientCertificateData") or data_of(target.user, "client-certificate", where),
+        status.get("clientKeyData") or data_of(target.user, "client-key", where),
         _seconds_until(status.get("expirationTimestamp"), where),
     )
 
@@ -340,14 +391,10 @@ def _from_plugin(target: ApiTarget, spec: Mapping[str, Any]) -> Credential:
 def _plugin_environment(target: ApiTarget, spec: Mapping[str, Any]) -> dict[str, str]:
     info: dict[str, Any] = {"interactive": False}
     if spec.get("provideClusterInfo"):
-        exposed_keys = (
-            "server",
-            "tls-server-name",
-            "insecure-skip-tls-verify",
-            "certificate-authority-data",
-            "proxy-url",
-        )
+        exposed_keys = ("server", "tls-server-name", "insecure-skip-tls-verify", "proxy-url", "disable-compression")
         cluster: dict[str, Any] = {key: target.cluster[key] for key in exposed_keys if key in target.cluster}
+        if target.ca_pem:
+            cluster["certificate-authority-data"] = base64.b64encode(target.ca_pem.encode()).decode()
         for extension in target.cluster.get("extensions") or []:
             if extension.get("name") == "client.authentication.k8s.io/exec":
                 cluster["config"] = extension.get("extension")
@@ -388,4 +435,5 @@ def _from_auth_provider(target: ApiTarget) -> Credential:
         raise KubeconfigError(
             f"{target.origin}: the auth-provider returned no token", remedy="Use an exec credential plugin instead."
         )
-    return Credential(str(token), expires_in_s=TOKEN_FILE_TTL_S + EXPIRY_MARGIN_S)
+    credential = _with_certificate(target.user, target.origin, str(token))
+    return replace(credential, expires_in_s=TOKEN_FILE_TTL_S + EXPIRY_MARGIN_S)

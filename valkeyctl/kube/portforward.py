@@ -10,13 +10,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Protocol, cast
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, unquote, urlsplit
 
 import valkey
 
 from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer, client_over
 from valkeyctl.dataplane.model import Endpoint
-from valkeyctl.kube.client import Api, path_of
+from valkeyctl.kube.client import SOCKS_SCHEMES, Api, path_of
 from valkeyctl.kube.errors import KubeconfigError, KubeError
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -223,21 +223,17 @@ def open_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float)
     except KubeError as error:
         raise TunnelError(str(error)) from error
     options: dict[str, Any] = {"suppress_origin": True, "subprotocols": [PROTOCOL], "timeout": timeout_s}
-    options["header"] = [f"Authorization: {authorization}"] if authorization else []
-    if proxy:
-        proxy_url = urlsplit(proxy)
-        options |= {"http_proxy_host": proxy_url.hostname, "http_proxy_port": proxy_url.port or 80}
-        if proxy_url.username:
-            options["http_proxy_auth"] = (proxy_url.username, proxy_url.password or "")
-    else:
-        options["http_no_proxy"] = ["*"]
+    headers = [*([("Authorization", authorization)] if authorization else []), *api.target.impersonation_headers]
+    options["header"] = [f"{name}: {value}" for name, value in headers]
     tls: dict[str, Any] = {}
     if context is not None:
         tls = {"context": context, "server_hostname": api.target.tls_server_name or server.hostname}
     connection = websocket.WebSocket(sslopt=tls, enable_multithread=False, skip_utf8_validation=True)
     scheme = "wss" if context is not None else "ws"
     try:
-        connection.connect(f"{scheme}://{server.netloc}{path}", **options)
+        connection.connect(
+            f"{scheme}://{server.netloc}{path}", **options, **_proxy_options(proxy, server, tls, timeout_s)
+        )
     except websocket.WebSocketTimeoutException as error:
         raise TimeoutError(f"{_ERROR_PREFIX}: timed out after {timeout_s:.1f} s") from error
     except websocket.WebSocketBadStatusException as error:
@@ -248,6 +244,26 @@ def open_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float)
         # Callers would take a ConnectionRefusedError to mean that the Valkey server is not listening.
         raise TunnelError(f"{_ERROR_PREFIX}: the API server cannot be reached: {error.strerror}") from error
     return Tunnel(connection)
+
+
+def _proxy_options(proxy: str | None, server: SplitResult, tls: dict[str, Any], timeout_s: float) -> dict[str, Any]:
+    """Return the WebSocket options that route the connection through `proxy`, if there is one. Raises OSError."""
+    if not proxy:
+        return {"http_no_proxy": ["*"]}
+    url = urlsplit(proxy)
+    username, password = unquote(url.username or ""), unquote(url.password or "")
+    if url.scheme == "http":
+        auth = (username, password) if username else None
+        return {"http_proxy_host": url.hostname, "http_proxy_port": url.port or 80, "http_proxy_auth": auth}
+    if url.scheme not in SOCKS_SCHEMES:
+        raise TunnelError(f"{_ERROR_PREFIX}: an {url.scheme}:// `proxy-url` is not supported; use http:// or socks5://")
+    import socks  # noqa: PLC0415 - agents do not have PySocks
+
+    stream = socks.socksocket()
+    stream.set_proxy(socks.SOCKS5, url.hostname, url.port, username=username or None, password=password or None)
+    stream.settimeout(timeout_s)
+    stream.connect((server.hostname or "", server.port or (443 if tls else 80)))
+    return {"socket": tls["context"].wrap_socket(stream, server_hostname=tls["server_hostname"]) if tls else stream}
 
 
 def _describe_rejection(error: Any) -> str:
