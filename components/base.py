@@ -18,7 +18,7 @@ from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignmen
 from valkeyctl.providers.agent_bundle import agent_bundle
 
 from .args.cluster import ClusterArgs
-from .args.instance import SecretKey, secret_name_problems, unbounded_memory_warning
+from .args.instance import SecretKey, config_warnings, secret_name_problems
 from .args.replication import FailoverArgs, ReplicaArgs
 from .certificate import certificate_objects, create_certificate
 from .config.render import config_data, persists_data, settings_input, start_hash, start_script
@@ -95,8 +95,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         for violation in secret_name_problems(name, args):
             raise pulumi.RunError(f"instance {name}: {violation.reason}")
         super().__init__(component_type(architecture), name, {}, opts)
-        if warning := unbounded_memory_warning(name, args):
-            pulumi.log.warn(warning, self)
+        for warning in config_warnings(args):
+            pulumi.log.warn(f"instance {name}: {warning}", self)
         self._instance = name
         self._spec = args
         self._shards = shards

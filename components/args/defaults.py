@@ -9,7 +9,7 @@ from pydantic import Field, PlainValidator, ValidationError
 
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 
-from ..config.validate import reserved_reason
+from ..config.validate import LEGACY_NAMES, reserved_reason
 from ..config.versions import SETTINGS
 from .cluster import ClusterArgs, ClusterSettings
 from .instance import MOVED_KEYS, UNSUPPORTED_KEYS
@@ -163,7 +163,9 @@ def _applicable_defaults(architecture: str, defaults: Mapping[str, Any], in_use:
     config = applicable.get("config")
     if isinstance(config, Mapping) and not INSTANCE_MODELS[architecture].cluster_mode and CLUSTER in in_use:
         entries = cast("Mapping[Any, Any]", config)
-        applicable["config"] = {name: value for name, value in entries.items() if not _is_cluster_only(str(name))}
+        applicable["config"] = {
+            name: value for name, value in entries.items() if not _is_cluster_only(LEGACY_NAMES.get(name, str(name)))
+        }
     return applicable
 
 

@@ -395,17 +395,25 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
     yield from _config_problems(args, replicas)
 
 
-def unbounded_memory_warning(instance: str, args: InstanceSettings) -> str:
-    """Return a warning if the servers have neither a memory limit nor `maxmemory`, and otherwise "".
-
-    An explicit `maxmemory: 0` suppresses the warning.
-    """
-    if args.resources.limits.memory or "maxmemory" in args.config:
-        return ""
-    return (
-        f"instance {instance}: the servers have neither a memory limit nor maxmemory, and can exhaust the memory of "
-        "their Kubernetes node. Set resources.limits.memory, from which maxmemory is derived, or config.maxmemory"
-    )
+def config_warnings(args: InstanceSettings) -> Iterator[str]:
+    """Yield a warning for each valid setting that is unsafe or has no effect, and if memory use is unbounded."""
+    limit, maxmemory = args.resources.limits.memory, args.config.get("maxmemory")
+    if not limit and maxmemory is None:
+        yield (
+            "the servers have neither a memory limit nor maxmemory, and can exhaust the memory of their Kubernetes "
+            "node. Set resources.limits.memory, from which maxmemory is derived, or config.maxmemory"
+        )
+    elif limit and maxmemory is not None and not memory_bytes(str(maxmemory)):
+        yield (
+            f"config.maxmemory is 0, which means unlimited, so a server is OOM-killed when it reaches its memory limit "
+            f"of {limit}. Omit maxmemory to derive it from the limit"
+        )
+    known = settings_of(args.server_image)
+    for name in args.config:
+        if name in validate.OBSOLETE_DIRECTIVES and name not in known:
+            yield f"config.{name} has no effect, because this version of Valkey ignores it. Delete it"
+    if args.cluster_mode and "databases" in args.config:
+        yield "config.databases has no effect in a cluster. Delete it, or set cluster-databases (Valkey 9.0+)"
 
 
 def secret_name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
@@ -423,10 +431,11 @@ def _config_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]
     config = {name: str(value) for name, value in args.config.items()}
     invalid: set[str | int] = set()
     known = settings_of(args.server_image)
-    for problem in validate.check(config, known, server, cluster=args.cluster_mode):
+    for problem in validate.check(config, known, server, cluster=args.cluster_mode, tls=args.tls is not None):
         invalid |= set(problem.path)
         yield Problem(("config", *problem.path), problem.value, problem.reason)
-    for name, reason in _config_rules(args, replicas, {k: v for k, v in config.items() if k not in invalid}):
+    applied = (name for name in config if validate.is_applied(name, known, cluster=args.cluster_mode))
+    for name, reason in _config_rules(args, replicas, {name: config[name] for name in applied if name not in invalid}):
         yield Problem(("config", name), config[name], reason)
 
 
@@ -461,8 +470,8 @@ def _maxmemory_problem(args: InstanceSettings, value: int) -> str:
     if 0 < value < MIN_BYTES:
         return f"{value} bytes; did you mean {value}mb?"
     limit = args.resources.limits.memory
-    if limit is None or 0 < value < size_bytes(limit):
+    if limit is None or value < size_bytes(limit):
         return ""
     share = MAXMEMORY_PERCENT_IN_MEMORY if args.persistence is None else MAXMEMORY_PERCENT_PERSISTENT
-    what = "must be below the memory limit" if value else "0 means unlimited, so the server would be OOM-killed"
-    return f"{what}; the limit is {limit}; omit maxmemory to use the default, {share}% of the limit"
+    default = f"omit maxmemory to use the default, {share}% of the limit"
+    return f"must be below the memory limit; the limit is {limit}; {default}"

@@ -14,7 +14,15 @@ from ..args.cluster import ClusterSettings
 from ..args.replication import ReplicaSettings, ReplicationSettings
 from ..args.validation import memory_bytes, size_bytes
 from ..manifests import tls
-from .validate import LEGACY_NAMES, canonical, default_maxmemory, replica_buffer, reserved_reason, value_problem
+from .validate import (
+    LEGACY_NAMES,
+    canonical,
+    default_maxmemory,
+    is_applied,
+    replica_buffer,
+    reserved_reason,
+    value_problem,
+)
 from .versions import (
     defaults_of,
     image_of,
@@ -187,7 +195,8 @@ def _effective_settings(args: Settings) -> dict[str, str]:
         kind = kinds.get(name, "")
         return canonical(name, value, kind=kind, defaults={}) if kind.split(" ")[0] in ("bool", "enum") else value
 
-    settings = {**_defaults(args), **{name: normalize(name, str(value)) for name, value in args.config.items()}}
+    applied = {name: value for name, value in args.config.items() if is_applied(name, kinds, cluster=args.cluster_mode)}
+    settings = {**_defaults(args), **{name: normalize(name, str(value)) for name, value in applied.items()}}
     if args.resources.limits.memory:
         buffer = replica_buffer(size_bytes(args.resources.limits.memory), memory_bytes(settings["maxmemory"]))
         # The last entry for a client class wins, so a replica limit in `config` overrides this one.

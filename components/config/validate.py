@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from fnmatch import fnmatchcase
 
 from valkeyctl.dataplane.info import OUTPUT_BUFFER_LIMIT
+from valkeyctl.dataplane.model import CLIENT_PORT
 
 from ..args.validation import Problem, did_you_mean, memory_bytes
 
@@ -73,6 +74,55 @@ _RESERVED: tuple[tuple[str, str], ...] = (
         "shutdown-on-sigterm shutdown-on-sigint shutdown-timeout",
         "a primary must switch over to a replica before it stops",
     ),
+)
+
+#: The values that reserved directives have on every server. `config` may repeat them, so that an existing valkey.conf
+#: needs few edits.
+_FIXED_VALUES = {
+    "appenddirname": "appendonlydir",
+    "appendfilename": "appendonly.aof",
+    "bind": "* -::*",
+    "daemonize": "no",
+    "dbfilename": "dump.rdb",
+    "dir": "/data",
+    "enable-debug-command": "no",
+    "enable-module-command": "no",
+    "enable-protected-configs": "no",
+    "logfile": "",
+    "oom-score-adj": "no",
+    "oom-score-adj-values": "0 200 800",
+    "pidfile": "",
+    "protected-mode": "no",
+    "rdb-del-sync-files": "yes",
+    "repl-backlog-ttl": "0",
+    "repl-diskless-load": "on-empty-db",
+    "repl-diskless-sync": "yes",
+    "repl-diskless-sync-delay": "0",
+    "replica-ignore-disk-write-errors": "yes",
+    "replica-read-only": "yes",
+    "shutdown-on-sigint": "default",
+    "shutdown-timeout": "10",
+    "supervised": "no",
+    "syslog-enabled": "no",
+}
+
+
+def fixed_values(*, cluster: bool, tls: bool) -> dict[str, str]:
+    """Return the reserved directives that `config` may set, each with the only value that it may have."""
+    ports = {"port": "0", "tls-port": str(CLIENT_PORT)} if tls else {"port": str(CLIENT_PORT), "tls-port": "0"}
+    of_cluster = {"cluster-config-file": "nodes.conf", "cluster-allow-replica-migration": "no"} if cluster else {}
+    return {**_FIXED_VALUES, **ports, **of_cluster, "cluster-enabled": "yes" if cluster else "no"}
+
+
+#: Directives of earlier versions that a server accepts and ignores, unless it still lists them in `CONFIG GET`.
+OBSOLETE_DIRECTIVES = (
+    "dynamic-hz",
+    "events-per-io-thread",
+    "io-threads-do-reads",
+    "list-max-ziplist-entries",
+    "list-max-ziplist-value",
+    "lua-replicate-commands",
+    "sanitize-dump-payload",
 )
 
 #: Valid directives that `CONFIG GET` does not list. They are candidates for spelling suggestions.
@@ -150,9 +200,11 @@ MIN_AGENT_MEMORY = "64Mi"
 ConfigValue = str | int | bool | tuple[str | int, ...] | list[str | int]
 
 _CLIENT_CLASSES = ("normal", "replica", "pubsub")
+#: Directive → the range to which the server silently clamps it. The catalog has the wider range that it accepts.
+CLAMPED_RANGES = {"hz": (1, 500), "repl-backlog-size": (16384, 2**63 - 1)}
 _KEYSPACE_EVENT_FLAGS = "Ag$lshzxeKEtmdn"
 
-#: Legacy directive name → current name. Only the current names are accepted.
+#: Legacy directive name → current name. `to_strings` replaces the legacy names.
 LEGACY_NAMES = {
     "masterauth": "primaryauth",
     "masteruser": "primaryuser",
@@ -175,8 +227,8 @@ LEGACY_NAMES = {
 def to_strings(config: object) -> tuple[dict[str, str], list[Problem]]:
     """Convert the values of `config` to strings. Return them, and a problem for each value that is invalid.
 
-    Booleans become "yes" or "no", and lists are joined with spaces. Control characters are rejected, because a line
-    break would inject another directive into `valkey.conf`.
+    Legacy names become current ones, booleans become "yes" or "no", and lists are joined with spaces. Control
+    characters are rejected, because a line break would inject another directive into `valkey.conf`.
     """
     if not isinstance(config, Mapping):
         return {}, [Problem((), config, "must be a map of valkey.conf settings")]
@@ -189,37 +241,62 @@ def to_strings(config: object) -> tuple[dict[str, str], list[Problem]]:
             problems.append(Problem((str(name),), value, reason))
         elif re.search(r"[\x00-\x1f\x7f\u0085\u2028\u2029]", text):
             problems.append(Problem((str(name),), value, "must not contain a line break or another control character"))
+        elif name in LEGACY_NAMES and LEGACY_NAMES[name] in config:
+            problems.append(Problem((str(name),), value, f"is the legacy name of {LEGACY_NAMES[name]}; delete one"))
         else:
-            texts[str(name)] = text
+            texts[LEGACY_NAMES.get(name, str(name))] = text
     return texts, problems
 
 
 def check(
-    config: Mapping[str, str], settings: Mapping[str, str], server: str, *, cluster: bool = True
+    config: Mapping[str, str], settings: Mapping[str, str], server: str, *, cluster: bool = True, tls: bool = False
 ) -> Iterator[Problem]:
-    """Yield one problem for each setting that is reserved, unknown, has a legacy name or has an invalid value.
+    """Yield a problem for each setting that is unknown or has an invalid value, and one for all that are reserved.
 
     Args:
         config: The settings to check, as returned by `to_strings`.
         settings: Map from each directive that the server supports to its kind; see `versions.SETTINGS`.
         server: Name of the server for messages, such as "Valkey 9.1".
         cluster: Whether the server runs in cluster mode.
+        tls: Whether the server accepts only TLS.
     """
+    fixed = fixed_values(cluster=cluster, tls=tls)
+    reserved: dict[str, str] = {}
     for name, value in config.items():
-        reason = reserved_reason(LEGACY_NAMES.get(name, name), cluster=cluster)
-        if reason:
-            yield Problem((name,), value, f"is reserved: {reason}")
-        elif name not in settings:
+        if name == "rename-command" and (commands := _disabled_commands(value)):
+            entry = f"users: [{{name: default, commands: {{deny: [{', '.join(commands)}]}}}}]"
+            yield Problem((name,), value, f"is reserved; for the same effect, replace it with `{entry}`")
+        elif reason := reserved_reason(name, cluster=cluster):
+            if value.lower() != fixed.get(name):
+                reserved[name] = reason
+        elif name in settings:
+            if problem := value_problem(name, settings[name], value):
+                yield Problem((name,), value, problem)
+        elif name not in OBSOLETE_DIRECTIVES:
             yield Problem((name,), value, _unknown_setting(name, settings, server))
-        elif name in LEGACY_NAMES:
-            yield Problem((name,), value, f"is a legacy name; use {LEGACY_NAMES[name]}")
-        elif problem := value_problem(name, settings[name], value):
-            yield Problem((name,), value, problem)
+    if len(reserved) == 1:
+        yield from (Problem((name,), config[name], f"is reserved: {reason}") for name, reason in reserved.items())
+    elif reserved:
+        lines = "".join(f"\n      {name}: {reason}" for name, reason in reserved.items())
+        yield Problem((), list(reserved), f"the component manages these settings; delete them:{lines}")
+
+
+def is_applied(name: str, settings: Mapping[str, str], *, cluster: bool) -> bool:
+    """Return whether a setting that `check` accepts reaches the server. Reserved and obsolete ones do not."""
+    return name in settings and not reserved_reason(name, cluster=cluster)
+
+
+def _disabled_commands(value: str) -> list[str]:
+    """Return the commands in a `rename-command` value such as `FLUSHALL ""`, or [] unless it only disables them."""
+    words = value.lower().split()
+    disables = len(words) % 2 == 0 and all(word in ('""', "''") for word in words[1::2])
+    return words[::2] if disables else []
 
 
 def value_problem(name: str, kind: str, value: str) -> str:
     """Return why the server would reject `value`, or "" if there is no known reason."""
     word, *rest = kind.split(" ")
+    rest = [str(limit) for limit in CLAMPED_RANGES.get(name, rest)]
     checks: dict[str, Callable[[str, list[str]], str]] = {
         "bool": lambda v, _: "" if v.lower() in ("yes", "no") else "must be true or false",
         "enum": _enum_problem,
@@ -293,7 +370,7 @@ def _buffer_limit_problem(value: str) -> str:
         return usage
     for index in range(0, len(words), 4):
         name, hard, soft, seconds = words[index : index + 4]
-        if name not in _CLIENT_CLASSES:
+        if name not in (*_CLIENT_CLASSES, "slave"):  # The server accepts the legacy name of `replica`.
             return (
                 f"unknown client class {name}; must be one of "
                 f"{', '.join(_CLIENT_CLASSES)}{did_you_mean(name, _CLIENT_CLASSES)}"

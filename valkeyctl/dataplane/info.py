@@ -281,8 +281,14 @@ def parse_config_get(reply: list[object]) -> dict[str, str]:
     return dict(zip(texts[::2], texts[1::2], strict=True))
 
 
+def is_partly_reported(name: str, value: str) -> bool:
+    """Return whether `CONFIG GET` cannot confirm the value: with all event classes, it omits the class `n`."""
+    return name == "notify-keyspace-events" and set(value.replace("A", _ALL_EVENTS)) >= set(_ALL_EVENTS)
+
+
 def _parse_events(value: str) -> object:
-    return frozenset(value.replace("A", _ALL_EVENTS))
+    flags = frozenset(value.replace("A", _ALL_EVENTS))
+    return flags - {"n"} if flags >= set(_ALL_EVENTS) else flags
 
 
 def _parse_buffers(value: str) -> object:

@@ -2,13 +2,21 @@
 
 import fnmatch
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+import valkey
 
 from components import ClusterArgs
 from components.config.render import base_file, live_file, settings_input
-from components.config.validate import UNLISTED_DIRECTIVES, reserved_directives, reserved_reason, value_problem
+from components.config.validate import (
+    OBSOLETE_DIRECTIVES,
+    UNLISTED_DIRECTIVES,
+    reserved_directives,
+    reserved_reason,
+    value_problem,
+)
 from components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
 from tests.dataplane.servers import VERSIONS, binary
 from tools.generate_catalog import TARGET, WHEELS, VersionCatalog, probe, render, running
@@ -167,3 +175,28 @@ def config_error(line: str, text: str, folder: Path) -> str | None:
     output = result.stdout + result.stderr
     assert ">>>" in output, output
     return None if "no-such-setting-at-all" in output else output
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_server_reports_every_valid_extreme_as_it_was_set(version: str, tmp_path: Path) -> None:
+    """A value that the server clamps or respells would look like drift forever."""
+    # Extreme values of these would exhaust the test's machine or close its connection.
+    unsafe = ("maxclients", "io-threads", "maxmemory", "client-query-buffer-limit", "timeout")
+    values = [("notify-keyspace-events", flags) for flags in ("AKEn", "Am", "Kn", "g$lshzxetdn")]
+    for name, kind in SETTINGS[version].items():
+        word, *limits = kind.split()
+        if word in ("int", "memory") and name in DEFAULTS[version] and name not in unsafe and not reserved_reason(name):
+            values += [(name, value) for value in limits or ("0", "1") if not value_problem(name, kind, value)]
+    assert len(values) > 100
+    with running(binary(version), str(tmp_path)) as client:
+        for name, value in values:
+            with suppress(valkey.ResponseError):  # The dry run reports a value that the server rejects.
+                client.config_set(name, value)
+                assert changed_settings({name: value}, client.config_get(name)) == {}
+                client.config_set(name, DEFAULTS[version][name])
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_server_accepts_obsolete_directives(version: str, tmp_path: Path) -> None:
+    for name in set(OBSOLETE_DIRECTIVES) - set(SETTINGS[version]):
+        assert config_error(version, directive(name, "1"), tmp_path) is None

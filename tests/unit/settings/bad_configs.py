@@ -300,13 +300,19 @@ BAD: dict[str, Bad] = {
     ),
     "password under its old name": _bad(
         {"config": {"masterauth": "hunter2"}},
-        ".config.masterauth = (hidden): is reserved: passwords do not belong in the stack config; use "
+        ".config.primaryauth = (hidden): is reserved: passwords do not belong in the stack config; use "
         "`auth.passwordSecret`",
     ),
     "directive": _bad(
         {"config": {"rename-command": "FLUSHALL x"}},
         '.config.rename-command = "FLUSHALL x": is reserved: probes and `pulumi up` use the standard command names',
     ),
+    "disabled commands": _bad(
+        {"config": {"rename-command": ['FLUSHALL ""', 'KEYS ""']}},
+        '.config.rename-command = "FLUSHALL \\"\\" KEYS \\"\\"": is reserved; for the same effect, replace it with '
+        "`users: [{name: default, commands: {deny: [flushall, keys]}}]`",
+    ),
+    "value that the server would clamp": _bad({"config": {"hz": 1000}}, '.config.hz = "1000": must be 1 to 500'),
     "typo in a setting": _bad(
         {"config": {"maxmemory_policy": "allkeys-lru"}},
         '.config.maxmemory_policy = "allkeys-lru": Valkey 9.1 has no such setting, did you mean maxmemory-policy?',
@@ -324,7 +330,8 @@ BAD: dict[str, Bad] = {
         '.migration.method = "atomic": atomic slot migration requires Valkey 9.0 or later; omit the key or use auto',
     ),
     "old name": _bad(
-        {"config": {"slave-priority": 1}}, '.config.slave-priority = "1": is a legacy name; use replica-priority'
+        {"config": {"slave-priority": 1, "replica-priority": 1}},
+        ".config.slave-priority = 1: is the legacy name of replica-priority; delete one",
     ),
     "unknown enum value": _bad(
         {"config": {"maxmemory-policy": "allkeys-lur"}},
@@ -406,11 +413,6 @@ BAD: dict[str, Bad] = {
     "memory limit too large": _bad(
         {"resources": {"limits": {"memory": "256E"}}},
         '.resources.limits.memory = "256E": is too large',
-    ),
-    "unlimited maxmemory": _bad(
-        {"persistence": VOLUME, "config": {"maxmemory": 0}},
-        '.config.maxmemory = "0": 0 means unlimited, so the server would be OOM-killed; the limit is 256Mi; omit '
-        "maxmemory to use the default, 60% of the limit",
     ),
     "request above the limit": _bad(
         {"resources": {"requests": {"memory": "256Mi", "cpu": 2}, "limits": {"memory": "128Mi", "cpu": "1500m"}}},

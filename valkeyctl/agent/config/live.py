@@ -13,7 +13,13 @@ from typing import TypeAlias
 
 from valkeyctl.agent.client import RawErrorReply, ServerConnection, info_fields
 from valkeyctl.agent.config.files import read_consistent
-from valkeyctl.dataplane.info import OUTPUT_BUFFER_LIMIT, changed_settings, listed_replicas, parse_config_get
+from valkeyctl.dataplane.info import (
+    OUTPUT_BUFFER_LIMIT,
+    changed_settings,
+    is_partly_reported,
+    listed_replicas,
+    parse_config_get,
+)
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Directives. They are applied in a single `CONFIG SET`, so either all of them change or none does.
@@ -118,7 +124,9 @@ def desired_config(
     if memory_limit is not None and maxmemory.isdigit():
         limit_grows = new_memory_limit > memory_limit
         increases = limit_grows and 0 < int(before.get(MAXMEMORY, "0")) < int(maxmemory)
-        if increases or not 0 < int(maxmemory) < memory_limit:
+        # 0 means unlimited. This Pod gets it only if the spec combines it with this Pod's limit.
+        fits = int(maxmemory) < memory_limit if int(maxmemory) else new_memory_limit == memory_limit
+        if increases or not fits:
             postponed[MAXMEMORY] = (
                 f"{maxmemory} is too high for this Pod's memory limit, {memory_limit}; it applies to the next Pod"
             )
@@ -169,9 +177,10 @@ def config_set(link: ServerConnection, settings: Mapping[str, str]) -> dict[str,
     differently. Also raises as `ServerConnection.execute`, in which case the outcome is unknown.
     """
     changed = changed_settings(settings, config_get(link, settings))
-    if not changed:
+    sent = {name: value for name, value in settings.items() if name in changed or is_partly_reported(name, value)}
+    if not sent:
         return {}
-    reply = link.execute(("CONFIG", "SET", *(word for pair in changed.items() for word in pair)))[0]
+    reply = link.execute(("CONFIG", "SET", *(word for pair in sent.items() for word in pair)))[0]
     if isinstance(reply, RawErrorReply):
         raise ConfigSetError(reply.text)
     actual = config_get(link, changed)

@@ -1,0 +1,63 @@
+"""Settings that users bring from an existing valkey.conf."""
+
+import pytest
+from pydantic import ValidationError
+
+from components import ClusterArgs, ReplicaArgs
+from components.args.instance import config_warnings
+from components.config.render import config_data, settings_input
+from components.config.validate import fixed_values
+from valkeyctl.agent.config.files import BASE, LIVE
+from valkeyctl.dataplane.info import directive, is_partly_reported, same_value
+
+TLS = {"networking": {"tls": {"certificate": {"secretName": "tls"}}}}
+
+
+@pytest.mark.parametrize("model", [ClusterArgs, ReplicaArgs])
+@pytest.mark.parametrize("tls", [False, True])
+def test_reserved_setting_with_the_value_in_use_changes_nothing(
+    model: type[ClusterArgs | ReplicaArgs], *, tls: bool
+) -> None:
+    fixed, spec = fixed_values(cluster=model.cluster_mode, tls=tls), TLS if tls else {}
+    files = config_data(model.model_validate({**spec, "config": fixed}))
+    assert files == config_data(model.model_validate(spec))
+    rendered = [line for line in (files[BASE] + files[LIVE]).splitlines() if line.partition(" ")[0] in fixed]
+    assert len(rendered) > 10
+    assert set(rendered) <= {directive(name, value) for name, value in fixed.items()}
+
+
+def test_other_reserved_settings_are_listed_in_one_message() -> None:
+    with pytest.raises(ValidationError) as raised:
+        ReplicaArgs(config={"port": 6379, "bind": "127.0.0.1", "logfile": "/log", "requirepass": "hunter2"})
+    (error,) = raised.value.errors()
+    assert "delete them" in error["msg"]
+    assert error["input"] == ["bind", "logfile", "requirepass"]
+    assert "hunter2" not in error["msg"]
+
+
+def test_legacy_names_are_translated() -> None:
+    args = ReplicaArgs(config={"slave-lazy-flush": False, "client-output-buffer-limit": "slave 2mb 1mb 60"})
+    live = settings_input(args)["live"]
+    assert live["replica-lazy-flush"] == "no"
+    assert "replica 2097152 1048576 60" in live["client-output-buffer-limit"]
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "expected"),
+    [("dynamic-hz", "yes", "ignores it"), ("maxmemory", "0", "OOM-killed"), ("databases", "16", "cluster-databases")],
+)
+def test_unsafe_or_ineffective_setting_is_accepted_with_a_warning(name: str, value: str, expected: str) -> None:
+    args = ClusterArgs(config={name: value})
+    (warning,) = config_warnings(args)
+    assert f"config.{name}" in warning
+    assert expected in warning
+    assert "dynamic-hz" not in config_data(args)[LIVE]
+    assert list(config_warnings(ClusterArgs())) == []
+
+
+def test_new_key_events_are_not_drift_although_the_server_hides_them() -> None:
+    name = "notify-keyspace-events"
+    assert same_value(name, "AKEn", "AKE")
+    assert is_partly_reported(name, "AKEn")
+    assert not same_value(name, "Kn", "K")
+    assert not is_partly_reported(name, "Kn")
