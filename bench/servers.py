@@ -182,6 +182,7 @@ def _lists(replies: _Replies, node_id: str) -> bool:
 def _parse(endpoint: Endpoint, replies: _Replies) -> probe.Node:
     return probe.Node(
         pod=endpoint.pod,
+        member=endpoint.pod,
         ip=endpoint.address,
         shard=endpoint.member.shard,
         node_id=replies.node_id,

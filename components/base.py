@@ -12,8 +12,8 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
-from valkeyctl.dataplane.model import CLIENT_PORT
-from valkeyctl.kube.labels import CLUSTER_DOMAIN_VARIABLE
+from valkeyctl.dataplane.model import CLIENT_PORT, Member
+from valkeyctl.kube.labels import CLUSTER_DOMAIN_VARIABLE, WorkloadKind
 from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignment, SlotAssignment
 from valkeyctl.providers.agent_bundle import agent_bundle
 
@@ -24,6 +24,7 @@ from .certificate import certificate_objects, create_certificate
 from .config.render import config_data, persists_data, settings_input, start_hash, start_script
 from .config.versions import version_label
 from .manifests import admission, rbac, statefulset, tls
+from .manifests.deployment import deployment_spec
 from .manifests.metadata import NO_WAIT, Identity, selector, template_labels
 from .manifests.network import headless_spec, service_spec
 from .manifests.network_policy import server_policy_spec
@@ -155,6 +156,13 @@ class ValkeyInstance(pulumi.ComponentResource):
             {"user": None, "secretName": self._password.name, "key": self._password.key}, self._tls_secret
         )
 
+    @property
+    def _workload_kind(self) -> WorkloadKind:
+        return WorkloadKind(self._spec.workload_type)
+
+    def _members(self, shard: int) -> list[Member]:
+        return [Member(shard, ordinal) for ordinal in range(self._spec.replicas + 1)]
+
     _child_options = child_options
 
     def _create_preflight(self, opts: ResourceOptions | None, **inputs: Any) -> Preflight:
@@ -268,8 +276,10 @@ class ValkeyInstance(pulumi.ComponentResource):
         ]
         if args.auth.password_secret is None:
             objects.append(("v1", "Secret", names.secret))
+        kind = self._workload_kind
         for shard in range(self._shards):
-            objects.append(("apps/v1", "StatefulSet", names.workload(shard)))
+            workloads = dict.fromkeys(kind.workload_name(self._instance, member) for member in self._members(shard))
+            objects += [("apps/v1", str(kind), name) for name in workloads]
             if args.persistence is not None:
                 objects += [("v1", "PersistentVolumeClaim", claim) for claim in self._claim_names(shard)]
         return objects
@@ -391,6 +401,23 @@ class ValkeyInstance(pulumi.ComponentResource):
                 ),
             ]
         return resources
+
+    def _create_workloads(
+        self, shard: int, preflight: Preflight, before: Sequence[pulumi.Resource]
+    ) -> Sequence[pulumi.Resource]:
+        """Create the StatefulSet of a shard, or the Deployments of its members. They depend on `before`."""
+        if self._workload_kind is WorkloadKind.STATEFULSET:
+            return [self._create_statefulset(shard, preflight, before)]
+        return [self._create_deployment(member, before) for member in self._members(shard)]
+
+    def _create_deployment(self, member: Member, before: Sequence[pulumi.Resource]) -> kubernetes.apps.v1.Deployment:
+        name = WorkloadKind.DEPLOYMENT.workload_name(self._instance, member)
+        return kubernetes.apps.v1.Deployment(
+            name,
+            metadata=self._identity.metadata(name, shard=member.shard, annotations=NO_WAIT),
+            spec=deployment_spec(replace(self._pod(member.shard), revision=self._revision()), member),
+            opts=self._child_options(*before, provider=self._access.objects),
+        )
 
     def _create_statefulset(
         self, shard: int, preflight: Preflight, before: Sequence[pulumi.Resource]

@@ -25,7 +25,7 @@ class ValkeyCluster(ValkeyInstance):
 
     1. `Preflight`, which rejects objects of other owners before anything is written.
     2. The password, ConfigMaps, Services, PodDisruptionBudget, NetworkPolicy, RBAC objects and PVCs.
-    3. A StatefulSet and a `ShardGuard` for each shard.
+    3. For each shard, a StatefulSet or one Deployment per member, and a `ShardGuard`.
     4. `SlotAssignment`, which reconciles membership, slots and roles.
 
     See `ValkeyInstance` for the outputs that all topologies share.
@@ -72,6 +72,7 @@ class ValkeyCluster(ValkeyInstance):
             self._instance,
             shards=self._args.shards,
             replicas=self._args.replicas,
+            kind=self._workload_kind,
             config_map=self._names.config_map,
             secret=self._password.name,
         )
@@ -79,8 +80,8 @@ class ValkeyCluster(ValkeyInstance):
     def _create_shard(
         self, shard: int, preflight: Preflight, before: Sequence[pulumi.Resource]
     ) -> list[pulumi.Resource]:
-        """Create the StatefulSet of a shard, and the guard that blocks its deletion while the shard holds data."""
-        workload = self._create_statefulset(shard, preflight, before)
+        """Create the workloads of a shard, and the guard that blocks their deletion while the shard holds data."""
+        workloads = self._create_workloads(shard, preflight, before)
         guard = ShardGuard(
             self._names.workload(shard),
             connection=self._access.connection,
@@ -88,9 +89,9 @@ class ValkeyCluster(ValkeyInstance):
             instance=self._instance,
             shard=shard,
             credentials=self._credentials,
-            opts=self._child_options(workload),
+            opts=self._child_options(*workloads),
         )
-        return [workload, guard]
+        return [*workloads, guard]
 
     def _slots(self) -> dict[str, str] | None:
         """Return the explicit slot layout, or None if the spec has none."""

@@ -26,6 +26,7 @@ REPLICATED = ("StatefulSet", "Deployment", "ReplicaSet", "ReplicationController"
 LONG_RUNNING = (*REPLICATED, "DaemonSet", "Pod")
 _POD_NAME = "statefulset.kubernetes.io/pod-name"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
+_ORDINAL, _SHARD = "apps.kubernetes.io/pod-index", "valkeyctl/shard"
 
 
 @dataclass(frozen=True)
@@ -115,6 +116,22 @@ def instance_of(workload: Resource) -> tuple[str, str, str] | None:
     labels = pod_labels(workload)
     instance, name = at(labels, INSTANCE_LABEL), at(labels, "app.kubernetes.io/name")
     return (str(namespace_of(workload)), instance, as_str(name)) if isinstance(instance, str) else None
+
+
+def member_ordinal(workload: Resource) -> int | None:
+    """Return the ordinal of the member that a component's single-Pod Deployment runs, or None for other resources.
+
+    With `workloadType: Deployment`, the Deployments of a shard together take the place of its StatefulSet.
+    """
+    ordinal = as_str(at(pod_labels(workload), _ORDINAL))
+    is_member = workload.kind == "Deployment" and workload.is_from_component and ordinal.isdecimal()
+    return int(ordinal) if is_member else None
+
+
+def same_shard(first: Resource, second: Resource) -> bool:
+    """Return whether two workloads of the components belong to the same shard of the same instance."""
+    shards = [at(pod_labels(workload), _SHARD) for workload in (first, second)]
+    return instance_of(first) == instance_of(second) and shards[0] == shards[1]
 
 
 def selects_pods(selector: Any, workload: Resource) -> bool | None:

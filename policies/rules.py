@@ -271,7 +271,8 @@ RULES: tuple[Rule, ...] = (
         parameters={
             "kinds": _strings(
                 ["StatefulSet", "PersistentVolumeClaim"],
-                "The kinds of objects that must be protected.",
+                "The kinds of objects that must be protected. `StatefulSet` includes the Deployments that replace it "
+                "under `workloadType: Deployment`.",
                 one_of=_PROTECTABLE,
             )
         },

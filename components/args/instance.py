@@ -296,6 +296,12 @@ class InstanceSettings(PodSettings):
         description="Map of `valkey.conf` settings. A value is a string, a number, a boolean (for `yes` and `no`), "
         "or a list of strings for a setting with several entries. See *Server settings*.",
     )
+    workload_type: Literal["StatefulSet", "Deployment"] = Field(
+        default="StatefulSet",
+        description="Kind of workload that runs the servers: one StatefulSet per shard, or one single-Pod Deployment "
+        "per member. `Deployment` is for caches: it requires `architecture: cluster` and excludes `persistence`. "
+        "Immutable.",
+    )
     persistence: Persistence | None = Field(
         default=None,
         description="Stores the data on persistent volumes. If omitted, the data exists only in the members' memory.",
@@ -386,6 +392,12 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
     """Yield the cross-key problems that apply to every topology. `replicas` is the number per primary."""
     if args.image is not None and args.version is not None:
         yield Problem(("version",), args.version, "image and version are mutually exclusive; remove one")
+    if args.workload_type == "Deployment" and not args.cluster_mode:
+        reason = "Deployment requires architecture: cluster; omit the key to use a StatefulSet"
+        yield Problem(("workloadType",), args.workload_type, reason)
+    elif args.workload_type == "Deployment" and args.persistence is not None:
+        reason = "persistence requires workloadType: StatefulSet; remove one of the two keys"
+        yield Problem(("workloadType",), args.workload_type, reason)
     if args.paused and args.persistence is None:
         reason = (
             "requires persistence, because stopping the Pods would lose their data; remove paused, or create a new "

@@ -8,7 +8,16 @@ from typing import TYPE_CHECKING, Any
 
 import pulumi
 
-from valkeyctl.kube.labels import CLUSTER, INSTANCE_LABEL, NAME_LABEL, OWNER_ANNOTATION, SHARD_LABEL, instance_labels
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.labels import (
+    CLUSTER,
+    INSTANCE_LABEL,
+    NAME_LABEL,
+    ORDINAL_LABEL,
+    OWNER_ANNOTATION,
+    SHARD_LABEL,
+    instance_labels,
+)
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
@@ -38,6 +47,11 @@ def selector(instance: str, shard: int | None = None) -> dict[str, str]:
 def template_labels(template: Any) -> dict[str, str]:
     """Return the labels of a rendered Pod template."""
     return dict(template["metadata"]["labels"])
+
+
+def member_selector(instance: str, member: Member) -> dict[str, str]:
+    """Return the labels that select the Pod of one member, under a StatefulSet or a Deployment."""
+    return {**selector(instance, member.shard), ORDINAL_LABEL: str(member.ordinal)}
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent.env import AGENT_PORT, METRICS_PORT
-from valkeyctl.dataplane.model import CLIENT_PORT
+from valkeyctl.dataplane.model import CLIENT_PORT, Member, pod_name
 from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
     NO_MESH_ANNOTATIONS,
@@ -95,9 +95,13 @@ def resource_requirements(resources: Resources) -> ResourceRequirementsArgsDict:
     return {"requests": _amounts(resources.requests), "limits": _amounts(resources.limits)}
 
 
-def pod_environment(names: Names, extra: Mapping[str, str] | None = None) -> list[EnvVarArgsDict]:
-    """Return the variables that identify the Pod, followed by `extra`, which can reference them as in `$(POD_NAME)`."""
-    host = pod_host(names.instance, "$(POD_NAMESPACE)", "$(POD_NAME)", (extra or {}).get(CLUSTER_DOMAIN_VARIABLE))
+def pod_environment(names: Names, extra: Mapping[str, str] | None = None, hostname: str = "") -> list[EnvVarArgsDict]:
+    """Return the variables that identify the Pod, followed by `extra`, which can reference them as in `$(POD_NAME)`.
+
+    `hostname` is the Pod's host name, if that differs from its name.
+    """
+    cluster_domain = (extra or {}).get(CLUSTER_DOMAIN_VARIABLE)
+    host = pod_host(names.instance, "$(POD_NAMESPACE)", hostname or "$(POD_NAME)", cluster_domain)
     return [
         from_field("POD_NAME", "metadata.name"),
         from_field("POD_NAMESPACE", "metadata.namespace"),
@@ -149,12 +153,12 @@ class PodAgent:
     mounts: Sequence[VolumeMountArgsDict] = ()
 
 
-def agent_container(agent: PodAgent) -> ContainerArgsDict:
+def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
     """Return the agent as a native sidecar: an init container that keeps running (Kubernetes 1.29 or later).
 
     The kubelet starts it before the server, restarts it whenever it exits, and stops it after the server. It has no
     startup probe, which would delay the server container by a second; the start script waits for the agent anyway. It
-    is the only container with credentials for the API server.
+    is the only container with credentials for the API server. `hostname` is as for `pod_environment`.
     """
     return {
         "name": AGENT_CONTAINER,
@@ -164,7 +168,7 @@ def agent_container(agent: PodAgent) -> ContainerArgsDict:
         # Unbuffered output, isolated from PYTHON* variables, and no site-packages, which would only slow the start.
         "command": ["python", "-u", "-I", "-S", f"{BUNDLE_DIR}/{BUNDLE_FILE}"],
         "env": [
-            *pod_environment(agent.names, agent.environment),
+            *pod_environment(agent.names, agent.environment, hostname),
             {"name": "INSTANCE", "value": agent.names.instance},
             {"name": "AGENT_LOG", "value": agent.settings.log},
             # A reference instead of the value, so that the agent reads a new password from the API within seconds.
@@ -270,6 +274,7 @@ class ServerPod:
         script: Name of the script that the server container runs.
         revision: Hash of the template, recorded in an annotation to identify outdated Pods.
         environment: Additional environment variables of the server container.
+        member: The one member that the template is for, under a Deployment. None under a StatefulSet.
     """
 
     names: Names
@@ -289,6 +294,12 @@ class ServerPod:
     script: str = "start.sh"
     revision: str = ""
     environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
+    member: Member | None = None
+
+    @property
+    def hostname(self) -> str:
+        """The Pod's host name, or "" if the StatefulSet controller assigns it."""
+        return "" if self.member is None else pod_name(self.names.instance, self.member)
 
 
 def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
@@ -300,7 +311,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
             [_server_container(pod)], pod.placement, grace_s=GRACE_PERSISTENT_S if pod.persistent else GRACE_S
         ),
         **scheduling_fields(pod.placement.scheduling, groups),
-        "init_containers": [agent_container(pod.agent)],
+        "init_containers": [agent_container(pod.agent, pod.hostname)],
         "volumes": _volumes(pod),
     }
     return {
@@ -326,7 +337,7 @@ def _server_container(pod: ServerPod) -> ContainerArgsDict:
         "image": pod.image,
         "image_pull_policy": "IfNotPresent",
         "command": ["sh", f"{CONFIG_DIR}/{pod.script}"],
-        "env": pod_environment(pod.names, pod.environment),
+        "env": pod_environment(pod.names, pod.environment, pod.hostname),
         "ports": [{"name": "valkey", "container_port": CLIENT_PORT, "protocol": "TCP"}],
         "resources": resource_requirements(pod.resources),
         "security_context": restricted_security_context(),

@@ -7,13 +7,14 @@ from typing import TYPE_CHECKING
 
 import pulumi
 
+from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.kube.labels import (
+    WorkloadKind,
     desired_state_name,
     primary_lease_name,
     primary_service_name,
     replicas_service_name,
     status_name,
-    workload_name,
 )
 
 from ..names import Names
@@ -29,23 +30,33 @@ if TYPE_CHECKING:
 Rule = Mapping[str, Sequence[str]]
 
 
-def rules(instance: str, *, shards: int, replicas: int, config_map: str, secret: str) -> tuple[Rule, ...]:
+def rules(
+    instance: str,
+    *,
+    shards: int,
+    replicas: int,
+    config_map: str,
+    secret: str,
+    kind: WorkloadKind = WorkloadKind.STATEFULSET,
+) -> tuple[Rule, ...]:
     """Return the agent's RBAC rules as Kubernetes PolicyRule maps, in a stable order.
 
     `config_map` names the ConfigMap with the server settings, and `secret` the Secret with the password.
 
     `resourceNames` also works for `watch`, because the agent watches with a field selector on the name, and for
     `create`, because it creates objects by PUT or server-side apply (ADR 0004). Only Events are not restricted by name.
-    The agent cannot list or delete anything.
+    The agent cannot delete anything. It can list only Pods, and only if `kind` is Deployment: their names are random,
+    so it may read all Pods of the namespace, and patch none.
     """
-    workloads = [workload_name(instance, shard) for shard in range(shards)]
-    pods = [f"{workload}-{ordinal}" for workload in workloads for ordinal in range(replicas + 1)]
+    members = [Member(shard, ordinal) for shard in range(shards) for ordinal in range(replicas + 1)]
+    workloads = dict.fromkeys(kind.workload_name(instance, member) for member in members)
+    pods = [pod_name(instance, member) for member in members]
     return (
         _rule("", "configmaps", "get watch", desired_state_name(instance), config_map),
         _rule("", "configmaps", "get patch watch", status_name(instance)),
         _rule("", "secrets", "get watch", secret),
-        _rule("", "pods", "get patch", *pods),
-        _rule("apps", "statefulsets", "get", *workloads),
+        _rule("", "pods", "get list") if kind is WorkloadKind.DEPLOYMENT else _rule("", "pods", "get patch", *pods),
+        _rule("apps", kind.plural, "get", *workloads),
         _rule("coordination.k8s.io", "leases", "get create patch update", instance),
         _rule("", "events", "create"),
     )

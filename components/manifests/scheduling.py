@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
-from valkeyctl.kube.labels import HOST_LABEL, ROLE_LABEL, ZONE_LABEL
+from valkeyctl.kube.labels import HOST_LABEL, ORDINAL_LABEL, ROLE_LABEL, ZONE_LABEL
 
 from ..args.scheduling import TOPOLOGY_KEYS, WHEN_UNSATISFIABLE, Mode, Scheduling
 
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 Labels = Mapping[str, str]
 Object = dict[str, Any]
 
-#: The label in which Kubernetes records the ordinal of a StatefulSet's Pod.
-ORDINAL_LABEL = "apps.kubernetes.io/pod-index"
 #: `maxSkew` of the default spread among Pods of the same ordinal. With 1, the scheduler scores the spread as high as
 #: the anti-affinity within a shard, and sometimes puts a replica on its primary's Kubernetes node.
 SKEW_BY_ORDINAL = 2

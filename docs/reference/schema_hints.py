@@ -252,6 +252,7 @@ EXAMPLES: Mapping[str, Any] = {
     "Instance.rollout": {"maxParallelShards": 2},
     "Instance.restart": "2026-11-30",
     "Instance.paused": True,
+    "Instance.workload_type": "StatefulSet",
     "Instance.primaries": {"0": 1},
     "Instance.prefer_ordinal_zero": True,
     "Instance.takeover": {"afterSeconds": 60},

@@ -8,7 +8,7 @@ from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
 from ..parsing import as_list, as_str, at, has_unknown
-from ..pods import LONG_RUNNING, once_per_instance, pod_spec
+from ..pods import LONG_RUNNING, member_ordinal, once_per_instance, pod_spec
 from ..server_config import server_settings
 from ..servers import data_containers, data_workloads, is_sentinel
 from .resources import is_persistent, may_be_persistent
@@ -104,7 +104,8 @@ def storage_classes(resource: Resource, params: Params, _: Context) -> Iterator[
 
 def protected(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
     """Report objects of the configured kinds that lack Pulumi's `protect` option. Sentinels hold no data."""
-    if resource.is_kubernetes and resource.kind in params["kinds"] and not (resource.protect or is_sentinel(resource)):
+    kinds = {resource.kind} if member_ordinal(resource) is None else {resource.kind, "StatefulSet"}
+    if resource.is_kubernetes and kinds & set(params["kinds"]) and not (resource.protect or is_sentinel(resource)):
         yield Violation(resource, "is not protected from deletion (Pulumi's protect option is not set)")
 
 
@@ -113,7 +114,9 @@ def deleted_or_replaced(resources: Sequence[Resource], params: Params, context: 
     current = {alias: resource for resource in resources for alias in resource.aliases}
     current |= {resource.urn: resource for resource in resources}
     for urn, old in context.previous_state().items():
-        if old.kind not in _IMMUTABLE_FIELDS or not old.is_kubernetes or is_sentinel(old) or _allowed(old, params):
+        # The Deployment of a shard's first member is deleted only with the shard.
+        holds_data = old.kind in _IMMUTABLE_FIELDS or member_ordinal(old) == 0
+        if not holds_data or not old.is_kubernetes or is_sentinel(old) or _allowed(old, params):
             continue
         new = current.get(urn)
         if new is None:
@@ -161,7 +164,7 @@ def _allowed(resource: Resource, params: Params) -> bool:
 
 def _changed_immutable_fields(old: Resource, new: Resource) -> Iterator[str]:
     """Yield the immutable fields that differ, except those that are unknown or listed in ignoreChanges."""
-    for path in (*_NAME_FIELDS, *_IMMUTABLE_FIELDS[old.kind]):
+    for path in (*_NAME_FIELDS, *_IMMUTABLE_FIELDS.get(old.kind, ())):
         field = ".".join(path)
         old_value, new_value = at(old.props, *path), at(new.props, *path)
         if any(field == ignored or field.startswith(f"{ignored}.") for ignored in new.ignore_changes):

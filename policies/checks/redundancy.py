@@ -11,11 +11,13 @@ from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown, selects
 from ..pods import (
     REPLICATED,
     instance_of,
+    member_ordinal,
     namespace_of,
     once_per_instance,
     pod_labels,
     pod_spec,
     same_namespace,
+    same_shard,
     selects_pods,
 )
 from ..scope import workloads_in_scope
@@ -44,16 +46,20 @@ def replicas(resource: Resource, params: Params, _: Context) -> Iterator[Violati
 
     A workload with zero Pods is paused, and is checked when it is scaled up again.
     """
-    if _has_data(resource) and not _role(resource) and at(resource.props, "spec", "replicas") is not None:
+    is_whole_shard = _has_data(resource) and not _role(resource) and member_ordinal(resource) is None
+    if is_whole_shard and at(resource.props, "spec", "replicas") is not None:
         yield from _too_few_replicas(resource, pod_count(resource), params)
 
 
 def replicas_across_workloads(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
     """Report the cases of too few replicas that depend on other resources.
 
-    These are a workload that omits `spec.replicas` and has no autoscaler, a whole cluster in one workload, and a
-    primary and replicas in separate workloads.
+    These are a workload that omits `spec.replicas` and has no autoscaler, a whole cluster in one workload, a primary
+    and replicas in separate workloads, and a shard with one Deployment per member.
     """
+    members = [workload for workload in resources if member_ordinal(workload) is not None]
+    for first in (member for member in members if member_ordinal(member) == 0):
+        yield from _too_few_replicas(first, sum(same_shard(first, member) for member in members), params)
     for workload in resources:
         if not _has_data(workload) or _role(workload) or workload.is_from_component:
             continue
@@ -220,7 +226,7 @@ def _budget_violations(resources: Sequence[Resource], params: Params) -> Iterato
     replicated = [
         item
         for item in workloads_in_scope(resources, params)
-        if _has_multiple_pods(item) or (_role(item) and pod_count(item))
+        if _has_multiple_pods(item) or (_role(item) and pod_count(item)) or member_ordinal(item) is not None
     ]
     covered: dict[str, list[Resource]] = {}
     for workload in replicated:
@@ -293,7 +299,9 @@ def _has_multiple_pods(resource: Resource) -> bool:
 
 def _is_spread_out(resource: Resource, params: Params, key: str) -> bool | None:
     """Return whether the Pods are spread by the topology key, or None if the rule does not apply to the resource."""
-    if not (_has_multiple_pods(resource) and workloads_in_scope([resource], params)):
+    # The Deployments of a shard share one template, so that of the second member stands for all of them.
+    has_peers = _has_multiple_pods(resource) or member_ordinal(resource) == 1
+    if not (has_peers and workloads_in_scope([resource], params)):
         return None
     return _has_spreading_term(resource, key, strict=params["strength"] == "required")
 
@@ -364,7 +372,7 @@ def _applies_to_own_pods(term: Any, resource: Resource) -> bool:
     )
     if selector is None or (elsewhere and at(term, "namespaceSelector") is None):
         return False
-    return selects(selector, pod_labels(resource)) is not False and (skew or 1) < (pod_count(resource) or 2)
+    return selects(selector, pod_labels(resource)) is not False and (skew or 1) < max(pod_count(resource) or 0, 2)
 
 
 def _constraint(params: Params) -> str:

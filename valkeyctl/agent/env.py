@@ -6,14 +6,18 @@ import json
 import logging
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import TextIO
+from typing import TYPE_CHECKING, TextIO
 
-from valkeyctl.dataplane.model import BUS_PORT, CLIENT_PORT, Address, Member, member_of_host, service_of_host
-from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA, bus_port
+from valkeyctl.dataplane.model import BUS_PORT, CLIENT_PORT, Address, Member, member_of_host, pod_name, service_of_host
+from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA, WorkloadKind, bus_port
+
+if TYPE_CHECKING:
+    from valkeyctl.kube.client import Api
+    from valkeyctl.kube.discovery import NamedMemberDiscovery
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The agent's ports. The server's ports are in `dataplane.model`.
@@ -36,6 +40,7 @@ class Environment:
     """The identity and configuration of one agent. All members use the same ports.
 
     Attributes:
+        pod: The Pod's name, which is random under a Deployment. `member_name` is stable.
         address: The Pod's IP address.
         host: The DNS name that the server announces.
         config: The directory of the mounted ConfigMap.
@@ -83,6 +88,30 @@ class Environment:
         """
         return (self.address, self.client_port) if self.tls is None else (str(self.run / SOCKET), 0)
 
+    @property
+    def member_name(self) -> str:
+        """Return the member's name, `<instance>-s<shard>-<ordinal>`, which is the Pod's host name."""
+        return pod_name(self.instance, self.member)
+
+    @property
+    def workload_kind(self) -> WorkloadKind:
+        """Return the kind of this Pod's workload. Only a StatefulSet names the Pod after its member."""
+        return WorkloadKind.STATEFULSET if self.pod == self.member_name else WorkloadKind.DEPLOYMENT
+
+    @property
+    def may_patch_pods(self) -> bool:
+        """Return whether RBAC lets the agent patch Pods. It cannot limit that to Pods with random names."""
+        return self.workload_kind is WorkloadKind.STATEFULSET
+
+    def discovery(self, api: Api, members: Sequence[Member], *, skip_forbidden: bool = False) -> NamedMemberDiscovery:
+        """Return a discovery of these members that sends only the requests that the agent's Role allows."""
+        from valkeyctl.kube.discovery import NamedMemberDiscovery  # noqa: PLC0415 - slow import
+
+        scope = self.namespace, self.instance
+        return NamedMemberDiscovery(
+            api, *scope, members, self.client_port, kind=self.workload_kind, skip_forbidden=skip_forbidden
+        )
+
     @cached_property
     def domain(self) -> str:
         """Return the DNS domain of the members' host names. Names outside it do not belong to this instance."""
@@ -115,8 +144,9 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         return int(text)
 
     pod, instance = required("POD_NAME"), required("INSTANCE")
-    member = member_of_host(instance, pod)
-    if member is None:
+    # The name of a Deployment's Pod is its member's name, followed by the template's hash and a random suffix.
+    member = member_of_host(instance, pod) or member_of_host(instance, required("POD_HOST"))
+    if member is None or not f"{pod}-".startswith(f"{pod_name(instance, member)}-"):
         raise ValueError(f"POD_NAME {pod!r} is not a Pod of the instance {instance!r}")
     log = variables.get("AGENT_LOG", "text")
     if log not in ("text", "json"):

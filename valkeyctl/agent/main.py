@@ -135,7 +135,7 @@ class Agent:
         state = self._local.monitor.state
         # A drain may evict Pods that are not ready, so a replica stays ready while a failover may need its data.
         reason = ("" if state.may_be_promoted else state.not_ready_reason) or self._write_refusal(state)
-        if not reason and not state.is_replica and is_unattached_primary(state.nodes, self._environment.pod):
+        if not reason and not state.is_replica and is_unattached_primary(state.nodes, self._environment.member_name):
             reason = "is not yet a replica of its shard's primary"
         return not reason, reason or "ready"
 

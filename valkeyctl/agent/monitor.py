@@ -216,16 +216,16 @@ def in_sync_replicas(
     return {member: one for one in responsive if (member := member_at(one.at.host)) is not None}
 
 
-def is_unattached_primary(nodes: bytes, pod: str) -> bool:
+def is_unattached_primary(nodes: bytes, member_name: str) -> bool:
     """Return whether the server has yet to become a replica: it is a slotless primary, and its shard has a slot owner.
 
-    `nodes` is the server's reply to `CLUSTER NODES` (empty outside cluster mode), and `pod` is its Pod's name.
+    `nodes` is the server's reply to `CLUSTER NODES` (empty outside cluster mode), and `member_name` its host name.
     """
     lines = [line.split(" ", 8) for line in nodes.decode(errors="replace").splitlines()]
     myself = next((words for words in lines if len(words) > 7 and "myself" in words[2]), None)
     if myself is None or "master" not in myself[2] or len(myself) > 8:
         return False
-    shard = f"{pod.rpartition('-')[0]}-"
+    shard = f"{member_name.rpartition('-')[0]}-"
     owners = (words for words in lines if len(words) > 8 and "master" in words[2])
     return any(words[1].partition(",")[2].startswith(shard) for words in owners)
 

@@ -22,11 +22,11 @@ from valkeyctl.dataplane.candidates import Candidate, best_first
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
-from valkeyctl.dataplane.model import Address, Member, pod_name
+from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Member, pod_name
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 from valkeyctl.dataplane.steps import retry_election
 from valkeyctl.kube.errors import ApiForbiddenError
-from valkeyctl.kube.labels import STILL_SERVING_ANNOTATION, workload_name
+from valkeyctl.kube.labels import STILL_SERVING_ANNOTATION
 
 if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
@@ -400,11 +400,13 @@ class LastCopyGuard:
     def _annotate_pod(self, text: str | None) -> bool:
         """Annotate the Pod as still serving, or remove the annotation if `text` is None. Return whether that worked.
 
-        Without the annotation, no replica would be attached to a terminating Pod.
+        Without the annotation, no replica would be attached to a terminating Pod of a StatefulSet.
         """
         from valkeyctl.kube.client import path_of  # noqa: PLC0415 - slow import
 
         env = self._environment
+        if not env.may_patch_pods:
+            return False
         try:
             path = path_of("v1", "pods", env.namespace, env.pod)
             self._api().with_timeout(QUERY_S).merge(
@@ -422,26 +424,13 @@ class LastCopyGuard:
         from valkeyctl.kube.client import path_of, terminating  # noqa: PLC0415 - slow import, rarely needed
 
         env = self._environment
-        shard, namespace = env.member.shard, env.namespace
-
-        def pod(member: Member) -> Object | None:
-            return api.find(path_of("v1", "pods", namespace, pod_name(env.instance, member)))
-
         try:
             api = self._api().with_timeout(QUERY_S)
-            own_pod = pod(env.member)
+            own_pod = api.find(path_of("v1", "pods", env.namespace, env.pod))
             if own_pod is None or not terminating(own_pod):
                 # Only the container is being restarted, usually because the server hangs. Do not delay that.
                 return NO_REPLICA_EXPECTED
-            workload = api.find(path_of("apps/v1", "statefulsets", namespace, workload_name(env.instance, shard)))
-            if workload is None or terminating(workload):
-                return NO_REPLICA_EXPECTED
-            desired = (Member(shard, ordinal) for ordinal in range(int(workload["spec"].get("replicas", 0))))
-            others: dict[Member, Object | None] = {}
-            for member in desired:
-                with suppress(ApiForbiddenError):  # A scale-in has already revoked access to this Pod.
-                    if member != env.member:
-                        others[member] = pod(member)
+            others = self._other_members(api)
         except ApiForbiddenError:
             # The RBAC rules are deleted with the instance or the shard.
             return NO_REPLICA_EXPECTED
@@ -454,3 +443,19 @@ class LastCopyGuard:
             peer["status"].get("podIP") for peer in surviving.values()
         }
         return ShardPods(min(MAX_WAIT_S, grace_s - RESERVE_S), bool(others), frozenset(names))
+
+    def _other_members(self, api: Api) -> dict[Member, Object | None]:
+        """Return the other members that the shard's workloads request, each with its Pod if any. Raises KubeError."""
+        from valkeyctl.kube.client import terminating  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.workloads import requested_members  # noqa: PLC0415 - slow import
+
+        env = self._environment
+        possible = [Member(env.member.shard, ordinal) for ordinal in range(1 + MAX_REPLICAS)]
+        workloads = env.discovery(api, possible, skip_forbidden=True).workloads()
+        requested = {name for item in workloads if not terminating(item) for name in requested_members(item)}
+        others: dict[Member, Object | None] = {}
+        for member in possible:
+            if member != env.member and pod_name(env.instance, member) in requested:
+                with suppress(ApiForbiddenError):  # A scale-in has already revoked access to this Pod.
+                    others[member] = next(iter(env.discovery(api, [member]).pods()), None)
+        return others

@@ -228,7 +228,7 @@ def cluster_hooks(environment: Environment) -> ReconcileHooks:
 
         return heal(context, ClusterHealer)
 
-    return ReconcileHooks(partial(check_cluster, environment), heal_cluster, labels_own_pod=True)
+    return ReconcileHooks(partial(check_cluster, environment), heal_cluster, labels_own_pod=environment.may_patch_pods)
 
 
 # ----------------------------------------------------------------------------------------------------------------------

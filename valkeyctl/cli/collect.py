@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -45,6 +46,7 @@ from valkeyctl.kube.labels import (
     OWNER_ANNOTATION,
     REPLICA,
     SHARD_LABEL,
+    WorkloadKind,
     status_name,
 )
 from valkeyctl.kube.lock import held_by
@@ -67,6 +69,7 @@ from valkeyctl.kube.replication import (
 )
 from valkeyctl.kube.secrets import mounted_password, read_credentials
 from valkeyctl.kube.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
+from valkeyctl.kube.workloads import list_workloads, requested_members
 
 _MAX_PARALLEL = 4
 
@@ -77,7 +80,7 @@ _MAX_PARALLEL = 4
 
 @dataclass(frozen=True)
 class FoundInstance:
-    """An instance that was discovered through its status ConfigMap, its StatefulSets, or both."""
+    """An instance that was discovered through its status ConfigMap, its workloads, or both."""
 
     namespace: str
     instance: str
@@ -113,14 +116,13 @@ def find_instances(api: Api, namespace: str | None, instance: str | None) -> lis
 def _find(api: Api, namespace: str | None, instance: str | None) -> list[FoundInstance]:
     selector = f"{NAME_LABEL}=valkey,{INSTANCE_LABEL}" + (f"={instance}" if instance else "")
     config_maps = api.items(path_of("v1", "configmaps", namespace), {"labelSelector": selector})
-    statefulsets = api.items(
-        path_of("apps/v1", "statefulsets", namespace), {"labelSelector": f"{selector},{SHARD_LABEL}"}
-    )
+    servers = f"{selector},{SHARD_LABEL}"
+    workloads = [item for kind in WorkloadKind for item in list_workloads(api, kind, namespace, servers)]
     statuses = {_key(item): parse_status(item) for item in config_maps if _is_status(item)}
-    # A StatefulSet's metadata takes precedence. The status ConfigMap covers an instance without StatefulSets.
-    metadata = {_key(item): item["metadata"] for item in (*filter(_is_status, config_maps), *statefulsets)}
+    # A workload's metadata takes precedence. The status ConfigMap covers an instance without workloads.
+    metadata = {_key(item): item["metadata"] for item in (*filter(_is_status, config_maps), *workloads)}
     shards: dict[tuple[str, str], list[Object]] = {}
-    for item in statefulsets:
+    for item in workloads:
         shards.setdefault(_key(item), []).append(item)
     return [
         FoundInstance(
@@ -149,9 +151,12 @@ def _desired_state(status: InstanceStatus | None, workloads: Sequence[Object] = 
     mounted = mounted_password(workloads)
     if status is not None and status.desired is not None:
         return replace(status.desired, credentials=mounted) if mounted else status.desired
-    replicas = max((int((w.get("spec") or {}).get("replicas") or 1) for w in workloads), default=1) - 1
+    sizes: Counter[str] = Counter()
+    for workload in workloads:
+        sizes[workload["metadata"]["labels"][SHARD_LABEL]] += len(requested_members(workload))
+    replicas = max([1, *sizes.values()]) - 1
     return DesiredState(
-        shards=min(max(len(workloads), 1), MAX_SHARDS), replicas=min(replicas, MAX_REPLICAS), credentials=mounted
+        shards=min(max(len(sizes), 1), MAX_SHARDS), replicas=min(replicas, MAX_REPLICAS), credentials=mounted
     )
 
 

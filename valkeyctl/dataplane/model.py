@@ -22,7 +22,7 @@ BUS_PORT = 16379
 
 @dataclass(frozen=True, order=True)
 class Member:
-    """The identity of the Pod `<instance>-s<shard>-<ordinal>`, independent of its role."""
+    """The identity of the server `<instance>-s<shard>-<ordinal>`, independent of its role and of its current Pod."""
 
     shard: int
     ordinal: int
@@ -36,7 +36,7 @@ class Endpoint:
     """The current network location of a member, according to Kubernetes.
 
     Attributes:
-        pod: The Pod name.
+        pod: The Pod name. Under a Deployment, it is random.
         host: The DNS name that the server announces.
         address: The current Pod IP.
         port: The client port.
@@ -54,8 +54,8 @@ class Endpoint:
 
     @property
     def instance(self) -> str:
-        """Return the instance name, derived from the Pod name of a cluster member."""
-        return self.pod.removesuffix(f"-{self.member}")
+        """Return the instance name, derived from the host name of a cluster member."""
+        return self.host.partition(".")[0].removesuffix(f"-{self.member}")
 
 
 @dataclass(frozen=True)
@@ -182,7 +182,7 @@ class Spec:
 
 
 def pod_name(instance: str, member: Member) -> str:
-    """Return the name of a member's Pod: `<instance>-s<shard>-<ordinal>`."""
+    """Return `<instance>-s<shard>-<ordinal>`: the host name of a member's Pod, and under a StatefulSet its name."""
     return f"{instance}-{member}"
 
 

@@ -20,22 +20,24 @@ from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
     SENTINEL_CONTAINER,
     SERVER_CONTAINER,
+    SHARD_LABEL,
     STILL_SERVING_ANNOTATION,
+    WorkloadKind,
     bus_port,
     pod_host,
     selector,
     service_host,
-    workload_name,
 )
+from valkeyctl.kube.workloads import identity_of, is_deployment_pod, list_workloads, requested_members, workload_path
 
 M = TypeVar("M", bound=Member)
 
 
 class PodDiscovery(ABC, Generic[M]):
-    """Discovery of the Pods of some StatefulSets. Implements the data plane's `EndpointSource`.
+    """Discovery of the Pods of some workloads. Implements the data plane's `EndpointSource`.
 
-    A subclass determines how the objects are read and how the Pods are named. The methods raise KubeError if a request
-    fails. An unreachable API server never yields an empty result.
+    A subclass determines how the objects are read and how the members are named. The methods raise KubeError if a
+    request fails. An unreachable API server never yields an empty result.
     """
 
     def __init__(self, api: Api, namespace: str, port: int) -> None:
@@ -47,31 +49,33 @@ class PodDiscovery(ABC, Generic[M]):
         return {endpoint.member: endpoint for endpoint in found if endpoint is not None}
 
     def existing_members(self) -> tuple[M, ...]:
-        """Return the sorted members that a StatefulSet requests or that still have a Pod."""
+        """Return the sorted members that a workload requests or that still have a Pod."""
         requested = map(self._member_named, _requested_pods(self.workloads()))
         existing = map(self.member_of, self.pods())
         return tuple(sorted({member for member in (*requested, *existing) if member is not None}))
 
     def member_of(self, pod: Object) -> M | None:
-        """Return the member that the Pod is, or None. Its name must match, and its StatefulSet must control it."""
-        member = self._member_named(str(pod["metadata"]["name"]))
-        return member if member is not None and _is_controlled_by(pod, self.workload_of(member)) else None
+        """Return the member that the Pod runs, or None. The member's own workload must control the Pod."""
+        identity = identity_of(pod)
+        if identity is None or (member := self._member_named(identity.member_name)) is None:
+            return None
+        return member if identity.workload == self.workload_of(member, identity.kind) else None
 
     @abstractmethod
     def pods(self) -> list[Object]:
-        """Read the Pods that the StatefulSets control, in any state."""
+        """Read the members' Pods, in any state. The result has at most one Pod per member (see `current_pod`)."""
 
     @abstractmethod
     def workloads(self) -> list[Object]:
-        """Read the StatefulSets that exist."""
+        """Read the workloads that exist. They are all of one kind."""
 
     @abstractmethod
-    def workload_of(self, member: M) -> str:
-        """Return the name of the member's StatefulSet."""
+    def workload_of(self, member: M, kind: WorkloadKind) -> str:
+        """Return the name of the workload of this kind that runs the member."""
 
     @abstractmethod
     def _member_named(self, pod: str) -> M | None:
-        """Return the member that has this Pod name, if any."""
+        """Return the member that has this name, if any."""
 
     @abstractmethod
     def _endpoint(self, pod: Object) -> Endpoint | None:
@@ -79,22 +83,37 @@ class PodDiscovery(ABC, Generic[M]):
 
     def _list_pods(self, label_selector: str) -> list[Object]:
         pods = self.api.items(path_of("v1", "pods", self.namespace), {"labelSelector": label_selector})
-        return [pod for pod in pods if self.member_of(pod) is not None]
+        by_member: dict[M, list[Object]] = {}
+        for pod in pods:
+            if (member := self.member_of(pod)) is not None:
+                by_member.setdefault(member, []).append(pod)
+        return [pod for pod in map(current_pod, by_member.values()) if pod is not None]
+
+
+def current_pod(pods: Iterable[Object]) -> Object | None:
+    """Return the one among a member's Pods that counts as the member, or None if none does.
+
+    A ReplicaSet creates a new Pod as soon as the old one is terminating, so both servers can run at once. The oldest
+    Pod whose server may still run is the member. Until it stops, nothing connects its successor to the cluster, which
+    gives a Deployment the at-most-one semantics of a StatefulSet (ADR 25).
+    """
+
+    def rank(pod: Object) -> tuple[bool, str, str]:
+        metadata = pod["metadata"]
+        has_stopped = terminating(pod) and not _runs_within_grace_period(pod)
+        return has_stopped, str(metadata.get("creationTimestamp") or ""), str(metadata["name"])
+
+    return min((pod for pod in pods if not _is_discarded(pod)), key=rank, default=None)
+
+
+def _is_discarded(pod: Object) -> bool:
+    """Return whether a ReplicaSet has given up on the Pod. It leaves such Pods behind, as after a kubelet eviction."""
+    return is_deployment_pod(pod) and (pod.get("status") or {}).get("phase") in ("Failed", "Succeeded")
 
 
 def _requested_pods(workloads: Iterable[Object]) -> set[str]:
-    """Return the names of the Pods that the StatefulSets request through `replicas`."""
-    return {
-        f"{workload['metadata']['name']}-{ordinal}"
-        for workload in workloads
-        for ordinal in range(int((workload.get("spec") or {}).get("replicas") or 0))
-    }
-
-
-def _is_controlled_by(pod: Object, workload: str) -> bool:
-    """Return whether the StatefulSet controls the Pod. A foreign Pod may have the same labels, or the same name."""
-    owners = pod["metadata"].get("ownerReferences") or []
-    return any((o.get("kind"), o.get("name")) == ("StatefulSet", workload) and o.get("controller") for o in owners)
+    """Return the names of the members that the workloads request."""
+    return {name for workload in workloads for name in requested_members(workload)}
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -109,17 +128,17 @@ class MemberDiscovery(PodDiscovery[Member]):
         self.instance = instance
 
     def pods(self) -> list[Object]:
-        """List the Pods that the instance's StatefulSets control, in any state."""
+        """List the members' Pods, in any state."""
         return self._list_pods(selector(self.instance))
 
     def workloads(self) -> list[Object]:
-        """List the instance's StatefulSets."""
-        path = path_of("apps/v1", "statefulsets", self.namespace)
-        return self.api.items(path, {"labelSelector": selector(self.instance)})
+        """List the instance's StatefulSets or, if it has none, its Deployments."""
+        by_kind = (list_workloads(self.api, kind, self.namespace, selector(self.instance)) for kind in WorkloadKind)
+        return next(filter(None, by_kind), [])
 
-    def workload_of(self, member: Member) -> str:
-        """Return the name of the StatefulSet of the member's shard."""
-        return workload_name(self.instance, member.shard)
+    def workload_of(self, member: Member, kind: WorkloadKind) -> str:
+        """Return the name of the StatefulSet of the member's shard, or of the member's Deployment."""
+        return kind.workload_name(self.instance, member)
 
     def members_from_shard(self, shards: int) -> tuple[Member, ...]:
         """Return the existing members of shard number `shards` and higher, which a scale-in to `shards` removes."""
@@ -134,25 +153,21 @@ class MemberDiscovery(PodDiscovery[Member]):
 
 
 def running_pods(discovery: MemberDiscovery) -> tuple[str, ...]:
-    """Return the sorted names of the Pods that exist in any state or that a StatefulSet requests."""
+    """Return the sorted names of the Pods that exist in any state or that a workload requests."""
     requested = _requested_pods(discovery.workloads())
     return tuple(sorted({str(pod["metadata"]["name"]) for pod in discovery.pods()} | requested))
 
 
-def shard_of(workload: str, instance: str) -> int | None:
-    """Return the shard number in a StatefulSet's name, or None if it is not a shard of this instance."""
-    text = workload.removeprefix(f"{instance}-s")
-    return int(text) if text.isdigit() and workload == workload_name(instance, int(text)) else None
-
-
 def member_of(pod: Object, instance: str) -> Member | None:
-    """Return the member that the Pod is, or None if it does not belong to the instance.
+    """Return the member that the Pod runs, or None if it does not belong to the instance.
 
-    The name must match, and the Pod's controller must be that shard's StatefulSet. This prevents connections to a
-    foreign Pod that only carries the instance's labels.
+    The member's own workload must control the Pod. This prevents connections to a foreign Pod that only carries the
+    instance's labels.
     """
-    member = _member_named(str(pod["metadata"]["name"]), instance)
-    return member if member is not None and _is_controlled_by(pod, workload_name(instance, member.shard)) else None
+    identity = identity_of(pod)
+    if identity is None or (member := _member_named(identity.member_name, instance)) is None:
+        return None
+    return member if identity.workload == identity.kind.workload_name(instance, member) else None
 
 
 def _member_named(pod: str, instance: str) -> Member | None:
@@ -164,17 +179,16 @@ def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoi
     """Return the Pod's endpoint, or None if it is not a member, has no IP address, or is terminating.
 
     A terminating Pod with `STILL_SERVING_ANNOTATION` keeps its endpoint while its server runs, so that a replica can
-    still be attached to it.
+    still be attached to it. So does any terminating Pod of a Deployment, whose agent may not annotate it.
     """
     member, address = member_of(pod, instance), (pod.get("status") or {}).get("podIP")
     leaving = terminating(pod)
     if member is None or not address or (leaving and not _still_serving(pod)):
         return None
-    name = str(pod["metadata"]["name"])
     return Endpoint(
         member=member,
-        pod=name,
-        host=pod_host(instance, namespace, name, cluster_domain_of(pod)),
+        pod=str(pod["metadata"]["name"]),
+        host=pod_host(instance, namespace, pod_name(instance, member), cluster_domain_of(pod)),
         address=str(address),
         port=port,
         bus_port=bus_port(instance, namespace),
@@ -191,14 +205,14 @@ def cluster_domain_of(pod: Object) -> str | None:
 
 
 def _still_serving(pod: Object) -> bool:
-    metadata = pod["metadata"]
+    may_serve = STILL_SERVING_ANNOTATION in (pod["metadata"].get("annotations") or {}) or is_deployment_pod(pod)
+    return may_serve and _runs_within_grace_period(pod)
+
+
+def _runs_within_grace_period(pod: Object) -> bool:
+    """Return whether the server of a terminating Pod is running, and has time left to stop."""
     # `deletionTimestamp` is the end of the grace period. A Pod that outlives it is presumably on a lost node.
-    grace_left_s = -age_s(metadata["deletionTimestamp"])
-    return (
-        STILL_SERVING_ANNOTATION in (metadata.get("annotations") or {})
-        and is_server_running(pod["status"])
-        and grace_left_s > 0
-    )
+    return is_server_running(pod.get("status") or {}) and age_s(pod["metadata"]["deletionTimestamp"]) < 0
 
 
 def is_server_running(status: Object) -> bool:
@@ -214,7 +228,7 @@ def server_has_run(status: Object) -> bool:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Discovery of members by Pod name, for agents. Their Role allows `get` on named Pods, but not `list`.
+# Discovery of given members, for agents. Their Role allows `get` on named Pods, and `list` only under Deployments.
 
 #: How long a Pod with an address is cached. The address changes only when the Pod is replaced.
 FOUND_TTL_S = 1.0
@@ -229,7 +243,7 @@ class NamedMemberDiscovery(MemberDiscovery):
     """A `MemberDiscovery` that gets the desired members' objects by name instead of listing them, and caches the Pods.
 
     A Pod has an endpoint as soon as it has an address, even if Kubernetes does not yet report its server as running.
-    Connecting to the server settles that.
+    Connecting to the server settles that. If `kind` is Deployment, Pod names are unknown, so each shard's are listed.
 
     With `skip_forbidden`, Pods that RBAC forbids reading are skipped, unless all of them are forbidden. During a
     scale-in, `pulumi up` narrows the agents' Role before it updates the desired state, and may fail or be killed in
@@ -244,11 +258,12 @@ class NamedMemberDiscovery(MemberDiscovery):
         members: Sequence[Member],
         port: int = CLIENT_PORT,
         *,
+        kind: WorkloadKind = WorkloadKind.STATEFULSET,
         skip_forbidden: bool = False,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         super().__init__(api, namespace, instance, port)
-        self.members = members
+        self.members, self._kind = members, kind
         self._allow_partial, self._now = skip_forbidden, now
         self._forbidden: dict[str, ApiForbiddenError] = {}
         self._pods: dict[Member, Object | None] = {}
@@ -287,17 +302,19 @@ class NamedMemberDiscovery(MemberDiscovery):
         return frozenset(member for pod in terminating_pods if (member := self.member_of(pod)) is not None)
 
     def workloads(self) -> list[Object]:
-        """Read the existing StatefulSets of the desired shards."""
-        shards = sorted({member.shard for member in self.members})
-        names = [workload_name(self.instance, shard) for shard in shards]
-        found = self._find_all([path_of("apps/v1", "statefulsets", self.namespace, name) for name in names])
+        """Read the existing workloads of the members."""
+        names = dict.fromkeys(self.workload_of(member, self._kind) for member in sorted(self.members))
+        found = self._find_all([workload_path(self._kind, self.namespace, name) for name in names])
         return [workload for workload in found if workload is not None]
 
     def _endpoint(self, pod: Object) -> Endpoint | None:
         return endpoint_of(pod, self.namespace, self.instance, self.port)
 
     def _read(self, members: Collection[Member]) -> None:
-        found = self._find_all([self._path(member) for member in members])
+        if self._kind is WorkloadKind.DEPLOYMENT:
+            found = self._list_all(members)
+        else:
+            found = self._find_all([self._path(member) for member in members])
         if self._forbidden and len(self.forbidden_members) == len(self.members):
             raise next(iter(self._forbidden.values()))
         for member, pod in zip(members, found, strict=True):
@@ -309,6 +326,13 @@ class NamedMemberDiscovery(MemberDiscovery):
 
     def _path(self, member: Member) -> str:
         return path_of("v1", "pods", self.namespace, pod_name(self.instance, member))
+
+    def _list_all(self, members: Collection[Member]) -> list[Object | None]:
+        """List the Pods of the members' shards in parallel, and return each member's Pod, or None if it has none."""
+        selectors = {f"{selector(self.instance)},{SHARD_LABEL}={member.shard}" for member in members}
+        with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
+            pods = {self.member_of(pod): pod for listed in pool.map(self._list_pods, selectors) for pod in listed}
+        return [pods.get(member) for member in members]
 
     def _find_all(self, paths: Sequence[str]) -> list[Object | None]:
         """Read the objects at these paths in parallel, with None for each one that does not exist."""
@@ -353,7 +377,7 @@ class SentinelDiscovery(PodDiscovery[Sentinel]):
         workload = self.workload()
         return [] if workload is None else [workload]
 
-    def workload_of(self, member: Sentinel) -> str:  # noqa: ARG002 - all Sentinels are in one StatefulSet
+    def workload_of(self, member: Sentinel, kind: WorkloadKind) -> str:  # noqa: ARG002 - one StatefulSet has them all
         """Return the name of the StatefulSet."""
         return self.set_name
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from zlib import crc32
+
+from valkeyctl.dataplane.model import Member, pod_name
 
 NAME_LABEL = "app.kubernetes.io/name"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
@@ -10,6 +13,8 @@ COMPONENT_LABEL = "app.kubernetes.io/component"
 PART_OF_LABEL = "app.kubernetes.io/part-of"
 MANAGED_BY_LABEL = "app.kubernetes.io/managed-by"
 SHARD_LABEL = "valkeyctl/shard"
+#: On a Pod: its ordinal within the shard. The StatefulSet controller sets it, and a Deployment's template has it too.
+ORDINAL_LABEL = "apps.kubernetes.io/pod-index"
 #: On a Pod: `primary` or `replica`, set by the Pod's agent. Informational only.
 ROLE_LABEL = "valkeyctl/role"
 #: On a terminating Pod: its server is a primary, and keeps serving until a replica has its data.
@@ -29,7 +34,7 @@ RECLAIM_ANNOTATION = "valkeyctl/reclaim-policy"
 NO_MESH_LABELS = {"sidecar.istio.io/inject": "false", "istio.io/dataplane-mode": "none"}
 NO_MESH_ANNOTATIONS = {"linkerd.io/inject": "disabled"}
 
-#: On a Pod and its StatefulSet's template: the revision of the desired template. Unlike `controller-revision-hash`, it
+#: On a Pod and its workload's template: the revision of the desired template. Unlike `controller-revision-hash`, it
 #: is known before the template is applied.
 REVISION_ANNOTATION = "valkeyctl/revision"
 
@@ -74,7 +79,7 @@ def instance_labels(instance: str, architecture: str = CLUSTER) -> dict[str, str
 
 
 def selector(instance: str) -> str:
-    """Return the label selector for an instance's StatefulSets and Pods."""
+    """Return the label selector for an instance's workloads and Pods."""
     return f"{NAME_LABEL}=valkey,{INSTANCE_LABEL}={instance},{SHARD_LABEL}"
 
 
@@ -86,6 +91,26 @@ def workload_name(instance: str, shard: int) -> str:
 def service_host(service: str, namespace: str, cluster_domain: str | None) -> str:
     """Return the DNS name of a Service. Without `cluster_domain`, it depends on the DNS search path of Pods."""
     return f"{service}.{namespace}.svc.{cluster_domain}" if cluster_domain else f"{service}.{namespace}.svc"
+
+
+class WorkloadKind(StrEnum):
+    """The kind of workload that runs an instance's servers: a StatefulSet per shard, or a Deployment per member."""
+
+    STATEFULSET = "StatefulSet"
+    DEPLOYMENT = "Deployment"
+
+    @property
+    def plural(self) -> str:
+        """The resource name in API paths and RBAC rules."""
+        return f"{self.lower()}s"
+
+    def workload_name(self, instance: str, member: Member) -> str:
+        """Return the name of the workload that runs a member."""
+        return pod_name(instance, member) if self is WorkloadKind.DEPLOYMENT else workload_name(instance, member.shard)
+
+    def member_name(self, workload: str, ordinal: int) -> str:
+        """Return the name of the member with this ordinal that a workload runs."""
+        return workload if self is WorkloadKind.DEPLOYMENT else f"{workload}-{ordinal}"
 
 
 def pod_host(instance: str, namespace: str, pod: str, cluster_domain: str | None) -> str:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.errors import ApiConflictError, ApiError, ApiNotFoundError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REVISION_ANNOTATION
+from valkeyctl.kube.workloads import kind_of, workload_path
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Owner checks. Without them, server-side apply would silently adopt another owner's objects.
@@ -19,6 +20,7 @@ from valkeyctl.kube.labels import OWNER_ANNOTATION, REVISION_ANNOTATION
 #: The plural resource names of the kinds in an instance. Other kinds are looked up through API discovery.
 PLURALS: Mapping[str, str] = {
     "ConfigMap": "configmaps",
+    "Deployment": "deployments",
     "EndpointSlice": "endpointslices",
     "Lease": "leases",
     "NetworkPolicy": "networkpolicies",
@@ -169,7 +171,7 @@ _PULUMI_MANAGER_PREFIX = "pulumi-kubernetes-"
 #: The one field that a former manager keeps. If an object had no manager, the API server would add one for all fields.
 _MARK: Object = {"f:metadata": {"f:annotations": {f"f:{OWNER_ANNOTATION}": {}}}}
 
-#: StatefulSet fields. Every manager that applied the whole object owns the selector; the latest also owns the revision.
+#: Workload fields. Every manager that applied the whole object owns the selector; the latest also owns the revision.
 _SELECTOR = ("f:spec", "f:selector")
 _REVISION = ("f:spec", "f:template", "f:metadata", "f:annotations", f"f:{REVISION_ANNOTATION}")
 
@@ -188,7 +190,7 @@ def release_fields(api: Api, namespace: str, found: Mapping[ObjectRef, Object]) 
 
 
 def prune_stale_managed_fields(api: Api, namespace: str, workloads: Iterable[Object]) -> None:
-    """Remove the StatefulSet fields that only a former Pulumi field manager owns. Idempotent.
+    """Remove the workload fields that only a former Pulumi field manager owns. Idempotent.
 
     A former manager is recognizable once the Pod template has changed, because it no longer owns the revision
     annotation. Until then, the managers' fields do not differ. Raises KubeError if a request fails.
@@ -202,14 +204,14 @@ def prune_stale_managed_fields(api: Api, namespace: str, workloads: Iterable[Obj
             continue
         minimal: Object = {
             "apiVersion": "apps/v1",
-            "kind": "StatefulSet",
+            "kind": str(kind_of(workload)),
             "metadata": {"name": name, "namespace": namespace},
         }
         # `volumeClaimTemplates` is immutable, and the current manager may not own it: Pulumi omits ignored fields.
         if claims := workload["spec"].get("volumeClaimTemplates"):
             minimal["spec"] = {"volumeClaimTemplates": claims}
         for manager in previous:
-            api.apply(path_of("apps/v1", "statefulsets", namespace, name), minimal, manager=manager)
+            api.apply(workload_path(kind_of(workload), namespace, name), minimal, manager=manager)
 
 
 def _owns(manager: Object, field: Iterable[str]) -> bool:

@@ -11,7 +11,7 @@ from valkeyctl.dataplane.view import Condition, Status, Unreachable, Unreachable
 from valkeyctl.kube.client import age_s
 from valkeyctl.kube.labels import SENTINEL_CONTAINER, SERVER_CONTAINER
 from valkeyctl.kube.pods import (
-    NO_STATEFULSET,
+    NO_WORKLOAD_REASONS,
     NODE_LOST,
     NOT_SELECTED,
     OUT_OF_MEMORY,
@@ -26,9 +26,9 @@ _NAMES_SHOWN = 6
 _CAUSES_SHOWN = 4
 #: A Pod whose image cannot be pulled alternates between these reasons, so they count as one cause.
 _IMAGE_REASONS = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"})
-#: The parts that differ between otherwise equal messages: Pod and StatefulSet names, UIDs and backoff durations.
+#: The parts that differ between otherwise equal messages: Pod and workload names, UIDs and backoff durations.
 _VARIABLE_PARTS = re.compile(
-    r"-s\d+(-\d+)?\b|pod=\S+|\b\d+(m|s)(\d+s)?\b|\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b"
+    r"-s\d+(-\d+(-\w+-\w*)?)?\b|pod=\S+|\b\d+(m|s)(\d+s)?\b|\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b"
 )
 #: Scheduler messages for a PVC without a volume: unknown StorageClass, no default class, or too little capacity.
 _NO_VOLUME = re.compile("unbound (immediate )?PersistentVolumeClaims|persistent volumes to bind|enough free storage")
@@ -139,8 +139,8 @@ def _advice(group: Sequence[PodState]) -> Iterator[str]:
     elif state.reason == NODE_LOST:
         for node in sorted({pod.node for pod in group}):
             yield f"restore node {node}; if it is permanently lost, `kubectl delete node {node}` releases its Pods"
-    elif state.reason in (SCALED_DOWN, NO_STATEFULSET):
-        yield from _statefulset_advice(state)
+    elif state.reason in (SCALED_DOWN, *NO_WORKLOAD_REASONS):
+        yield from _workload_advice(state)
     elif state.reason == NOT_SELECTED:
         labels, pods = " ".join(state.missing_labels), " ".join(pod.pod for pod in group)
         command = f"kubectl -n {state.namespace} label --overwrite pod {pods} {labels}"
@@ -157,12 +157,12 @@ def _advice(group: Sequence[PodState]) -> Iterator[str]:
         yield _crash_advice(state)
 
 
-def _statefulset_advice(state: PodState) -> Iterator[str]:
-    """Yield advice for a StatefulSet that was scaled down or deleted outside Pulumi."""
-    yield "run `pulumi up --refresh` to restore the StatefulSet"
+def _workload_advice(state: PodState) -> Iterator[str]:
+    """Yield advice for a workload that was scaled down or deleted outside Pulumi."""
+    yield f"run `pulumi up --refresh` to restore the {state.workload_kind}"
     if state.orphaned:
         yield "do not delete the orphaned Pods: the StatefulSet adopts them with their data"
-    elif state.reason == NO_STATEFULSET and not _is_sentinel(state):
+    elif state.reason in NO_WORKLOAD_REASONS and not _is_sentinel(state):
         yield "Pods without volumes restart empty, which requires `allowDataLoss: true` if no copy of the data is left"
 
 

@@ -17,13 +17,26 @@ from valkeyctl.kube.image_drift import ChangedImage, changed_images
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     NAME_LABEL,
-    REVISION_ANNOTATION,
     SENTINEL_NAME,
     ZONE_LABEL,
+    WorkloadKind,
+)
+from valkeyctl.kube.workloads import (
+    is_deployment_pod,
+    is_outdated,
+    kind_of,
+    name_of,
+    replica_failure,
+    replicas_of,
+    requested_members,
+    revision_of,
+    template_of,
 )
 
-NO_STATEFULSET = "NoStatefulSet"
-#: The StatefulSet was scaled below the desired number of Pods.
+NO_STATEFULSET, NO_DEPLOYMENT = "NoStatefulSet", "NoDeployment"
+#: The reasons for a member whose workload does not exist.
+NO_WORKLOAD_REASONS = (NO_STATEFULSET, NO_DEPLOYMENT)
+#: The workload was scaled below the desired number of Pods.
 SCALED_DOWN = "ScaledDown"
 #: The Pod exists, but its StatefulSet has released it because it lacks a selector label.
 NOT_SELECTED = "NotSelected"
@@ -32,7 +45,7 @@ NO_CAPACITY_REASONS = ("PodUnschedulable", "FailedCreate")
 #: The reasons that waiting does not resolve. A user must correct the image, the Secret or the configuration.
 STUCK_REASONS = frozenset(
     {
-        NO_STATEFULSET,
+        *NO_WORKLOAD_REASONS,
         SCALED_DOWN,
         NOT_SELECTED,
         "ErrImagePull",
@@ -66,11 +79,10 @@ class PodState:
     """The state of one member's Pod according to Kubernetes.
 
     Attributes:
-        phase: The Pod's phase, or "Absent" if its StatefulSet has no such Pod.
+        phase: The Pod's phase, or "Absent" if the member has no Pod.
         zone: The zone of its node, if the Pod has the zone label.
         started: All containers are running.
-        outdated: The Pod was created from an older template than the StatefulSet's current one, or has
-            `changed_images`.
+        outdated: The Pod was created from an older template than its workload's current one, or has `changed_images`.
         changed_images: The images that were changed after the Pod was created from the current template.
         reason: A CamelCase reason for the Pod's problem, or "" if there is none.
         message: A one-line description of the problem.
@@ -78,7 +90,7 @@ class PodState:
         server_running: The server container is running.
         container: The container that `reason` or `recent_oom_kill` refers to. `image` is its image.
         revision: The Pod's revision annotation, or "".
-        template_revision: The revision annotation of the StatefulSet's template, or "".
+        template_revision: The revision annotation of the workload's template, or "".
         missing_labels: The selector labels that the Pod lacks, each as `name=value`, if its StatefulSet has released
             it.
         stuck_terminating: The Pod is still terminating well after its grace period.
@@ -86,6 +98,8 @@ class PodState:
         created_at: The Pod's `creationTimestamp`.
         orphaned: The Pod exists without its StatefulSet. See `mark_orphans`.
         out_of_memory: The container that `reason` refers to last terminated with the reason OOMKilled.
+        workload_kind: The kind of the member's workload.
+        held_by: The Deployment that keeps the Pod on an old template until it is resumed, or "".
     """
 
     member: Member
@@ -114,6 +128,8 @@ class PodState:
     created_at: str = ""
     orphaned: bool = False
     out_of_memory: bool = False
+    workload_kind: WorkloadKind = WorkloadKind.STATEFULSET
+    held_by: str = ""
 
     @property
     def stuck(self) -> bool:
@@ -124,19 +140,20 @@ class PodState:
 def read_pod_states(discovery: PodDiscovery[M], members: Iterable[M]) -> list[PodState]:
     """Read the Pod state of each member or Sentinel, in the given order. Raises KubeError if a request fails."""
     pods = {discovery.member_of(pod): pod for pod in discovery.pods()}
-    workloads = {str(workload["metadata"]["name"]): workload for workload in discovery.workloads()}
+    workloads = {name_of(workload): workload for workload in discovery.workloads()}
+    kind = next(map(kind_of, workloads.values()), WorkloadKind.STATEFULSET)
     members = list(members)
-    missing = _MissingPods(discovery.api, discovery.namespace, members)
+    missing = _MissingPods(discovery.api, discovery.namespace, members, kind)
     states: list[PodState] = []
     for member in members:
-        name = discovery.workload_of(member)
+        name = discovery.workload_of(member, kind)
         workload, pod = workloads.get(name), pods.get(member)
         states.append(missing.state_of(member, name, workload) if pod is None else pod_state_of(member, pod, workload))
     return states
 
 
 def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodState:
-    """Derive the state of an existing Pod from the Pod and its StatefulSet. Sends no request."""
+    """Derive the state of an existing Pod from the Pod and its workload. Sends no request."""
     metadata, status = pod["metadata"], pod.get("status") or {}
     conditions = {c.get("type"): c for c in status.get("conditions") or []}
     containers = list(status.get("containerStatuses") or [])
@@ -147,7 +164,8 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         reason = TERMINATING
     if _is_on_lost_node(pod, conditions):
         reason, message = NODE_LOST, f"node {node} is unreachable"
-    outdated = _outdated(metadata, workload)
+    kind = WorkloadKind.DEPLOYMENT if is_deployment_pod(pod) else WorkloadKind.STATEFULSET
+    outdated = workload is not None and is_outdated(pod, workload)
     changed = tuple(changed_images(pod, workload)) if workload and not outdated else ()
     return PodState(
         member=member,
@@ -167,14 +185,16 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         server_running=is_server_running(status),
         container=problem.container,
         image=_image_of(pod, problem.container),
-        revision=_revision_of(metadata),
-        template_revision=_revision_of(((workload or {}).get("spec") or {}).get("template", {}).get("metadata") or {}),
+        revision=revision_of(pod),
+        template_revision=revision_of(template_of(workload or {})),
         namespace=str(metadata.get("namespace") or ""),
         # `deletionTimestamp` is the end of the grace period.
         stuck_terminating=terminating(pod) and age_s(metadata["deletionTimestamp"]) > _OVERDUE_S,
         recent_oom_kill="" if reason else problem.killed,
         created_at=str(metadata.get("creationTimestamp") or ""),
         out_of_memory=problem.out_of_memory,
+        workload_kind=kind,
+        held_by=name_of(workload) if workload and outdated and kind is WorkloadKind.DEPLOYMENT else "",
     )
 
 
@@ -245,12 +265,13 @@ def _is_on_lost_node(pod: Object, conditions: Mapping[Any, Any]) -> bool:
 
 
 def _scaled_down(workload: Object, member: Member, desired_members: Sequence[Member]) -> str:
-    replicas = (workload.get("spec") or {}).get("replicas")
-    if replicas is None or member.ordinal < int(replicas):
+    kind, name = kind_of(workload), name_of(workload)
+    if "replicas" not in (workload.get("spec") or {}) or kind.member_name(name, member.ordinal) in requested_members(
+        workload
+    ):
         return ""
-    desired = sum(other.shard == member.shard for other in desired_members)
-    pods = pluralize(int(replicas), "Pod")
-    return f"StatefulSet {workload['metadata']['name']} is scaled to {pods} instead of {desired}"
+    desired = {kind.member_name(name, other.ordinal) for other in desired_members if other.shard == member.shard}
+    return f"{kind} {name} is scaled to {pluralize(replicas_of(workload), 'Pod')} instead of {len(desired)}"
 
 
 def _image_of(pod: Object, container: str) -> str:
@@ -266,16 +287,21 @@ class _MissingPods:
     api: Api
     namespace: str
     desired_members: Sequence[Member]
+    kind: WorkloadKind
     _creation_errors: dict[str, str] = field(default_factory=dict[str, str])
 
     def state_of(self, member: Member, name: str, workload: Object | None) -> PodState:
-        """Return the states of a missing Pod. `workload` is the StatefulSet `name`, or None if that does not exist."""
-        pod = f"{name}-{member.ordinal}"
-        absent = PodState(member, pod, "Absent", namespace=self.namespace)
+        """Return the state of a missing Pod. `workload` is the workload `name`, or None if that does not exist."""
+        pod, is_deployment = self.kind.member_name(name, member.ordinal), self.kind is WorkloadKind.DEPLOYMENT
+        absent = PodState(member, pod, "Absent", namespace=self.namespace, workload_kind=self.kind)
         if workload is None:
-            return replace(absent, reason=NO_STATEFULSET, message=f"StatefulSet {name} does not exist")
+            reason = NO_DEPLOYMENT if is_deployment else NO_STATEFULSET
+            return replace(absent, reason=reason, message=f"{self.kind} {name} does not exist")
         if scaled_down := _scaled_down(workload, member, self.desired_members):
             return replace(absent, reason=SCALED_DOWN, message=scaled_down)
+        if is_deployment:
+            error = _one_line(replica_failure(workload))
+            return replace(absent, reason="FailedCreate" if error else "", message=error)
         if lacks := _missing_labels(self.api, self.namespace, pod, workload):
             message = f"the Pod lacks its StatefulSet's selector labels {' '.join(lacks)}"
             return replace(absent, reason=NOT_SELECTED, message=message, missing_labels=lacks)
@@ -320,17 +346,6 @@ def _creation_error(api: Api, namespace: str, workload: str) -> str:
     except ApiForbiddenError:
         return ""
     return _one_line(events[-1].get("message")) if events else ""
-
-
-def _revision_of(metadata: Object) -> str:
-    return str((metadata.get("annotations") or {}).get(REVISION_ANNOTATION) or "")
-
-
-def _outdated(metadata: Object, workload: Object | None) -> bool:
-    revision = (metadata.get("labels") or {}).get("controller-revision-hash")
-    status: Any = (workload or {}).get("status") or {}
-    newest = status.get("updateRevision")
-    return bool(revision and newest and revision != newest)
 
 
 @dataclass(frozen=True)
@@ -410,8 +425,8 @@ def _one_line(text: object) -> str:
 # Pod replacement: by eviction, which respects PodDisruptionBudgets, or by direct deletion.
 
 
-def evict(api: Api, namespace: str, pod: str, *, uid: str) -> str:
-    """Evict the Pod if it still has this UID. Idempotent.
+def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False) -> str:
+    """Evict the Pod if it still has this UID, or with `dry_run` only check that it could be evicted. Idempotent.
 
     Returns "" if the eviction was accepted or the Pod is already gone. Otherwise returns the API server's reason for
     refusing it for now. Raises ApiForbiddenError without `create` on `pods/eviction`, or another KubeError.
@@ -420,7 +435,7 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str) -> str:
         "apiVersion": "policy/v1",
         "kind": "Eviction",
         "metadata": {"name": pod, "namespace": namespace},
-        "deleteOptions": {"preconditions": {"uid": uid}},
+        "deleteOptions": {"preconditions": {"uid": uid}, **({"dryRun": ["All"]} if dry_run else {})},
     }
     try:
         api.create(f"{path_of('v1', 'pods', namespace, pod)}/eviction", body)

@@ -97,7 +97,7 @@ def has_key(secret: Object | None, key: str) -> bool:
 
 
 def mounted_password(workloads: Iterable[Object]) -> dict[str, str | None] | None:
-    """Return the password Secret that these StatefulSets mount, as a reference for `read_credentials`, or None."""
+    """Return the password Secret that these workloads mount, as a reference for `read_credentials`, or None."""
     templates = ((workload.get("spec") or {}).get("template") or {} for workload in workloads)
     return next(_password_references(templates), None)
 

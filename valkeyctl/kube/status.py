@@ -1,4 +1,4 @@
-"""The status ConfigMap of an instance, and the Kubernetes Events on its StatefulSets."""
+"""The status ConfigMap of an instance, and the Kubernetes Events on its workloads."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ from valkeyctl.kube.labels import (
     primary_service_name,
     replicas_service_name,
     status_name,
-    workload_name,
 )
 from valkeyctl.kube.serialization import JSON_KEY, decode, encode
+from valkeyctl.kube.workloads import name_of, shard_of
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The status ConfigMap: phase, conditions, a copy of the desired state, and the applied steps. It has no secrets.
@@ -346,7 +346,7 @@ def _now() -> str:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Kubernetes Events on an instance's StatefulSets, which record the applied steps even if `pulumi up` fails.
+# Kubernetes Events on an instance's workloads, which record the applied steps even if `pulumi up` fails.
 #
 # An Event's name is derived from its content, so a repetition increments `count` instead of adding an object. Agents
 # may only create Events, because RBAC cannot limit them to their own by name. The names of their Events therefore
@@ -355,7 +355,7 @@ def _now() -> str:
 NORMAL, WARNING = "Normal", "Warning"
 #: The limit on step Events per `EventRecorder`. Without it, a cluster of 128 shards would flood the namespace.
 MAX_EVENTS = 64
-#: Up to this many shards, a phase is recorded on every StatefulSet. Above it, only on the first.
+#: Up to this many shards, a phase is recorded for every shard. Above it, only for the first.
 MAX_SHARDS_WITH_PHASE_EVENTS = 12
 
 
@@ -376,24 +376,26 @@ class EventRecorder:
     create_only: bool = False
     written: int = 0
     failed: str = ""
-    _by_name: dict[str, Object] = field(default_factory=dict[str, "Object"])
+    _by_shard: dict[int | None, Object] = field(default_factory=dict[int | None, "Object"])
 
     def __post_init__(self) -> None:
-        self._by_name = {str(workload["metadata"]["name"]): workload for workload in self.workloads}
+        # Of a shard's Deployments, that of the lowest ordinal gets the Events.
+        for workload in sorted(self.workloads, key=name_of):
+            self._by_shard.setdefault(shard_of(name_of(workload), self.instance), workload)
 
     def step(self, message: str, shards: Collection[int] = ()) -> None:
-        """Record an applied step on the StatefulSets of the two lowest `shards`, or of shard 0 if there are none."""
+        """Record an applied step on the workloads of the two lowest `shards`, or of shard 0 if there are none."""
         self._record(sorted(shards)[:2] or [0], NORMAL, "TopologyChanged", message)
 
     def phase(self, phase: str, message: str, *, warning: bool) -> None:
         """Record that a phase was reached, as a Warning if `warning` is true."""
-        shards = range(len(self._by_name)) if len(self._by_name) <= MAX_SHARDS_WITH_PHASE_EVENTS else range(1)
+        shards = range(len(self._by_shard)) if len(self._by_shard) <= MAX_SHARDS_WITH_PHASE_EVENTS else range(1)
         # The final outcome is exempt from `MAX_EVENTS`.
         self._record(shards, WARNING if warning else NORMAL, phase, message, always=True)
 
     def _record(self, shards: Iterable[int], kind: str, reason: str, message: str, *, always: bool = False) -> None:
         for shard in shards:
-            workload = self._by_name.get(workload_name(self.instance, shard))
+            workload = self._by_shard.get(shard)
             if workload is None or (self.written >= MAX_EVENTS and not always):
                 continue
             self.written += 1

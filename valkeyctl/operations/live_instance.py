@@ -11,14 +11,14 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.client import Credentials, Dialer
 from valkeyctl.dataplane.cluster.observe import observe
-from valkeyctl.dataplane.model import MAX_REPLICAS, Endpoint, Member, Spec
+from valkeyctl.dataplane.model import MAX_REPLICAS, Endpoint, Member, Spec, member_of_host
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.observe import observe as observe_group
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import GroupMembers
-from valkeyctl.kube.discovery import MemberDiscovery, shard_of
+from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.replication import (
     ReplicationObservation,
@@ -28,6 +28,7 @@ from valkeyctl.kube.replication import (
 )
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status, recorded_primary
+from valkeyctl.kube.workloads import name_of, requested_members, shard_of
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout_plan import VersionedServer
 from valkeyctl.operations.session import kube_client
@@ -40,7 +41,7 @@ SecretReference = Mapping[str, str | None] | None
 
 @dataclass(frozen=True)
 class LiveInstance:
-    """A spec derived from an instance's existing StatefulSets, with the clients that reach their Pods."""
+    """A spec derived from an instance's existing workloads, with the clients that reach their Pods."""
 
     api: Api
     discovery: MemberDiscovery
@@ -67,13 +68,13 @@ class LiveInstance:
 def find_instance(
     ref: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0
 ) -> LiveInstance | None:
-    """Return the existing instance, or None if it has no StatefulSet.
+    """Return the existing instance, or None if it has no workload.
 
     Raises SecretMissingError or another KubeError.
     """
     api = kube_client(ref, retry_s=retry_s)
     discovery = MemberDiscovery(api, ref.namespace, ref.instance, port)
-    sizes = statefulset_sizes(ref, discovery)
+    sizes = shard_sizes(ref, discovery)
     if not sizes:
         return None
     resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
@@ -85,17 +86,17 @@ def find_instance(
     return LiveInstance(api, discovery, dialer, spec)
 
 
-def statefulset_sizes(ref: InstanceRef, discovery: MemberDiscovery, shards: int | None = None) -> Sequence[int]:
-    """Return `spec.replicas` of each shard's StatefulSet, indexed by shard, with 0 for a missing StatefulSet.
+def shard_sizes(ref: InstanceRef, discovery: MemberDiscovery, shards: int | None = None) -> Sequence[int]:
+    """Return the highest ordinal plus one that each shard's workloads request, by shard, with 0 if they request none.
 
     `shards` limits the result to the first shards, which excludes those that only await deletion.
     """
-    replicas = {
-        shard: int((workload.get("spec") or {}).get("replicas") or 0)
-        for workload in discovery.workloads()
-        if (shard := shard_of(str(workload["metadata"]["name"]), ref.instance)) is not None
-    }
-    return [replicas.get(shard, 0) for shard in range(1 + max(replicas, default=-1))][:shards]
+    sizes: dict[int, int] = {}
+    for workload in discovery.workloads():
+        if (shard := shard_of(name_of(workload), ref.instance)) is not None:
+            members = (member_of_host(ref.instance, name) for name in requested_members(workload))
+            sizes[shard] = max([sizes.get(shard, 0), *(member.ordinal + 1 for member in members if member)])
+    return [sizes.get(shard, 0) for shard in range(1 + max(sizes, default=-1))][:shards]
 
 
 @dataclass(frozen=True)
@@ -156,7 +157,7 @@ def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, ret
     api = kube_client(ref, retry_s=retry_s)
     discovery = MemberDiscovery(api, ref.namespace, ref.instance, port)
     # The StatefulSet may have been scaled by hand beyond the supported number of replicas.
-    size = min(1 + MAX_REPLICAS, next(iter(statefulset_sizes(ref, discovery)), 0))
+    size = min(1 + MAX_REPLICAS, next(iter(shard_sizes(ref, discovery)), 0))
     if size == 0:
         return None
     resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)

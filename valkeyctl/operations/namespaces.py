@@ -18,8 +18,10 @@ from valkeyctl.kube.labels import (
     OWNER_ANNOTATION,
     RECLAIM_ANNOTATION,
     SHARD_LABEL,
+    WorkloadKind,
 )
 from valkeyctl.kube.status import InstanceStatus, read_status
+from valkeyctl.kube.workloads import list_workloads
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Namespaces. One is deleted only if this stack created it and it contains nothing that must be kept.
@@ -270,8 +272,8 @@ def removed_instances(api: Api, namespace: str, stack: str, declared: Collection
     `stack` has the form `<organization>/<project>/<stack>`. Read-only. Raises KubeError.
     """
     query = {"labelSelector": f"{NAME_LABEL}=valkey,{INSTANCE_LABEL}"}
-    servers = {"labelSelector": f"{query['labelSelector']},{SHARD_LABEL}"}
-    workloads = api.items(path_of("apps/v1", "statefulsets", namespace), servers)
+    servers = f"{query['labelSelector']},{SHARD_LABEL}"
+    workloads = [item for kind in WorkloadKind for item in list_workloads(api, kind, namespace, servers)]
     removed = sorted({_instance(item) for item in workloads if _is_owned_by(item, stack)} - set(declared))
     if not removed:
         return []

@@ -42,7 +42,7 @@ from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import DesiredStateError
 from valkeyctl.kube.pods import read_pod_states
 from valkeyctl.kube.status import read_status, write_status
-from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, statefulset_sizes
+from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
 from valkeyctl.operations.pod_wait import restore_selector_labels
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import InstanceRef
@@ -132,14 +132,14 @@ def describe_pause(ref: InstanceRef, *, paused: bool, shards: int | None = None,
         api = kube_client(ref)
         discovery = MemberDiscovery(api, ref.namespace, ref.instance)
         if paused:
-            pods = sum(statefulset_sizes(ref, discovery, shards))
+            pods = sum(shard_sizes(ref, discovery, shards))
             return (
                 f"stop {_describe_pods(pods)}{pods_suffix}; the data stays on {_describe_volumes(pods)}" if pods else ""
             )
         published = read_published_state(api, ref)
         if published is not None and published.paused:
             pods = len(published.members)
-            if sum(statefulset_sizes(ref, discovery, shards)) == pods:
+            if sum(shard_sizes(ref, discovery, shards)) == pods:
                 return "cancel an unfinished pause: no Pod was stopped, and blocked writes resume"
             return f"start {_describe_pods(pods)}{pods_suffix} with the data on {_describe_volumes(pods)}"
     return ""
@@ -381,7 +381,7 @@ def _connect(
     if cluster is None:
         return None
     # A shard that is already scaled to zero has no members to stop.
-    sizes = statefulset_sizes(ref, cluster.discovery, desired.shards)
+    sizes = shard_sizes(ref, cluster.discovery, desired.shards)
     members = frozenset(Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(size))
     return _ClusterPause(cluster, members, progress)
 

@@ -1,4 +1,4 @@
-"""Waiting for Pods: detects stuck Pods, and repairs drift of Pod labels and StatefulSet sizes."""
+"""Waiting for Pods: detects stuck Pods, and repairs drift of Pod labels and workload sizes."""
 
 from __future__ import annotations
 
@@ -11,28 +11,30 @@ from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterS
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.steps import CompletedStep
-from valkeyctl.kube.client import Api, path_of
-from valkeyctl.kube.discovery import MemberDiscovery, shard_of
+from valkeyctl.kube.client import Api, Object, path_of
+from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import ApiForbiddenError, ApiNotFoundError, KubeError
+from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes
 from valkeyctl.kube.pods import (
     NO_CAPACITY_REASONS,
-    NO_STATEFULSET,
+    NO_WORKLOAD_REASONS,
     NOT_SELECTED,
     SCALED_DOWN,
     PodState,
     read_pod_states,
 )
+from valkeyctl.kube.workloads import kind_of, name_of, replicas_of, scale, shard_of
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Timeouts for Pods that cannot start.
 
 #: Seconds for which a Pod may report each reason, while its server does not respond, before the update fails.
-#: Problems that only a user can fix fail quickly. So does a StatefulSet that is missing, is scaled down or no longer
+#: Problems that only a user can fix fail quickly. So does a workload that is missing, is scaled down or no longer
 #: selects its Pod, because the update has already tried to repair that. The other timeouts allow for a second image
 #: pull, for a server that crashes because of another server, and for someone to raise a quota.
 STUCK_POD_TIMEOUT_S: dict[str, float] = {
-    NO_STATEFULSET: 4.0,
+    **dict.fromkeys(NO_WORKLOAD_REASONS, 4.0),
     SCALED_DOWN: 4.0,
     NOT_SELECTED: 4.0,
     "InvalidImageName": 4.0,
@@ -101,7 +103,7 @@ def _stuck_error(pods: Sequence[PodState]) -> BlockedError:
     more = f" and {len(pods) - 4} more" if len(pods) > 4 else ""
     actions = "; ".join(suggest_fixes(pods)) or "check the Pods with `kubectl describe pod`"
     remedy = f"{actions[0].upper()}{actions[1:]}."
-    if any(pod.reason not in (NO_STATEFULSET, SCALED_DOWN, NOT_SELECTED) for pod in pods):
+    if any(pod.reason not in (*NO_WORKLOAD_REASONS, SCALED_DOWN, NOT_SELECTED) for pod in pods):
         remedy += " Then run `pulumi up` again, which replaces these Pods."
     # Pods that only lack their selector labels are running, but discovery cannot find them.
     summary = (
@@ -143,7 +145,7 @@ class PodWatch:
             missing_for_s: Seconds for which each unreachable member has been unreachable.
             all_members: All members, including those being removed.
             awaited: Returns the members that the update is waiting for.
-            leaving: The members being removed, whose StatefulSet may already be gone.
+            leaving: The members being removed, whose workload may already be gone.
         """
         now = time.monotonic()
         if now - self._checked_at < POD_CHECK_INTERVAL_S or not any(
@@ -161,7 +163,7 @@ class PodWatch:
         tolerated_reasons = (
             NO_CAPACITY_REASONS if any(pod.member in leaving and pod.phase != "Absent" for pod in all_pods) else ()
         )
-        checked = [pod for pod in pods if pod.reason != NO_STATEFULSET or pod.member not in leaving]
+        checked = [pod for pod in pods if pod.reason not in NO_WORKLOAD_REASONS or pod.member not in leaving]
         self.start_deadline.check([pod for pod in checked if pod.reason not in tolerated_reasons])
         return any(pod.reason in NO_CAPACITY_REASONS for pod in pods)
 
@@ -198,53 +200,56 @@ def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[Complete
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Scaling of StatefulSets that Pulumi would not scale, or would scale too late.
+# Scaling of workloads that Pulumi would not scale, or would scale too late.
 #
 # Callers that scale must hold the instance's Lease. Failed requests raise KubeError.
 
 
 def restore_replica_counts(discovery: MemberDiscovery, members: Collection[Member]) -> list[CompletedStep]:
-    """Scale up every StatefulSet that has fewer replicas than `members`, and return one step for each. Idempotent.
+    """Scale the workloads of the desired shards to run `members`, and return one step for each. Idempotent.
 
-    Pulumi updates the StatefulSets before this runs, but only if they differ from its state. After an interrupted pause
-    or a `kubectl scale`, that state is stale until the next refresh.
+    Pulumi updates the workloads before this runs, but only if they differ from its state. After an interrupted pause or
+    a `kubectl scale`, that state is stale until the next refresh. Only Deployments are scaled down: Pulumi deletes
+    those of removed replicas after the update, which in turn waits until their servers have stopped.
     """
     steps: list[CompletedStep] = []
-    for name, shard, current in _replica_counts(discovery):
-        desired = sum(1 for member in members if member.shard == shard)
-        if current is not None and current < desired:
-            _set_replicas(discovery, name, desired)
-            message = f"scaled StatefulSet {name} from {current} back to {pluralize(desired, 'Pod')}"
-            steps.append(_scale_step(discovery, name, message))
+    for workload in discovery.workloads():
+        kind, name, current = kind_of(workload), name_of(workload), replicas_of(workload)
+        in_shard = [member for member in members if member.shard == shard_of(name, discovery.instance)]
+        desired = sum(discovery.workload_of(member, kind) == name for member in in_shard)
+        if current < desired or (in_shard and current > desired and kind is WorkloadKind.DEPLOYMENT):
+            change = f"from {current} back to {pluralize(desired, 'Pod')}" if desired else "to 0: its member is removed"
+            steps.append(_scale(discovery, workload, desired, change))
     return steps
 
 
 def scale_down_drained_shards(
     discovery: MemberDiscovery, state: ClusterState, *, unreachable_after_s: float = MISSING_MEMBER_TIMEOUT_S
 ) -> list[CompletedStep]:
-    """Scale the StatefulSets of drained shards to zero, and return one step for each. Idempotent.
+    """Scale the workloads of drained shards to zero, and return one step for each. Idempotent.
 
     This is needed in two cases:
 
-    - New Pods lack cluster capacity. Pulumi deletes the old StatefulSets only after the `SlotAssignment` has finished,
+    - New Pods lack cluster capacity. Pulumi deletes the old workloads only after the `SlotAssignment` has finished,
       which in turn waits for the new Pods.
-    - The StatefulSets are not in Pulumi's state because the update that created them was killed. Their Pods never
+    - The workloads are not in Pulumi's state because the update that created them was killed. Their Pods never
       become Ready, and would block the eviction of other Pods.
 
     If the shards are added again, `restore_replica_counts` scales them up. `unreachable_after_s` is as for
     `drained_shards`.
     """
-    steps: list[CompletedStep] = []
-    for name in drained_statefulsets(discovery, state, unreachable_after_s=unreachable_after_s):
-        _set_replicas(discovery, name, 0)
-        steps.append(_scale_step(discovery, name, f"scaled StatefulSet {name} to 0: its shard is drained"))
-    return steps
+    drained = drained_workloads(discovery, state, unreachable_after_s=unreachable_after_s)
+    return [_scale(discovery, workload, 0, "to 0: its shard is drained") for workload in drained]
 
 
-def drained_statefulsets(discovery: MemberDiscovery, state: ClusterState, *, unreachable_after_s: float) -> list[str]:
-    """Return the names of the StatefulSets of drained shards that are not yet scaled to zero."""
+def drained_workloads(discovery: MemberDiscovery, state: ClusterState, *, unreachable_after_s: float) -> list[Object]:
+    """Return the workloads of drained shards that are not yet scaled to zero."""
     shards = drained_shards(state, unreachable_after_s)
-    return [name for name, shard, current in _replica_counts(discovery) if shard in shards and current != 0]
+    return [
+        workload
+        for workload in discovery.workloads()
+        if shard_of(name_of(workload), discovery.instance) in shards and replicas_of(workload)
+    ]
 
 
 def drained_shards(state: ClusterState, unreachable_after_s: float = MISSING_MEMBER_TIMEOUT_S) -> tuple[int, ...]:
@@ -265,20 +270,9 @@ def drained_shards(state: ClusterState, unreachable_after_s: float = MISSING_MEM
     return tuple(shard for shard in state.spec.leaving_shards if shard not in staying)
 
 
-def _replica_counts(discovery: MemberDiscovery) -> list[tuple[str, int | None, int | None]]:
-    """Return (name, shard, `spec.replicas`) for each StatefulSet, with None for an unknown value."""
-    counts: list[tuple[str, int | None, int | None]] = []
-    for workload in discovery.workloads():
-        name, current = str(workload["metadata"]["name"]), (workload.get("spec") or {}).get("replicas")
-        counts.append((name, shard_of(name, discovery.instance), None if current is None else int(current)))
-    return counts
-
-
-def _scale_step(discovery: MemberDiscovery, name: str, message: str) -> CompletedStep:
-    """Return the record that reports a change of the replica count of the StatefulSet `name`."""
+def _scale(discovery: MemberDiscovery, workload: Object, replicas: int, change: str) -> CompletedStep:
+    """Scale a workload, and return the step that reports it. `change` ends the step's message."""
+    scale(discovery.api, discovery.namespace, workload, replicas)
+    name = name_of(workload)
     shard = shard_of(name, discovery.instance)
-    return CompletedStep(message, frozenset(() if shard is None else (shard,)))
-
-
-def _set_replicas(discovery: MemberDiscovery, name: str, replicas: int) -> None:
-    discovery.api.merge(path_of("apps/v1", "statefulsets", discovery.namespace, name), {"spec": {"replicas": replicas}})
+    return CompletedStep(f"scaled {kind_of(workload)} {name} {change}", frozenset(() if shard is None else (shard,)))

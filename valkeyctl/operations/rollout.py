@@ -23,10 +23,11 @@ from valkeyctl.dataplane.replication.plan import Action as GroupAction
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.steps import Action, CompletedStep, Wait
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.client import Api, Object, path_of
+from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.labels import SERVER_CONTAINER, config_name
+from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
 from valkeyctl.kube.pods import PodState, delete_pod, evict, read_pod_states
+from valkeyctl.kube.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
 from valkeyctl.operations.primary_placement import with_placed_primaries
 from valkeyctl.operations.progress import TIMEOUT_REMEDY
 from valkeyctl.operations.props import InstanceRef
@@ -55,6 +56,9 @@ EVICTION_TIMEOUT_S = 120.0
 """Seconds for which a PodDisruptionBudget may refuse an eviction while all members are healthy."""
 EVICTION_RETRY_S = 0.1
 """Minimum seconds between attempts to evict the same Pod."""
+CONTROLLER_TIMEOUT_S = 30.0
+"""Seconds to wait for the controller of a workload to act on its latest generation."""
+_POLL_S = 0.1
 _REFUSAL_RESET_S = 5.0
 """Seconds between two refusals after which the timer restarts: other work ran in between, and may have caused them."""
 
@@ -86,17 +90,39 @@ class Evictor:
     ) -> EvictionRefusal | None:
         """Evict one Pod of `step`, or delete it if it runs no server. Return None if it was removed.
 
+        A paused Deployment would recreate an evicted Pod from the old template. It is resumed instead, after a dry run
+        of the eviction has consulted the PodDisruptionBudgets.
+
         `may_bypass` receives the API server's reason for a refusal, and returns whether to delete the Pod anyway.
         Raises KubeError, or BlockedError after `EVICTION_TIMEOUT_S` seconds of refusals or at the monotonic `deadline`.
         """
         if not step.not_running:
-            reason = evict(self.api, self.namespace, pod.pod, uid=pod.uid)
-            if not reason:
-                return None
-            if not may_bypass(reason):
+            reason = evict(self.api, self.namespace, pod.pod, uid=pod.uid, dry_run=bool(pod.held_by))
+            if reason and not may_bypass(reason):
                 return self._record_refusal(pod, reason, deadline)
-        delete_pod(self.api, self.namespace, pod.pod, uid=pod.uid)
+            if not reason and not pod.held_by:
+                return None
+        if pod.held_by:
+            self._resume_deployment(pod)
+        else:
+            delete_pod(self.api, self.namespace, pod.pod, uid=pod.uid)
         return None
+
+    def _resume_deployment(self, pod: PodState) -> None:
+        """Resume the Pod's Deployment, and wait until the Pod is terminating, as it would be after an eviction."""
+        set_paused(self.api, self.namespace, pod.held_by, paused=False)
+        until, path = time.monotonic() + CONTROLLER_TIMEOUT_S, path_of("v1", "pods", self.namespace, pod.pod)
+        while (current := self.api.find(path)) is not None and not terminating(current):
+            if time.monotonic() >= until:
+                # Otherwise the controller would replace the Pod later, when that may no longer be safe.
+                set_paused(self.api, self.namespace, pod.held_by, paused=True)
+                raise BlockedError(
+                    f"Deployment {pod.held_by} did not replace Pod {pod.pod} within {CONTROLLER_TIMEOUT_S:.0f} s",
+                    where=self.where,
+                    remedy=f"Find the cause with `kubectl -n {self.namespace} describe deployment {pod.held_by}`, and "
+                    "run `pulumi up` again.",
+                )
+            time.sleep(_POLL_S)
 
     def _record_refusal(self, pod: PodState, reason: str, deadline: float) -> EvictionRefusal:
         now = time.monotonic()
@@ -125,13 +151,10 @@ def describe_replacement(pod: PodState, step: Replace) -> str:
 # ----------------------------------------------------------------------------------------------------------------------
 # Tracking and replacement of an instance's outdated Pods.
 
-CONTROLLER_TIMEOUT_S = 30.0
-"""Seconds to wait for the StatefulSet controller to observe the latest generation."""
 REPORT_REFUSAL_AFTER_S = 3.0
 """Seconds before a refused eviction is reported. Short refusals are normal, because readiness lags replica sync."""
 _POD_CACHE_S = 1.0
 """Maximum age in seconds of the cached Pod state during reconciliation."""
-_POLL_S = 0.1
 
 
 @dataclass(frozen=True)
@@ -172,6 +195,7 @@ class PodReplacer:
     _refreshed_at: float = field(default=float("-inf"))
     _config_changed_at: str = ""
     _total: int = 0
+    _resumed: Sequence[str] = ()
     _evictor: Evictor = field(init=False)
 
     def __post_init__(self) -> None:
@@ -188,7 +212,10 @@ class PodReplacer:
         return f"{self._total - len(self.outdated)} of {self._total} Pods updated; " if self._total else ""
 
     def refresh(self, *, if_older_than_s: float = 0.0) -> None:
-        """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old."""
+        """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old.
+
+        This also resumes the Deployments that have no Pod, and pauses those that have replaced theirs.
+        """
         if time.monotonic() - self._refreshed_at < if_older_than_s:
             return
         self.pods = [
@@ -197,6 +224,20 @@ class PodReplacer:
         ]
         self._refreshed_at = time.monotonic()
         self._total = max(self._total, len(self.outdated))
+        if any(pod.workload_kind is WorkloadKind.DEPLOYMENT for pod in self.pods):
+            without_pod = {pod.pod for pod in self.pods if pod.phase == "Absent"}
+            self._resumed = sync_paused(self.api, self.ref.namespace, self.discovery.workloads(), without_pod)
+
+    def pause_deployments(self) -> None:
+        """Pause the Deployments that are still resumed, waiting up to `CONTROLLER_TIMEOUT_S` seconds for their status.
+
+        A Deployment that stays resumed is harmless: Pulumi pauses it along with the next change to its template.
+        """
+        until = time.monotonic() + CONTROLLER_TIMEOUT_S
+        while self._resumed and time.monotonic() < until:
+            self.context.check_interrupted()
+            time.sleep(_POLL_S)
+            self.refresh()
 
     def poll(self, *, members_missing: bool) -> None:
         """Refresh the Pod state every `_POD_CACHE_S` seconds while a Pod is outdated or a member is missing.
@@ -207,18 +248,18 @@ class PodReplacer:
             self.refresh(if_older_than_s=_POD_CACHE_S)
 
     def wait_for_controller(self) -> None:
-        """Wait until the StatefulSet controller has observed the latest templates, then read the Pods.
+        """Wait until the workloads' controller has observed the latest templates, then read the Pods.
 
         Outdated Pods cannot be identified before that. Raises BlockedError after `CONTROLLER_TIMEOUT_S` seconds or at
         the deadline.
         """
         until = min(time.monotonic() + CONTROLLER_TIMEOUT_S, self.context.deadline.at)
-        while names := [str(item["metadata"]["name"]) for item in self.discovery.workloads() if not is_observed(item)]:
+        while pending := [item for item in self.discovery.workloads() if not is_observed(item)]:
             self.context.check_interrupted()
             if time.monotonic() >= until:
                 raise BlockedError(
-                    f"the StatefulSet controller did not observe {', '.join(names[:4])} within "
-                    f"{CONTROLLER_TIMEOUT_S:.0f} s",
+                    f"the {kind_of(pending[0])} controller did not observe {', '.join(map(name_of, pending[:4]))} "
+                    f"within {CONTROLLER_TIMEOUT_S:.0f} s",
                     where=self.ref.instance,
                     cause="status.observedGeneration is behind metadata.generation",
                     remedy="Check that kube-controller-manager is running.",
@@ -280,13 +321,6 @@ class PodReplacer:
 
     def _has_unready_departing_pod(self) -> bool:
         return bool(self.leaving) and any(not pod.ready for pod in read_pod_states(self.discovery, self.leaving))
-
-
-def is_observed(workload: Object) -> bool:
-    """Return whether a StatefulSet's `observedGeneration` has reached its `generation`."""
-    generation = (workload.get("metadata") or {}).get("generation")
-    observed = (workload.get("status") or {}).get("observedGeneration")
-    return generation is None or int(observed or 0) >= int(generation)
 
 
 def _last_changed_at(item: Object) -> str:
@@ -473,7 +507,9 @@ class ClusterRollout(Rollout[Spec, View, Action]):
             self._migration_postponed = True
             self._replace_outdated_pods()
             self._migration_postponed = False
-        return self._place_primaries(self._replace_outdated_pods())
+        view = self._replace_outdated_pods()
+        self._replacer.pause_deployments()
+        return self._place_primaries(view)
 
     @property
     def has_pending_work(self) -> bool:

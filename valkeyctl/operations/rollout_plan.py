@@ -92,7 +92,11 @@ class RolloutOptions:
 
 @dataclass(frozen=True)
 class RolloutPod:
-    """A member's Pod, as the planner sees it. `running` is whether the server process runs, even if it is hung."""
+    """A member's Pod, as the planner sees it.
+
+    `running` is whether the server process runs, even if it is hung. `keeps_template` is whether the Pod would be
+    recreated from its old template, as under a paused Deployment.
+    """
 
     member: Member
     exists: bool = True
@@ -100,6 +104,7 @@ class RolloutPod:
     running: bool = True
     terminating: bool = False
     changed_images: tuple[ChangedImage, ...] = ()
+    keeps_template: bool = False
 
     @property
     def replaceable(self) -> bool:
@@ -120,6 +125,7 @@ def rollout_pods(pods: Sequence[PodState], *, revision: str = "") -> Pods:
             running=pod.server_running,
             terminating=pod.terminating,
             changed_images=pod.changed_images,
+            keeps_template=bool(pod.held_by),
         )
         for pod in pods
     }
@@ -128,7 +134,7 @@ def rollout_pods(pods: Sequence[PodState], *, revision: str = "") -> Pods:
 def _is_outdated(pod: PodState, revision: str) -> bool:
     """Return whether a Pod is outdated relative to `revision`.
 
-    If the StatefulSet still has another template, compare the Pod's own revision. It can already match, for example
+    If the workload still has another template, compare the Pod's own revision. It can already match, for example
     when a partial rollout is reverted.
     """
     if pod.phase == "Absent" or revision == pod.template_revision:
@@ -427,7 +433,7 @@ def restart_warning(instance: ObservedInstance, pods: Pods) -> str:
     shard are listed first, then primaries.
     """
     new_pods_fail = any(pod.exists and not pod.outdated and not pod.running for pod in pods.values())
-    outdated = [member for member, pod in pods.items() if pod.replaceable and pod.running]
+    outdated = [member for member, pod in pods.items() if pod.replaceable and pod.running and not pod.keeps_template]
     if not new_pods_fail or not outdated:
         return ""
     only_copies = [member for member in outdated if instance.shards[member.shard].servers.keys() <= {member}]

@@ -38,7 +38,8 @@ from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.replication import sentinel_access_of
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status
-from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, statefulset_sizes
+from valkeyctl.kube.workloads import name_of, shard_of
+from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
 from valkeyctl.operations.pause import holds_data
 from valkeyctl.operations.progress import Engine, log_step
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
@@ -74,16 +75,16 @@ class ReplicaScaleIn:
 
 
 def departing_members(ref: InstanceRef, replicas: int, *, api_retry_s: float = 0.0) -> Sequence[Member]:
-    """Return the members that a formed instance's StatefulSets still request beyond `replicas` replicas per shard.
+    """Return the members that a formed instance's workloads still request beyond `replicas` replicas per shard.
 
-    This reads the live StatefulSets, so an update that was killed between two of them resumes correctly. Raises
+    This reads the live workloads, so an update that was killed between two of them resumes correctly. Raises
     KubeError.
     """
     api = kube_client(ref, retry_s=api_retry_s)
     status = read_status(api, ref.namespace, ref.instance)
     if status is None or not status.formed or status.destroying:
         return ()
-    sizes = statefulset_sizes(ref, MemberDiscovery(api, ref.namespace, ref.instance))
+    sizes = shard_sizes(ref, MemberDiscovery(api, ref.namespace, ref.instance))
     return [Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(1 + replicas, size)]
 
 
@@ -169,7 +170,7 @@ class _ScaleInTopology(Protocol):
 
 
 def _connect(ref: InstanceRef, desired: ReplicaScaleIn, *, api_retry_s: float = 0.0) -> _ScaleInTopology | None:
-    """Return the existing instance, or None if it has no StatefulSet."""
+    """Return the existing instance, or None if it has no workload."""
     keep = 1 + desired.replicas
     if desired.is_cluster:
         cluster = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
@@ -401,7 +402,7 @@ def require_shard_capacity(ref: InstanceRef, desired: ShardScaleIn, engine: Engi
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The deletion guard of a shard's StatefulSet. `deletion_blocker` decides, and `require_shard_drained` enforces it.
+# The deletion guard of a shard's workloads. `deletion_blocker` decides, and `require_shard_drained` enforces it.
 
 DELETION_CHECK_TIMEOUT_S = 30.0
 """Seconds to retry while only unreachable members block a deletion. A server may be busy or restarting."""
@@ -419,7 +420,7 @@ class ShardState:
     Attributes:
         reachable: The shard's reachable nodes.
         unreachable: The shard's unreachable members.
-        exists: Whether the shard's StatefulSet exists.
+        exists: Whether the shard has a workload.
         others_own_all_slots: Whether the nodes of other shards report that they own every slot, attribute no slot to
             this shard, and migrate slots only among themselves.
         migrating_slots: The slots migrating to or from the reachable nodes, as reported by either end.
@@ -540,21 +541,15 @@ def _observe_shard(
     status: InstanceStatus | None,
 ) -> ShardState:
     discovery = MemberDiscovery(api, ref.namespace, ref.instance, _port(status))
-    replica_counts = {
-        str(workload["metadata"]["name"]): int(workload["spec"].get("replicas") or 0)
-        for workload in discovery.workloads()
-    }
-    name = workload_name(ref.instance, shard)
-    if name not in replica_counts:
+    if not any(shard_of(name_of(workload), ref.instance) == shard for workload in discovery.workloads()):
         return ShardState({}, exists=False)
-    pods = [member for member in map(discovery.member_of, discovery.pods()) if member is not None]
-    shard_members = {member for member in pods if member.shard == shard}
+    existing = discovery.existing_members()
     # Count at least one member even if no Pod exists, because the content of the volumes is then unknown.
-    shard_members |= {Member(shard, ordinal) for ordinal in range(max(replica_counts[name], 0 if shard_members else 1))}
+    shard_members = {member for member in existing if member.shard == shard} or {Member(shard, 0)}
     resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
     dialer = dialer_for(ref.transport, api, ref.namespace, resolved)
     endpoints = discovery()
-    spec = _observation_spec(ref.instance, [*pods, *shard_members])
+    spec = _observation_spec(ref.instance, [*existing, *shard_members])
     shard_endpoints = {member: endpoint for member, endpoint in endpoints.items() if member.shard == shard}
     state = shard_state_of(shard, shard_members, observe(spec, shard_endpoints, dialer))
     if not state.is_drained:
@@ -565,7 +560,7 @@ def _observe_shard(
 
 def _refusal(ref: InstanceRef, shard: int, reason: str) -> ShardStillNeededError:
     return ShardStillNeededError(
-        "refusing to delete the StatefulSet",
+        "refusing to delete the shard",
         cause=reason,
         where=f"{ref.namespace}/{workload_name(ref.instance, shard)}",
         remedy="Run `pulumi up` until the cluster is Ready and this shard is empty. To delete the whole instance "

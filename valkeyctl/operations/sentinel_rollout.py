@@ -23,10 +23,11 @@ from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes, w
 from valkeyctl.kube.pods import PodState, read_pod_states
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import read_credentials
+from valkeyctl.kube.workloads import is_observed
 from valkeyctl.operations.pod_wait import PodStartDeadline, restore_selector_labels
 from valkeyctl.operations.progress import TIMEOUT_REMEDY, Engine
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
-from valkeyctl.operations.rollout import Evictor, describe_replacement, is_observed
+from valkeyctl.operations.rollout import Evictor, describe_replacement
 from valkeyctl.operations.rollout_plan import (
     Await,
     Finished,

@@ -312,7 +312,7 @@ class ShardGuardProvider(Provider):
 
 
 class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):
-    """A deletion guard for one shard. It depends on the shard's StatefulSet, so Pulumi must delete it first.
+    """A deletion guard for one shard. It depends on the shard's workloads, so Pulumi must delete it first.
 
     Its deletion fails while the shard owns or imports slots or holds keys, or while that cannot be determined. The
     exception is a destroy of the whole instance, which `SlotAssignment` has recorded in the status ConfigMap by then.

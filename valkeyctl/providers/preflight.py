@@ -50,6 +50,7 @@ class PreflightProvider(Provider):
 
         refuse_move(olds, news)
         refuse_replaced_provider(olds, news)
+        checks.check_workload_kind(olds, news)
         checks.check_storage(olds, news)
         inputs = {**news, "former_owners": owners(olds, news)[1:]}
         inputs.pop("provider_id", None)
@@ -115,7 +116,7 @@ class PreflightProvider(Provider):
     def on_update(self, olds: Props, news: Props) -> Props:
         """Repeat the checks of `on_create`, and prepare the servers for a scale-in, pause or resume.
 
-        Switchovers away from members to be removed, and the preparation for a pause, must happen here: the StatefulSets
+        Switchovers away from members to be removed, and the preparation for a pause, must happen here: the workloads
         are updated next, and they stop Pods regardless of role.
         """
         from valkeyctl.operations.preflight import checks, steps  # noqa: PLC0415

@@ -27,6 +27,8 @@ GROUPS = {
     "serviceaccounts": "/api/v1",
     "services": "/api/v1",
     "controllerrevisions": "/apis/apps/v1",
+    "deployments": "/apis/apps/v1",
+    "replicasets": "/apis/apps/v1",
     "statefulsets": "/apis/apps/v1",
     "jobs": "/apis/batch/v1",
     "leases": "/apis/coordination.k8s.io/v1",

@@ -40,9 +40,13 @@ class Line:
 
 @dataclass(frozen=True)
 class Node:
-    """A node's Pod and its replies to `CLUSTER INFO`, `INFO` and `CLUSTER NODES` (`view`, by node ID)."""
+    """A node's Pod and its replies to `CLUSTER INFO`, `INFO` and `CLUSTER NODES` (`view`, by node ID).
+
+    `member` is the Pod's host name, which differs from its name only under a Deployment.
+    """
 
     pod: str
+    member: str
     ip: str
     shard: int
     node_id: str
@@ -120,8 +124,9 @@ def _query_nodes(kube: Kube, namespace: str, instance: str) -> list[Node | NoRes
         replication, server_info, memory = map(parse_info, infos)
         return Node(
             pod=name,
+            member=pod["spec"]["hostname"],
             ip=ip,
-            shard=int(re.fullmatch(rf"{re.escape(instance)}-s(\d+)-\d+", name)[1]),  # type: ignore[index]
+            shard=int(re.fullmatch(rf"{re.escape(instance)}-s(\d+)-\d+", pod["spec"]["hostname"])[1]),  # type: ignore[index]
             node_id=my_id.strip(),
             cluster=parse_info(cluster),
             replication=replication,
@@ -143,8 +148,9 @@ def faults(
     cluster.
     """
     desired = {f"{instance}-s{shard}-{ordinal}" for shard in range(shards) for ordinal in range(replicas + 1)}
-    problems = [f"no Pod {name}" for name in sorted(desired - set(nodes))]
-    problems += [f"{name} is not in the spec" for name in sorted(set(nodes) - desired)]
+    members = {node.member for node in nodes.values()}
+    problems = [f"no Pod {name}" for name in sorted(desired - members)]
+    problems += [f"{name} is not in the spec" for name in sorted(members - desired)]
     ids = {node.node_id: node for node in nodes.values()}
     for node in nodes.values():
         problems += [f"{node.pod}: {text}" for text in _faults_of_view(node, ids)]

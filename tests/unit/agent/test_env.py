@@ -25,6 +25,13 @@ def test_pod_variables_are_parsed() -> None:
     assert not env.json_log
 
 
+def test_member_of_a_deployment_pod_follows_from_its_host_name() -> None:
+    env = read_environment({**VARIABLES, "POD_NAME": "sessions-s2-1-5d9c-x7k2p"})
+    assert (env.member, env.member_name, env.pod) == (Member(2, 1), "sessions-s2-1", "sessions-s2-1-5d9c-x7k2p")
+    assert not env.may_patch_pods
+    assert read_environment(VARIABLES).may_patch_pods
+
+
 def test_each_instance_has_its_own_bus_port() -> None:
     """A Pod that reuses the IP of another cluster's node must not receive that cluster's bus traffic."""
     environments = [

@@ -267,7 +267,8 @@ class FakeApi:
             status = self._status(429, "Cannot evict pod as it would violate the pod's disruption budget.")[1]
             cause = {"reason": "DisruptionBudget", "message": refusal}
             return 429, {**status, "reason": "TooManyRequests", "details": {"causes": [cause]}}
-        return self._serve_object("DELETE", path, body.get("deleteOptions"))
+        options: Object = body.get("deleteOptions") or {}
+        return self._serve_object("GET" if options.get("dryRun") else "DELETE", path, options)
 
     def _serve_object(self, method: str, path: str, body: Object | None, *, dry: bool = False) -> tuple[int, Object]:
         stored = self.objects.get(path)

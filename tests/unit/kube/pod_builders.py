@@ -1,14 +1,16 @@
-"""Builders for Pods and StatefulSets as the API server returns them."""
+"""Builders for Pods and workloads as the API server returns them."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
-from valkeyctl.kube.labels import INSTANCE_LABEL, REVISION_ANNOTATION
+from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.kube.labels import INSTANCE_LABEL, ORDINAL_LABEL, REVISION_ANNOTATION
 
 Object = dict[str, Any]
 PODS, SETS = "/api/v1/namespaces/valkey/pods", "/apis/apps/v1/namespaces/valkey/statefulsets"
+DEPLOYMENTS = "/apis/apps/v1/namespaces/valkey/deployments"
 
 
 def labels(shard: int, instance: str = "sessions") -> dict[str, str]:
@@ -54,6 +56,33 @@ def pod(shard: int, ordinal: int = 0, *, revision: str = "r1", **status: Any) ->
             **status,
         },
     }
+
+
+def deployment(shard: int, ordinal: int = 0, *, revision: str = "r1", paused: bool = True, **status: Any) -> Object:
+    """Return the Deployment of a member whose Pod is up to date. `status` overrides fields of its status."""
+    manifest = workload(shard, revision=revision, replicas=1)
+    manifest["metadata"]["name"] = f"sessions-s{shard}-{ordinal}"
+    manifest["spec"]["paused"] = paused
+    return {**manifest, "kind": "Deployment", "status": {"replicas": 1, "updatedReplicas": 1, **status}}
+
+
+def deployment_pod(shard: int, ordinal: int = 0, suffix: str = "x7k2p", *, minute: int = 0, **more: Any) -> Object:
+    """Return a healthy Pod of a member's Deployment, created at `minute` past the hour. `more` is as for `pod`."""
+    manifest, replica_set = pod(shard, ordinal, **more), f"sessions-s{shard}-{ordinal}-5d9c"
+    manifest["metadata"] |= {
+        "name": f"{replica_set}-{suffix}",
+        "generateName": f"{replica_set}-",
+        "creationTimestamp": f"2026-01-01T00:{minute:02}:00Z",
+        "labels": {**labels(shard), ORDINAL_LABEL: str(ordinal), "pod-template-hash": "5d9c"},
+        "ownerReferences": [{"kind": "ReplicaSet", "name": replica_set, "controller": True}],
+    }
+    return manifest
+
+
+def store(fake: FakeApi, *manifests: Object) -> None:
+    """Store Pods and Deployments in the fake API server."""
+    for manifest in manifests:
+        fake.put(f"{DEPLOYMENTS if 'kind' in manifest else PODS}/{manifest['metadata']['name']}", manifest)
 
 
 def without_owner(manifest: Object, changed: Mapping[str, str | None] = {INSTANCE_LABEL: None}) -> Object:

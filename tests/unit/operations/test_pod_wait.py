@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.dataplane.cluster.views import S00, S01, absent, formed
 from valkeyctl.dataplane.errors import BlockedError
-from valkeyctl.kube.pods import NO_STATEFULSET, NOT_SELECTED, SCALED_DOWN, STUCK_REASONS, PodState
+from valkeyctl.kube.pods import NO_WORKLOAD_REASONS, NOT_SELECTED, SCALED_DOWN, STUCK_REASONS, PodState
 from valkeyctl.operations import pod_wait
 from valkeyctl.operations.pod_wait import STUCK_POD_TIMEOUT_S, PodStartDeadline, stuck_timeout_s
 
@@ -45,7 +45,7 @@ def test_stuck_pod_fails_only_after_its_timeout(clock: list[float], reason: str)
     ) as raised:
         deadline.check([stuck(reason)])
     # The next update restores a deleted or scaled-down StatefulSet, so the user has nothing to fix.
-    fixed_by_refresh = reason in (NO_STATEFULSET, SCALED_DOWN)
+    fixed_by_refresh = reason in (*NO_WORKLOAD_REASONS, SCALED_DOWN)
     replaced = not fixed_by_refresh and reason != NOT_SELECTED
     assert ("which replaces these Pods" in str(raised.value)) is replaced
     assert ("`pulumi up --refresh`" in str(raised.value)) is fixed_by_refresh

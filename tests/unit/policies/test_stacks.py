@@ -3,6 +3,7 @@
 import copy
 import json
 import re
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -129,6 +130,24 @@ def test_documented_scale_in_passes_with_the_documented_exceptions() -> None:
     assert violations_of("prod", unprotected, before=current, rules=exceptions) == []
     assert violations_of("prod", scaled_in, before=unprotected, rules=exceptions) == []
     assert violations_of("prod", reprotected, before=scaled_in) == []
+
+
+def cache_on(workload_type: str, **overrides: Any) -> Config:
+    return {"valkey:instances": {"cache": {"architecture": "cluster", "workloadType": workload_type, **overrides}}}
+
+
+def test_deployments_of_a_shard_are_judged_like_its_statefulset() -> None:
+    def count_by_rule(workload_type: str, **overrides: Any) -> Counter[str]:
+        config, before = cache_on(workload_type, **overrides), cache_on(workload_type, shards=4)
+        return Counter(rule for rule, _, _ in violations_of("prod", config, before=before))
+
+    assert count_by_rule("Deployment").keys() == count_by_rule("StatefulSet").keys()
+    unsafe = count_by_rule("Deployment", replicas=0)
+    assert (unsafe["replicas-declared"], unsafe["data-kept"], unsafe["protected"]) == (3, 1, 3)
+    assert (
+        count_by_rule("Deployment", scheduling={"node": {"spread": {"shard": {"mode": "Disabled"}}}})["anti-affinity"]
+        == 3
+    )
 
 
 def test_minority_quorum_is_reported() -> None:

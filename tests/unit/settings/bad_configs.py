@@ -39,6 +39,15 @@ def _bad_scheduling(scheduling: object, *lines: str) -> Bad:
 
 
 BAD: dict[str, Bad] = {
+    # The workload type.
+    "Deployments with persistence": _bad(
+        {"workloadType": "Deployment", "persistence": VOLUME},
+        '.workloadType = "Deployment": persistence requires workloadType: StatefulSet; remove one of the two keys',
+    ),
+    "Deployments for a replication group": _bad(
+        {"architecture": "replica", "workloadType": "Deployment"},
+        '.workloadType = "Deployment": Deployment requires architecture: cluster; omit the key to use a StatefulSet',
+    ),
     # Keys and types.
     "unknown key": _bad({"shard": 3}, ".shard = 3: unknown key, did you mean shards?"),
     "snake case": _bad(

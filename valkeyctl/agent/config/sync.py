@@ -44,7 +44,7 @@ from valkeyctl.agent.metrics import counters
 from valkeyctl.agent.peers import tls_handshake
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.info import changed_settings
-from valkeyctl.dataplane.model import Member, pod_name
+from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import Api, ObjectWatch, connect, path_of
 from valkeyctl.kube.errors import ApiForbiddenError, KubeError
 from valkeyctl.kube.labels import CLUSTER, REFUSED_REASON, config_name
@@ -406,10 +406,10 @@ class ConfigSync:
 
         A Pod that is recreated starts with the new password, so it does not need the old one either.
         """
-        env = self._environment
-        path = path_of("v1", "pods", env.namespace, pod_name(env.instance, member))
+        if self._api is None:
+            return False
         try:
-            return self._api is not None and self._api.with_timeout(CONFIRM_TIMEOUT_S).find(path) is None
+            return not self._environment.discovery(self._api.with_timeout(CONFIRM_TIMEOUT_S), [member]).pods()
         except ApiForbiddenError as error:  # The agent's Role names only the Pods in the spec.
             return error.status == HTTPStatus.FORBIDDEN
         except KubeError:

@@ -45,7 +45,7 @@ class AgentCollector(Collector):
 
     def _member_gauges(self) -> Iterator[GaugeMetricFamily]:
         state, held_since = self._server(), self._held_since()
-        role = _role_of(state, self._environment.pod)
+        role = _role_of(state, self._environment.member_name)
         yield GaugeMetricFamily("valkey_agent_server_up", "Whether the local server answers commands.", state.serving)
         yield _gauge(
             "valkey_agent_role",
@@ -84,11 +84,11 @@ class AgentCollector(Collector):
         yield _gauge(f"{prefix}_expiration_timestamp_seconds", "End of a mounted file's validity.", ["file"], ends)
 
 
-def _role_of(state: ServerState, pod: str) -> Role | None:
+def _role_of(state: ServerState, member_name: str) -> Role | None:
     """Return the server's role. A cluster node that restarted empty reports itself as a primary, but is none."""
     if state.is_replica:
         return Role.REPLICA
-    return None if state.not_ready_reason or is_unattached_primary(state.nodes, pod) else Role.PRIMARY
+    return None if state.not_ready_reason or is_unattached_primary(state.nodes, member_name) else Role.PRIMARY
 
 
 def _status_gauges(status: InstanceStatus) -> Iterator[GaugeMetricFamily]:

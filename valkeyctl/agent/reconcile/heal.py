@@ -216,9 +216,7 @@ def heal(
         return skipped(state)
     if not _has_desired_mode(env, state):
         return ReconcileResult(Outcome.OUTDATED)
-    discovery = NamedMemberDiscovery(
-        context.api, env.namespace, env.instance, state.members, state.port, skip_forbidden=True
-    )
+    discovery = env.discovery(context.api, state.members, skip_forbidden=True)
     reporter = ReconcileReporter(context, discovery, state, status)
     dialer = DirectDialer(Credentials(None, context.runtime.password().decode(), mounted_certificates(env)))
     return _run(create(state, reporter, dialer), reporter)

@@ -349,13 +349,7 @@ class Leader:
         self._looked_up_at = now
         self._lookup_backoff_s = min(LOOKUP_MAX_BACKOFF_S, 1.5 * self._lookup_backoff_s)
         try:
-            from valkeyctl.kube.discovery import NamedMemberDiscovery  # noqa: PLC0415 - slow import
-
-            env = self._runtime.environment
-            scope = env.namespace, env.instance
-            endpoints = NamedMemberDiscovery(
-                self._api(), *scope, sorted(missing), env.client_port, skip_forbidden=True
-            )()
+            endpoints = self._runtime.environment.discovery(self._api(), sorted(missing), skip_forbidden=True)()
         except ValkeyctlError as error:
             self._log_once(f"cannot look up the peers' addresses: {error.problem}")
             return

@@ -19,7 +19,7 @@ from valkeyctl.dataplane.pool import (
     still_loading,
     unreachable,
 )
-from valkeyctl.dataplane.view import NodeView, Outcome, View
+from valkeyctl.dataplane.view import Absent, NodeView, Outcome, Role, View
 
 
 def observe(
@@ -52,8 +52,14 @@ def observe_over(pool: ConnectionPool, spec: Spec, endpoints: Mapping[Member, En
         return _query_node(session, with_timeout=spec.node_timeout_ms is not None)
 
     results = pool.each(wanted, query)
-    view = View({member: outcome_of(member, wanted, results) for member in spec.all_members})
+    view = View({member: _unless_stopping_replica(outcome_of(member, wanted, results)) for member in spec.all_members})
     return _with_open_slot_keys(pool, view)
+
+
+def _unless_stopping_replica(outcome: Outcome) -> Outcome:
+    """Return `Absent` for a replica in a terminating Pod, which must neither be promoted nor count as a copy."""
+    is_stopping = isinstance(outcome, NodeView) and outcome.endpoint.terminating and outcome.role is Role.REPLICA
+    return Absent(outcome.member) if is_stopping else outcome
 
 
 def _query_node(session: Client, *, with_timeout: bool) -> Outcome:

@@ -11,7 +11,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.desired_state import SentinelConfig, published_architecture
-from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of, shard_of
+from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
 from valkeyctl.kube.errors import ApiError, KubeError, SecretMissingError
 from valkeyctl.kube.labels import (
     CLUSTER,
@@ -20,11 +20,13 @@ from valkeyctl.kube.labels import (
     OWNER_ANNOTATION,
     REPLICA,
     SENTINEL,
+    WorkloadKind,
     desired_state_name,
     primary_lease_name,
     primary_service_name,
     replicas_service_name,
     secret_name,
+    selector,
     sentinel_set_name,
     status_name,
 )
@@ -40,6 +42,7 @@ from valkeyctl.kube.secrets import (
     running_servers,
 )
 from valkeyctl.kube.status import InstanceStatus, parse_status, read_status
+from valkeyctl.kube.workloads import kind_of, list_workloads, name_of, shard_of
 from valkeyctl.operations.live_instance import SecretReference, find_instance
 from valkeyctl.operations.preflight.cert_manager import refuse_issuer_change
 from valkeyctl.operations.preflight.crds import refuse_missing_crds
@@ -109,9 +112,26 @@ def sentinels_of(props: Props) -> SentinelConfig | None:
 
 
 def workloads_of(api: Api, ref: InstanceRef) -> set[ObjectRef]:
-    """Return the instance's existing shard StatefulSets, whether declared or not. Raises API errors."""
+    """Return the instance's existing server workloads, whether declared or not. Raises API errors."""
     found = MemberDiscovery(api, ref.namespace, ref.instance).workloads()
-    return {ObjectRef("apps/v1", "StatefulSet", str(item["metadata"]["name"])) for item in found}
+    return {ObjectRef("apps/v1", kind_of(item), name_of(item)) for item in found}
+
+
+def workload_kind_of(props: Props) -> WorkloadKind:
+    """Return the kind of the servers' workloads."""
+    has_deployments = any(item.kind == WorkloadKind.DEPLOYMENT for item in objects_of(props))
+    return WorkloadKind.DEPLOYMENT if has_deployments else WorkloadKind.STATEFULSET
+
+
+def workloads_of_other_kind(props: Props) -> dict[ObjectRef, Object]:
+    """Return the instance's existing server workloads that are not of the desired kind. Raises API errors."""
+    ref = instance_ref_of(props)
+    return {
+        ObjectRef("apps/v1", kind, name_of(item)): item
+        for kind in WorkloadKind
+        if has_servers(props) and kind is not workload_kind_of(props)
+        for item in list_workloads(kube_client(ref), kind, ref.namespace, selector(ref.instance))
+    }
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -221,6 +241,24 @@ def check_storage(olds: Props, news: Props) -> None:
         refuse_unless_deleted(instance_ref_of(news), {*objects_of(olds), *objects_of(news)}, refused)
 
 
+def check_workload_kind(olds: Props, news: Props) -> None:
+    """Reject a change of `workloadType`. Existing workloads count too, because Pulumi's state may have been lost."""
+    after = workload_kind_of(news)
+    if olds:
+        before = workload_kind_of(olds)
+    else:
+        existing = () if is_unknown(news) else workloads_of_other_kind(news).values()
+        before = next((kind_of(item) for item in existing if not terminating(item)), after)
+    if before is not after:
+        raise ChangeRefusedError(
+            f"cannot change `workloadType` from {before} to {after}",
+            where="workloadType",
+            cause=f"it is immutable: the {before}s would be deleted with all their data",
+            remedy=f"Restore `workloadType: {before}`. To use {after}s, create a new instance, switch the applications "
+            f"over, and then remove {news['instance']}.",
+        )
+
+
 def check_architecture(props: Props) -> None:
     """Reject a change from a cluster to a replication group, or the reverse."""
     claims = [item for item in objects_of(props) if item.kind == "PersistentVolumeClaim"]
@@ -240,7 +278,7 @@ def warn_of_adoption(news: Props, found: Mapping[ObjectRef, Object], engine: Eng
 
     Backends without organizations all use the name `organization`, so the stacks of two users can have the same owner.
     """
-    if any(key.kind == "StatefulSet" and not terminating(item) for key, item in found.items()):
+    if any(key.kind in tuple(WorkloadKind) and not terminating(item) for key, item in found.items()):
         engine.warn(
             f"{news['instance']} already exists with this stack's owner annotation ({news['owner']}), but is not in "
             "Pulumi's state. `pulumi up` will adopt it, and `pulumi destroy` will delete it. This is expected after "

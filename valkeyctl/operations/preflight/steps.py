@@ -23,6 +23,7 @@ from valkeyctl.operations.preflight.checks import (
     sentinels_of,
     settings_of,
     shards_of,
+    workloads_of_other_kind,
 )
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import WRITE_RETRY_S, Props, changed, instance_ref_of
@@ -58,9 +59,12 @@ def preview_pause(props: Props) -> list[str]:
 
 
 def wait_for_terminating(props: Props, found: Mapping[ObjectRef, Object], engine: Engine) -> None:
-    """Wait until the terminating objects in `found` are gone, such as after a recent scale-in or destroy."""
+    """Wait until the terminating objects in `found` are gone, such as after a recent scale-in or destroy.
+
+    Also waits for workloads of another `workloadType`, whose Pods have the same host names as the new ones.
+    """
     ref = instance_ref_of(props)
-    wait_for_deletion(kube_client(ref), ref.namespace, found, engine.waiting)
+    wait_for_deletion(kube_client(ref), ref.namespace, {**found, **workloads_of_other_kind(props)}, engine.waiting)
 
 
 def release_field_managers(props: Props, found: Mapping[ObjectRef, Object]) -> None:

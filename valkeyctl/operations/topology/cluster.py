@@ -25,12 +25,13 @@ from valkeyctl.dataplane.progress import Progress, SlotSizes
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, describe_layout, union
 from valkeyctl.dataplane.steps import ClusterSwitchover, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.client import Api
+from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.discovery import mark_members_without_data
 from valkeyctl.kube.pod_diagnosis import pod_conditions
 from valkeyctl.kube.pods import PodState, read_pod_states
 from valkeyctl.kube.status import InstanceStatus
-from valkeyctl.operations.pod_wait import drained_statefulsets, scale_down_drained_shards
+from valkeyctl.kube.workloads import kind_of, name_of
+from valkeyctl.operations.pod_wait import drained_workloads, scale_down_drained_shards
 from valkeyctl.operations.primary_placement import with_placed_primaries
 from valkeyctl.operations.progress import Engine, Health
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef, endpoint_outputs
@@ -102,11 +103,13 @@ class ClusterTopology:
         pods = rollout_pods(pod_states, revision=query.revision)
         outdated = any(pod.outdated for pod in pods.values())
         planned = plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
-        drained: list[str] = []
+        drained: list[Object] = []
         if isinstance(planned, Done) and spec.leaving:
             with suppress(ValkeyctlError):  # A failure here would also fail the refresh and `pulumi destroy`.
-                drained = drained_statefulsets(session.discovery, ClusterState(spec, view), unreachable_after_s=0.0)
-        scale_downs = (PlanLine(f"scale StatefulSet {name} to 0: its shard has been removed") for name in drained)
+                drained = drained_workloads(session.discovery, ClusterState(spec, view), unreachable_after_s=0.0)
+        scale_downs = (
+            PlanLine(f"scale {kind_of(item)} {name_of(item)} to 0: its shard has been removed") for item in drained
+        )
         migration, lacks_memory_now = _estimate_migration(session, view, endpoints, query.moving)
         # As in the update itself: memory that the running servers lack arrives with their new Pods.
         awaits_memory = outdated and self.desired.maxmemory_raised and lacks_memory_now
@@ -229,7 +232,7 @@ class ClusterUpdater:
         """Scale down leftover shards, and return the final state."""
         spec, view = self.session.spec, self._final_view or self._observe()
         if spec.leaving and not self._desired.layout_changed:
-            # Pulumi never deletes StatefulSets that are missing from its state, as after a scale-out that was killed
+            # Pulumi never deletes workloads that are missing from its state, as after a scale-out that was killed
             # and then reverted. If scaling them down fails now, the next `pulumi up` detects it as drift.
             with suppress(ValkeyctlError):
                 state = ClusterState(spec, view)

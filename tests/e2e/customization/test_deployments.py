@@ -1,0 +1,169 @@
+"""A cache with `workloadType: Deployment`, from its first `pulumi up` to `pulumi destroy`. The tests run in order."""
+
+import json
+import re
+from collections.abc import Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from threading import Event
+
+import pytest
+
+from tests.e2e.harness import pod_processes, probe
+from tests.e2e.harness.cluster import RECOVERY_TIMEOUT_S, Cluster
+from tests.e2e.harness.deployment import Deployment
+from tests.e2e.harness.kube import Kube, KubeError, eventually
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
+
+pytestmark = pytest.mark.xdist_group("deployments")
+
+Cache = Deployment[Cluster]
+
+
+@pytest.fixture(scope="module")
+def cache(module_sandbox: Sandbox, kube: Kube) -> Cache:
+    stack = module_sandbox.stack(config=small(workloadType="Deployment"))
+    stack.up()
+    probe.assert_ready(kube, stack.namespace, INSTANCE)
+    deployed = Deployment(stack, (Cluster(kube, stack, module_sandbox.client(stack)),))
+    deployed.write(1000)
+    return deployed
+
+
+@pytest.fixture
+def cluster(cache: Cache) -> Cluster:
+    return cache.instances[0]
+
+
+def assert_one_paused_deployment_per_member(cluster: Cluster) -> None:
+    specs = {
+        item["metadata"]["name"]: (item["spec"].get("paused"), item["spec"]["replicas"])
+        for item in cluster.kube.items("deployments", cluster.stack.namespace)
+        if "deletionTimestamp" not in item["metadata"]
+    }
+    assert specs == {node.member: (True, 1) for node in cluster.ready().values()}
+
+
+@contextmanager
+def counting_ready_members(cluster: Cluster) -> Generator[list[int]]:
+    """Sample the number of members with a Ready Pod that is not terminating, during the block."""
+    counts: list[int] = []
+    done = Event()
+
+    def sample() -> None:
+        while not done.wait(0.2):
+            running = (pod for pod in cluster.pods().values() if "deletionTimestamp" not in pod["metadata"])
+            conditions = (condition for pod in running for condition in pod["status"].get("conditions", []))
+            counts.append(sum((item["type"], item["status"]) == ("Ready", "True") for item in conditions))
+
+    with ThreadPoolExecutor(1) as pool:
+        sampler = pool.submit(sample)
+        try:
+            yield counts
+        finally:
+            done.set()
+        sampler.result()
+
+
+def test_first_up(cache: Cache, cluster: Cluster, kube: Kube) -> None:
+    stack, nodes = cache.stack, cluster.ready()
+    assert_one_paused_deployment_per_member(cluster)
+    assert kube.items("statefulsets", stack.namespace) == []
+    (status,) = json.loads(stack.valkeyctl("status", "--namespace", stack.namespace, "--exit-code", "--json"))
+    roles = {pod: "primary" if node.is_primary else "replica" for pod, node in nodes.items()}
+    assert {member["pod"]: member["role"] for member in status["members"]} == roles
+
+    (role,) = kube.items("roles", stack.namespace)
+    assert [rule["verbs"] for rule in role["rules"] if "pods" in rule["resources"]] == [["get", "list"]]
+    one, other = list(nodes.values())[:2]
+    host = f"{other.member}.{INSTANCE}-headless.{stack.namespace}.svc"
+    assert other.node_id in probe.cli(kube, stack.namespace, one.pod, f"-h {host} CLUSTER MYID", timeout_s=20)
+    assert stack.up("--expect-no-changes").changes() == {}
+
+
+def test_evicted_primary_switches_over_and_the_budget_blocks_a_second_eviction(
+    cache: Cache, cluster: Cluster, kube: Kube
+) -> None:
+    namespace, before = cache.stack.namespace, cluster.ready()
+    primary, replica = probe.primary_of(before, 0), probe.replica_of(before, 0)
+    with cache.writing(must_recover=True):
+        kube.evict(namespace, primary.pod)
+        with pytest.raises(KubeError, match="disruption budget"):
+            kube.evict(namespace, replica.pod)
+        eventually("the Pod is gone", lambda: primary.pod not in cluster.pods(), timeout_s=RECOVERY_TIMEOUT_S)
+        after = cluster.healed()
+    assert probe.primary_of(after, 0).pod == replica.pod
+    cache.assert_nothing_lost()
+
+
+def test_overlapping_pod_stays_out_while_the_old_one_holds_the_only_copy(
+    cache: Cache, cluster: Cluster, kube: Kube, frozen_processes: list[pod_processes.Process]
+) -> None:
+    """Both Pods of a shard are deleted. The old primary must serve until the new replica has its data."""
+    namespace, before = cache.stack.namespace, cluster.ready()
+    primary, replica = probe.primary_of(before, 1), probe.replica_of(before, 1)
+    # A frozen replica keeps its Pod terminating, and with it the primary's.
+    frozen_processes.append(pod_processes.one(namespace, replica.pod, pod_processes.SERVER))
+    frozen_processes[0].freeze()
+
+    def new_nodes() -> list[probe.Node] | None:
+        nodes = [node for node in probe.observe_reachable(kube, namespace, INSTANCE).values() if node.shard == 1]
+        return nodes if len(nodes) == 2 else None
+
+    with cache.writing(must_recover=True):
+        for node in (replica, primary):
+            kube.delete("pods", namespace, node.pod)
+        successors = eventually("both new servers run", new_nodes, timeout_s=RECOVERY_TIMEOUT_S)
+        assert {primary.pod, replica.pod} <= cluster.pods().keys()
+        assert [len(node.view) for node in successors] == [1, 1], "neither has joined the cluster"
+        frozen_processes[0].kill()
+        after = cluster.healed()
+    assert probe.primary_of(after, 1).member == replica.member
+    cache.assert_nothing_lost()
+
+
+def test_bad_image_reaches_one_replica_and_the_next_rollout_replaces_one_pod_at_a_time(
+    cache: Cache, cluster: Cluster
+) -> None:
+    stack, before = cache.stack, cluster.ready()
+    cache.change(image="valkey/valkey:9.1.999")
+    assert "9.1.999" in stack.up(expect=None).output
+    assert before.keys() - cluster.pods().keys() == {probe.replica_of(before, 0).pod}
+
+    cache.change(image=None, restart="once")
+    assert re.search(r"replace Pods of shard 2: s2-1, then switch over .* s2-0", stack.run("preview").log.diagnostics())
+    with cache.writing(must_recover=True), counting_ready_members(cluster) as counts:
+        cache.apply()
+    assert min(counts) == len(before) - 1
+    after = cluster.ready()
+    assert not after.keys() & before.keys()
+    assert probe.primary_of(after, 2).member == probe.replica_of(before, 2).member
+    assert_one_paused_deployment_per_member(cluster)
+    cache.assert_nothing_lost()
+
+
+def test_scale_out_and_in(cache: Cache, cluster: Cluster) -> None:
+    with cache.writing(must_recover=True):
+        cache.apply(shards=4)
+        assert probe.spread(cluster.ready()) == [4096] * 4
+        # After the rollout, some primaries are on the members that this removes.
+        assert "switch" in cache.apply(shards=3, replicas=0).output
+    assert_one_paused_deployment_per_member(cluster)
+    cache.assert_nothing_lost()
+
+
+def test_workload_type_is_immutable(cache: Cache) -> None:
+    cache.change(workloadType="StatefulSet")
+    output = cache.stack.run("preview", expect=None).output
+    cache.change(workloadType="Deployment")
+    assert "cannot change `workloadType` from Deployment to StatefulSet" in output
+
+
+def test_destroy(cache: Cache, cluster: Cluster, kube: Kube) -> None:
+    cache.stack.destroy()
+    eventually("the Pods are gone", lambda: not cluster.pods(), timeout_s=RECOVERY_TIMEOUT_S)
+    eventually(
+        "the workloads are gone",
+        lambda: not any(kube.items(kind, cache.stack.namespace) for kind in ("deployments", "replicasets")),
+        timeout_s=RECOVERY_TIMEOUT_S,
+    )

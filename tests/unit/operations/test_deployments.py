@@ -1,0 +1,102 @@
+"""Tests of updates under `workloadType: Deployment`: replacing a Pod, removing replicas, and immutability."""
+
+import time
+from typing import Any
+
+import pytest
+
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import DEPLOYMENTS, PODS, Object, deployment, deployment_pod, store
+from tests.unit.providers.test_providers import props
+from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.client import connect
+from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.pods import read_pod_states
+from valkeyctl.operations import rollout
+from valkeyctl.operations.live_instance import shard_sizes
+from valkeyctl.operations.pod_wait import restore_replica_counts
+from valkeyctl.operations.preflight.checks import check_workload_kind
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.rollout import EvictionRefusal, Evictor
+from valkeyctl.operations.rollout_plan import Replace
+
+MEMBER = Member(0, 0)
+POD, DEPLOYMENT = f"{PODS}/sessions-s0-0-5d9c-x7k2p", f"{DEPLOYMENTS}/sessions-s0-0"
+
+
+def discovery_of(fake: FakeApi) -> MemberDiscovery:
+    return MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
+
+
+def remove_pod(fake: FakeApi, *, not_running: bool = False) -> EvictionRefusal | None:
+    discovery = discovery_of(fake)
+    (state,) = read_pod_states(discovery, [MEMBER])
+    step = Replace((MEMBER,), not_running=not_running)
+    return Evictor(discovery.api, "valkey", "sessions").remove(state, step, deadline=time.monotonic() + 60)
+
+
+def test_outdated_pod_is_replaced_by_its_deployment_once_the_budget_allows(fake: FakeApi) -> None:
+    def controller(_old: Object, new: Object) -> str:
+        if not new["spec"]["paused"]:
+            fake.objects[POD]["metadata"]["deletionTimestamp"] = "2999-01-01T00:00:00Z"
+        return ""
+
+    store(fake, deployment(0, revision="r2"), deployment_pod(0))
+    fake.admission, fake.budget = controller, lambda _path: "The disruption budget sessions needs 5 healthy pods"
+    assert remove_pod(fake) is not None
+    assert fake.objects[DEPLOYMENT]["spec"]["paused"]
+
+    fake.budget = lambda _path: ""
+    assert remove_pod(fake) is None
+    assert not fake.objects[DEPLOYMENT]["spec"]["paused"]
+    assert POD in fake.objects, "an evicted Pod would be recreated from the old template"
+
+
+def test_deployment_is_paused_again_if_its_controller_does_not_act(
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rollout, "CONTROLLER_TIMEOUT_S", 0.0)
+    store(fake, deployment(0, revision="r2"), deployment_pod(0))
+    with pytest.raises(BlockedError, match="Deployment sessions-s0-0 did not replace Pod"):
+        remove_pod(fake)
+    assert fake.objects[DEPLOYMENT]["spec"]["paused"]
+
+
+def test_crashing_pod_of_the_current_template_is_deleted(fake: FakeApi) -> None:
+    store(fake, deployment(0), deployment_pod(0))
+    assert remove_pod(fake, not_running=True) is None
+    assert POD not in fake.objects
+    assert fake.objects[DEPLOYMENT]["spec"]["paused"]
+
+
+def test_removed_replicas_are_stopped_but_a_leaving_shard_keeps_running(fake: FakeApi) -> None:
+    store(fake, *(deployment(shard, ordinal) for shard in range(2) for ordinal in range(2)))
+    discovery, ref = discovery_of(fake), InstanceRef("valkey", "sessions")
+    assert shard_sizes(ref, discovery) == [2, 2]
+    (step,) = restore_replica_counts(discovery, [MEMBER])
+    assert "Deployment sessions-s0-1 to 0" in step.message
+    assert shard_sizes(ref, discovery) == [1, 2]
+    assert restore_replica_counts(discovery, [MEMBER]) == []
+    assert len(restore_replica_counts(discovery, [MEMBER, Member(0, 1)])) == 1, "the scale-in can be reverted"
+    assert shard_sizes(ref, discovery) == [2, 2]
+
+
+def inputs(fake: FakeApi, kind: str) -> dict[str, Any]:
+    return props(fake, objects=[{"apiVersion": "apps/v1", "kind": kind, "name": "sessions-s0"}])
+
+
+@pytest.mark.parametrize(("before", "after"), [("StatefulSet", "Deployment"), ("Deployment", "StatefulSet")])
+def test_workload_type_is_immutable(fake: FakeApi, before: str, after: str) -> None:
+    check_workload_kind(inputs(fake, before), inputs(fake, before))
+    with pytest.raises(ChangeRefusedError, match=f"`workloadType` from {before} to {after}"):
+        check_workload_kind(inputs(fake, before), inputs(fake, after))
+
+
+def test_workload_type_is_immutable_after_a_lost_state_but_not_after_a_destroy(fake: FakeApi) -> None:
+    store(fake, deployment(0))
+    with pytest.raises(ChangeRefusedError, match="from Deployment to StatefulSet"):
+        check_workload_kind({}, inputs(fake, "StatefulSet"))
+    fake.objects[DEPLOYMENT]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
+    check_workload_kind({}, inputs(fake, "StatefulSet"))
