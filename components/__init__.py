@@ -16,6 +16,7 @@ from valkeyctl.providers import Connection, Namespace
 
 from .args.cluster import ClusterArgs, Migration, Rollout, Takeover
 from .args.instance import Agent, AgentResources, Amounts, Auth, Persistence, Resources, SecretKey
+from .args.modules import Module
 from .args.networking import (
     ApiServerEgress,
     Certificate,
@@ -25,6 +26,7 @@ from .args.networking import (
     NetworkPolicyPeer,
     Tls,
 )
+from .args.pod import ImagePullSecret, PodDisruptionBudget
 from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs, referenced_sentinel_owner
 from .args.scheduling import NodeScheduling, Scheduling, Spread, SpreadRule, Toleration, ZonePinning, ZoneScheduling
 from .args.sentinel import Sentinel, SentinelArgs, SentinelReference, SentinelResources
@@ -46,15 +48,18 @@ __all__ = [
     "Connection",
     "FailoverArgs",
     "Handover",
+    "ImagePullSecret",
     "IssuerReference",
     "ManagedProvider",
     "Migration",
+    "Module",
     "Namespace",
     "NetworkPolicy",
     "NetworkPolicyPeer",
     "Networking",
     "NodeScheduling",
     "Persistence",
+    "PodDisruptionBudget",
     "ReplicaArgs",
     "Resources",
     "Rollout",

@@ -19,9 +19,19 @@ from valkeyctl.providers.agent_bundle import agent_bundle
 
 from .args.cluster import ClusterArgs
 from .args.instance import SecretKey, config_warnings, secret_name_problems
+from .args.modules import bundle_warning
 from .args.replication import FailoverArgs, ReplicaArgs
 from .certificate import certificate_objects, create_certificate
-from .config.render import config_data, persists_data, settings_input, start_hash, start_script
+from .config.render import (
+    config_data,
+    configuration_warnings,
+    grace_period_s,
+    persists_data,
+    settings_input,
+    start_hash,
+    start_input,
+    start_script,
+)
 from .config.versions import version_label
 from .manifests import admission, rbac, statefulset, tls
 from .manifests.deployment import deployment_spec
@@ -96,7 +106,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         for violation in secret_name_problems(name, args):
             raise pulumi.RunError(f"instance {name}: {violation.reason}")
         super().__init__(component_type(architecture), name, {}, opts)
-        for warning in config_warnings(args):
+        bundle = bundle_warning(args.server_image, args.modules)
+        for warning in filter(None, (*config_warnings(args), bundle, *configuration_warnings(args).values())):
             pulumi.log.warn(f"instance {name}: {warning}", self)
         self._instance = name
         self._spec = args
@@ -170,7 +181,7 @@ class ValkeyInstance(pulumi.ComponentResource):
 
         All other children depend on it, so it carries the component's `depends_on`, such as the namespace.
         """
-        args = self._spec
+        args, start = self._spec, start_input(self._spec)
         namespace = pulumi.Output.from_input(args.namespace)
         policies = [namespace.apply(policy.name) for policy in self._write_policies()]
         objects = [
@@ -189,9 +200,9 @@ class ValkeyInstance(pulumi.ComponentResource):
             storage=statefulset.storage_of(args.persistence),
             persistent=persists_data(args),
             settings=settings_input(args)["live"],
-            # The default settings need no dry run, because the tests start servers with them.
-            start={"image": args.server_image, "settings": settings_input(args)["restart"]} if args.config else None,
-            dry_run_placement=self._dry_run_placement() if args.config else None,
+            start=start,
+            dry_run_placement=self._dry_run_placement() if start else None,
+            pod_templates=self._pod_templates(),
             version=version_label(args.server_image),
             replicas=args.replicas,
             workload_revision=self._revision(),
@@ -205,10 +216,15 @@ class ValkeyInstance(pulumi.ComponentResource):
             opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
         )
 
-    def _dry_run_placement(self) -> dict[str, Any] | None:
-        """Return the Pod spec fields with which the dry-run Pod is scheduled and pulls its image, or None."""
-        secrets = [{"name": name} for name in self._spec.image_pull_secrets or ()]
-        return dry_run_scheduling(self._spec.scheduling) | ({"imagePullSecrets": secrets} if secrets else {}) or None
+    def _pod_templates(self) -> list[tuple[str, str, Mapping[str, Any]]]:
+        """Return the `pod_templates` input of `Preflight`. The shards' templates differ only in the shard label."""
+        return [(self._names.workload(0), "", statefulset.pod_template(self._pod(0)))]
+
+    def _dry_run_placement(self) -> dict[str, Any]:
+        """Return the Pod spec fields with which the dry-run Pod is admitted, is scheduled and pulls its image."""
+        spec: Mapping[str, Any] = self._pod_templates()[0][2]["spec"]
+        shared = {field: spec[field] for field in ("imagePullSecrets", "securityContext") if field in spec}
+        return dry_run_scheduling(self._spec.scheduling) | shared
 
     def _desired_state(self) -> dict[str, Any]:
         """Return the inputs that `SlotAssignment` and `PrimaryAssignment` share (see `AssignmentInputs`)."""
@@ -226,6 +242,8 @@ class ValkeyInstance(pulumi.ComponentResource):
             "persistent": persists_data(args),
             "heal": args.agent.heal,
             "settings": settings_input(args),
+            "modules": [module.path for module in args.modules or ()] or None,
+            "warnings": configuration_warnings(args) or None,
             "workload_revision": self._revision(),
             "version": version_label(args.server_image),
             "paused": args.paused,
@@ -266,7 +284,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             ("v1", "ConfigMap", names.config_map),
             ("v1", "Service", names.headless),
             ("v1", "Service", names.service),
-            ("policy/v1", "PodDisruptionBudget", names.service),
+            *(("policy/v1", "PodDisruptionBudget", name) for name in self._budgets()),
             *([("networking.k8s.io/v1", "NetworkPolicy", names.service)] if args.networking.policy.enabled else []),
             *certificate_objects(args.tls, self._instance),
             ("v1", "ConfigMap", names.agent),
@@ -283,6 +301,13 @@ class ValkeyInstance(pulumi.ComponentResource):
             if args.persistence is not None:
                 objects += [("v1", "PersistentVolumeClaim", claim) for claim in self._claim_names(shard)]
         return objects
+
+    def _budgets(self) -> dict[str, dict[str, str]]:
+        """Return the name and the selector of each PodDisruptionBudget."""
+        mode = self._spec.budget_mode
+        if mode == "Shard" and self._spec.cluster_mode:
+            return {self._names.workload(shard): selector(self._instance, shard) for shard in range(self._shards)}
+        return {} if mode == "Disabled" else {self._names.service: selector(self._instance)}
 
     def _create_prerequisites(self, preflight: Preflight) -> list[pulumi.Resource]:
         """Create the resources that must exist before the first Pod."""
@@ -308,8 +333,11 @@ class ValkeyInstance(pulumi.ComponentResource):
                 spec=service_spec(self._instance),
                 opts=opts,
             ),
-            kubernetes.policy.v1.PodDisruptionBudget(
-                names.service, metadata=metadata(names.service), spec=budget_spec(self._instance), opts=opts
+            *(
+                kubernetes.policy.v1.PodDisruptionBudget(
+                    name, metadata=metadata(name), spec=budget_spec(labels), opts=opts
+                )
+                for name, labels in self._budgets().items()
             ),
             *self._create_network_policy(preflight),
             *self._certificate,
@@ -459,7 +487,8 @@ class ValkeyInstance(pulumi.ComponentResource):
             ),
             config_hash=start_hash(self._files),
             persistent=args.persistence is not None,
-            placement=args,
+            grace_s=grace_period_s(args),
+            settings=args,
             restart=args.restart,
             volumes=self._volumes(),
             mounts=self._mounts(),

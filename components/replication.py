@@ -16,8 +16,8 @@ from valkeyctl.kube.labels import FAILOVER, REPLICA, monitored_name, sentinel_ho
 from valkeyctl.providers import Preflight, PrimaryAssignment
 
 from .args.instance import Persistence
+from .args.pod import inherit_pod_settings
 from .args.replication import FailoverArgs, ReplicaArgs
-from .args.scheduling import sentinel_scheduling
 from .args.sentinel import SentinelArgs, quorum_problems
 from .base import ValkeyInstance, component_type
 from .manifests.metadata import NO_WAIT
@@ -34,6 +34,8 @@ from .sentinel import (
     operator_credentials,
     sentinel_certificate_names,
     sentinel_objects,
+    sentinel_pod_template,
+    sentinel_pods,
 )
 
 if TYPE_CHECKING:
@@ -290,18 +292,18 @@ class ValkeyFailover(ValkeyReplicationGroup):
         )
 
     def _pod_labels(self) -> list[Labels]:
-        return [*super()._pod_labels(), sentinel_labels(self._sentinel_names.name)]
+        added = self._sentinel_args().pod_labels or {}
+        return [*super()._pod_labels(), {**sentinel_labels(self._sentinel_names.name), **added}]
 
     def _sentinel_args(self) -> SentinelArgs:
-        """Return the arguments of the instance's Sentinels. Image, storage and scheduling default to the servers'."""
+        """Return the arguments of the instance's Sentinels. Image, storage and Pod settings default to the servers'."""
         args, own = self._failover, self._failover.sentinel
         return SentinelArgs(
             replicas=own.replicas,
             image=own.image or args.server_image,
             resources=own.resources,
             persistence=self._sentinel_persistence(),
-            scheduling=sentinel_scheduling(own.scheduling, args.scheduling),
-            image_pull_secrets=args.image_pull_secrets if own.image_pull_secrets is None else own.image_pull_secrets,
+            **inherit_pod_settings(own, args),
             networking=args.networking,
             namespace=args.namespace,
             connection=args.connection,
@@ -352,14 +354,13 @@ class ValkeyFailover(ValkeyReplicationGroup):
     def _objects(self) -> list[tuple[str, str, str]]:
         if self._failover.sentinel.reference is not None:
             return super()._objects()
-        persistent = self._sentinel_persistence() is not None
-        own = sentinel_objects(
-            self._sentinel_names,
-            self._failover.sentinel.replicas,
-            persistent=persistent,
-            network_policy=self._failover.networking.policy.enabled,
-        )
-        return [*super()._objects(), *own]
+        return [*super()._objects(), *sentinel_objects(self._sentinel_names, self._sentinel_args())]
+
+    def _pod_templates(self) -> list[tuple[str, str, Mapping[str, Any]]]:
+        if self._failover.sentinel.reference is not None:
+            return super()._pod_templates()
+        pods = sentinel_pods(self._instance, self._sentinel_args(), owned=True)
+        return [*super()._pod_templates(), sentinel_pod_template(pods)]
 
 
 def _from_namespace(namespace: pulumi.Input[str], function: Callable[[str], str]) -> pulumi.Input[str]:

@@ -109,20 +109,8 @@ class ValkeySentinel(pulumi.ComponentResource):
             )
         self._timeout_s = context.timeout_s if context else TIMEOUT_S
         self._access = context.access if context else access_of(self, self._names.set_name, self._args.connection)
-        tls = self._args.tls
-        self._tls_secret = tls.secret_of(name if context else self._names.set_name) if tls else None
-        self._files = config_data(tls=tls is not None, client_auth=tls.client_auth if tls else "none")
-        pods = SentinelPods(
-            names=self._names,
-            namespace=self._args.namespace,
-            owner=self._owner,
-            image=self._args.server_image,
-            settings=self._args,
-            config_hash=start_hash(self._files),
-            tls=self._tls_secret,
-            cluster_domain=self._args.networking.cluster_domain,
-            paused=context is not None and context.paused,
-        )
+        self._files = _config_files(self._args)
+        pods = sentinel_pods(name, self._args, owned=context is not None, paused=context is not None and context.paused)
         self._pods = replace(pods, revision=revision_of(sentinel.pod_template(pods)))
         # A Sentinel may also be placed relative to the servers of the instance that owns it.
         pod_labels = [template_labels(sentinel.pod_template(pods)), *([selector(name)] if context else [])]
@@ -156,12 +144,7 @@ class ValkeySentinel(pulumi.ComponentResource):
     def _create_preflight(self, opts: ResourceOptions | None) -> Preflight:
         """Create the `Preflight` of a standalone set. It carries the component's `depends_on` for all children."""
         args = self._args
-        objects = sentinel_objects(
-            self._names,
-            args.replicas,
-            persistent=args.persistence is not None,
-            network_policy=args.networking.policy.enabled,
-        )
+        objects = sentinel_objects(self._names, args)
         objects += certificate_objects(args.tls, self._names.set_name)
         return Preflight(
             self._names.set_name,
@@ -172,6 +155,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             namespace=args.namespace,
             instance=self._names.set_name,
             objects=[{"apiVersion": version, "kind": kind, "name": name} for version, kind, name in objects],
+            pod_templates=[sentinel_pod_template(self._pods)],
             storage=statefulset.storage_of(args.persistence),
             version=version_label(args.server_image),
             port=CLIENT_PORT,
@@ -235,9 +219,7 @@ class ValkeySentinel(pulumi.ComponentResource):
                 spec=sentinel.headless_spec(pods),
                 opts=child_opts,
             ),
-            kubernetes.policy.v1.PodDisruptionBudget(
-                name, metadata=pods.metadata(name), spec=sentinel.budget_spec(pods), opts=child_opts
-            ),
+            *self._create_budgets(child_opts),
             *self._create_network_policy(preflight),
             *certificate,
             *self._create_passwords(preflight),
@@ -251,6 +233,14 @@ class ValkeySentinel(pulumi.ComponentResource):
                 *before, provider=self._access.objects, ignore_changes=statefulset.IGNORED_CHANGES
             ),
         )
+
+    def _create_budgets(self, opts: ResourceOptions) -> list[pulumi.Resource]:
+        if self._args.budget_mode == "Disabled":
+            return []
+        name, spec = self._names.set_name, statefulset.budget_spec(self._pods.selector)
+        return [
+            kubernetes.policy.v1.PodDisruptionBudget(name, metadata=self._pods.metadata(name), spec=spec, opts=opts)
+        ]
 
     def _create_passwords(self, preflight: Preflight) -> list[pulumi.Resource]:
         """Generate two passwords in one Secret: one for clients, one for `pulumi up`, agents and peer Sentinels."""
@@ -293,12 +283,38 @@ class ValkeySentinel(pulumi.ComponentResource):
             set_name=self._names.set_name,
             replicas=self._args.replicas,
             port=SENTINEL_PORT,
-            credentials=operator_credentials(self._names, self._tls_secret),
+            credentials=operator_credentials(self._names, self._pods.tls),
             workload_revision=self._pods.revision,
             paused=self._pods.paused,
             timeout_s=self._timeout_s,
             opts=self._child_options(workload),
         )
+
+
+def _config_files(args: SentinelArgs) -> dict[str, str]:
+    return config_data(tls=args.tls is not None, client_auth=args.tls.client_auth if args.tls else "none")
+
+
+def sentinel_pods(name: str, args: SentinelArgs, *, owned: bool, paused: bool = False) -> SentinelPods:
+    """Return the inputs of a set's Kubernetes objects. `owned` is whether the set belongs to the instance `name`."""
+    names = SentinelNames(name)
+    return SentinelPods(
+        names=names,
+        namespace=args.namespace,
+        owner=owner_of(name),
+        image=args.server_image,
+        settings=args,
+        config_hash=start_hash(_config_files(args)),
+        tls=args.tls.secret_of(name if owned else names.set_name) if args.tls else None,
+        cluster_domain=args.networking.cluster_domain,
+        paused=paused,
+        key="sentinel" if owned else "",
+    )
+
+
+def sentinel_pod_template(pods: SentinelPods) -> tuple[str, str, Mapping[str, Any]]:
+    """Return the entry of a set in the `pod_templates` input of `Preflight`."""
+    return pods.names.set_name, pods.key, sentinel.pod_template(pods)
 
 
 def operator_credentials(names: SentinelNames, tls_secret: str | None) -> dict[str, pulumi.Input[str] | None]:
@@ -311,19 +327,17 @@ def sentinel_certificate_names(names: SentinelNames, replicas: int) -> Certifica
     return CertificateNames([f"{names.set_name}-{n}.{names.set_name}" for n in range(replicas)], [names.set_name])
 
 
-def sentinel_objects(
-    names: SentinelNames, replicas: int, *, persistent: bool, network_policy: bool
-) -> list[tuple[str, str, str]]:
+def sentinel_objects(names: SentinelNames, args: SentinelArgs) -> list[tuple[str, str, str]]:
     """Return the API version, kind and name of each Kubernetes object of a set of Sentinels."""
     kinds = (
         ("v1", "ConfigMap"),
         ("v1", "Service"),
-        ("policy/v1", "PodDisruptionBudget"),
-        *([("networking.k8s.io/v1", "NetworkPolicy")] if network_policy else []),
+        *([("policy/v1", "PodDisruptionBudget")] if args.budget_mode != "Disabled" else []),
+        *([("networking.k8s.io/v1", "NetworkPolicy")] if args.networking.policy.enabled else []),
         ("v1", "Secret"),
         ("apps/v1", "StatefulSet"),
     )
-    claims = [names.claim(ordinal) for ordinal in range(replicas)] if persistent else []
+    claims = [names.claim(ordinal) for ordinal in range(args.replicas)] if args.persistence else []
     return [
         *((version, kind, names.set_name) for version, kind in kinds),
         *(("v1", "PersistentVolumeClaim", claim) for claim in claims),

@@ -179,9 +179,17 @@ RULES: tuple[Rule, ...] = (
         "disruption-budget",
         "Pods must be covered by a PodDisruptionBudget.",
         "a node drain can otherwise evict the last copy of a shard, or the majority needed for failover",
-        "add a PodDisruptionBudget that selects the Pods and sets maxUnavailable: 1",
+        "set `podDisruptionBudget.mode: Cluster` for the instance in the stack config. For other workloads, add one "
+        "PodDisruptionBudget that selects the Pods and sets maxUnavailable: 1",
         stack_check=redundancy.disruption_budget,
-        parameters={"maxUnavailable": _integer(1, 1, "The maximum number of an instance's Pods evicted together.")},
+        parameters={
+            "maxUnavailable": _integer(1, 1, "The maximum number of an instance's Pods evicted together."),
+            "perShard": _flag(
+                default=False,
+                description="Apply the maximum to each budget instead of the whole instance, which permits "
+                "`podDisruptionBudget.mode: Shard`.",
+            ),
+        },
     ),
     Rule(
         "tls",

@@ -42,7 +42,7 @@ def _deep_merge(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str
         else value
         for key, value in own.items()
     }
-    removed = {key for key, value in own.items() if value is None and key in defaults}
+    removed = {key for key, value in own.items() if value is None and defaults.get(key) is not None}
     return {key: value for key, value in {**defaults, **overrides}.items() if key not in removed}
 
 
@@ -253,7 +253,7 @@ def _masked_problems(error: ValidationError, known: Mapping[str, Any], architect
 
 #: Key or `config` setting at which a rule reports a problem → the other keys that the rule reads.
 _RULE_INPUTS: Mapping[str, Collection[str]] = {
-    "config": ("version", "image", "networking"),
+    "config": ("version", "image", "modules", "networking"),
     "appendonly": ("persistence",),
     "save": ("persistence",),
     "min-replicas-to-write": ("replicas",),

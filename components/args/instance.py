@@ -30,8 +30,10 @@ from ..config.versions import (
     version_problem,
 )
 from ..names import Names, SentinelNames, namespace_problem
+from .modules import Modules, is_module_setting, module_setting_problems
 from .networking import Networking, Tls
-from .scheduling import SCHEDULING_KEYS, PodSettings
+from .pod import PodSettings
+from .scheduling import SCHEDULING_KEYS
 from .validation import (
     MAX_MEMORY,
     MIN_BYTES,
@@ -51,7 +53,6 @@ from .validation import (
 #: Key that users may expect → error message with the alternative. README.md lists each of them as *Not yet*.
 UNSUPPORTED_KEYS: Mapping[str, str] = {
     "users": "is not supported yet; all clients authenticate with the same password, see `auth`",
-    "modules": "is not supported yet",
     "metrics": "is not supported yet; deploy your own exporter, which authenticates like any client",
     "backup": "is not supported yet; to copy the data to another instance, see docs/how-to/copy-data.md",
     "service": "is not supported yet; create an additional Service that selects the Pods' labels",
@@ -302,6 +303,11 @@ class InstanceSettings(PodSettings):
         "per member. `Deployment` is for caches: it requires `architecture: cluster` and excludes `persistence`. "
         "Immutable.",
     )
+    modules: Modules | None = Field(
+        default=None,
+        description="Modules that every server loads at startup, in this order. Their settings, such as "
+        "`search.reader-threads`, go under `config`. A change to either replaces the Pods.",
+    )
     persistence: Persistence | None = Field(
         default=None,
         description="Stores the data on persistent volumes. If omitted, the data exists only in the members' memory.",
@@ -443,7 +449,11 @@ def _config_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]
     config = {name: str(value) for name, value in args.config.items()}
     invalid: set[str | int] = set()
     known = settings_of(args.server_image)
-    for problem in validate.check(config, known, server, cluster=args.cluster_mode, tls=args.tls is not None):
+    built_in = {name: value for name, value in config.items() if not is_module_setting(name)}
+    for problem in (
+        *validate.check(built_in, known, server, cluster=args.cluster_mode, tls=args.tls is not None),
+        *module_setting_problems(config, args.modules),
+    ):
         invalid |= set(problem.path)
         yield Problem(("config", *problem.path), problem.value, problem.reason)
     applied = (name for name in config if validate.is_applied(name, known, cluster=args.cluster_mode))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Annotated, Any, Literal, Self, cast
 
-from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
+from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
 from valkeyctl.kube.labels import HOST_LABEL, ZONE_LABEL
 
@@ -38,12 +38,6 @@ def _taint_key(value: str) -> str:
 
 def _label_value(value: Any) -> str:
     return fail(problem) if (problem := _value_problem(value)) else value
-
-
-def _plain_name(value: object) -> object:
-    if isinstance(value, Mapping):
-        fail("must be a plain name: `- registry`, not `- name: registry`")
-    return value
 
 
 def _unique(names: Sequence[str]) -> Sequence[str]:
@@ -100,11 +94,6 @@ def _toleration_problems(args: Toleration) -> list[Problem]:
         reason = "requires effect: NoExecute; set that effect or remove tolerationSeconds"
         found.append(Problem(("tolerationSeconds",), args.toleration_s, reason))
     return found
-
-
-PullSecrets = Annotated[
-    Sequence[Annotated[ObjectName, BeforeValidator(_plain_name)]], list_of("[registry]"), AfterValidator(_unique)
-]
 
 
 def _kubernetes_object(value: object) -> dict[str, Any]:
@@ -316,18 +305,3 @@ def sentinel_scheduling(own: Scheduling, servers: Scheduling) -> Scheduling:
         zone = inherited.zone or ZoneScheduling(spread=_PREFER_SHARD)
         inherited = inherited.model_copy(update={"node": NodeScheduling(spread=spread), "zone": zone})
     return inherited.model_copy(update={name: value for name, value in own if value is not None})
-
-
-class PodSettings(Model):
-    """Spec keys that server Pods and Sentinel Pods share."""
-
-    scheduling: Scheduling = Field(
-        default=Scheduling(),
-        description="Placement of the Pods on Kubernetes nodes. By default, they prefer different nodes and zones. See "
-        "*scheduling*.",
-    )
-    image_pull_secrets: PullSecrets | None = Field(
-        default=None,
-        description="Names of image pull Secrets in the Pods' namespace, such as `[registry]`. They apply to all "
-        "images.",
-    )

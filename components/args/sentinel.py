@@ -13,7 +13,8 @@ from ..config.versions import DEFAULT_VERSION, image_of
 from ..names import sentinel_name_problem
 from .instance import Amounts, Image, Location, Persistence, Resources, Version, between
 from .networking import Networking, Tls
-from .scheduling import SCHEDULING_KEYS, PodSettings
+from .pod import PodSettings
+from .scheduling import SCHEDULING_KEYS
 from .validation import Model, Problem, fail, raise_problems, yaml_key
 
 # ----------------------------------------------------------------------------------------------------------------------

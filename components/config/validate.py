@@ -67,7 +67,7 @@ _RESERVED: tuple[tuple[str, str], ...] = (
     ("dir dbfilename appendfilename appenddirname", "the files are on the volume mounted at /data"),
     ("logfile syslog-*", "the server logs to standard output, for `kubectl logs`"),
     ("include", "all settings must be in `config`"),
-    ("loadmodule", "modules are not supported yet"),
+    ("loadmodule", "use the instance key `modules`"),
     ("daemonize supervised pidfile", "the kubelet supervises the process"),
     ("oom-score-adj oom-score-adj-values", "Kubernetes sets it from the requests and limits"),
     (

@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING
 from valkeyctl.agent.env import AGENT_PORT, METRICS_PORT
 from valkeyctl.dataplane.model import CLIENT_PORT, Member, pod_name
 from valkeyctl.kube.labels import (
+    AGENT_CONTAINER,
     CLUSTER_DOMAIN_VARIABLE,
+    DATA_VOLUME,
     NO_MESH_ANNOTATIONS,
     NO_MESH_LABELS,
     PASSWORD_VOLUME,
@@ -20,10 +22,11 @@ from valkeyctl.kube.labels import (
 from valkeyctl.providers.agent_bundle import BUNDLE_FILE
 
 from ..args.instance import Agent, Amounts, Resources, SecretKey
-from ..args.scheduling import PodSettings
+from ..args.pod import PodSettings
 from ..config.render import DATA_DIR
 from ..config.versions import is_9_or_newer
 from ..names import Names
+from .customize import customize, restricted_security_context
 from .metadata import AGENT_ANNOTATION, CONFIG_ANNOTATION, RESTART_ANNOTATION, Identity, selector
 from .scheduling import PodGroups, scheduling_fields
 
@@ -37,7 +40,6 @@ if TYPE_CHECKING:
         PodTemplateSpecArgsDict,
         ProbeArgsDict,
         ResourceRequirementsArgsDict,
-        SecurityContextArgsDict,
         VolumeArgsDict,
         VolumeMountArgsDict,
     )
@@ -51,7 +53,6 @@ SECRET_DIR = "/etc/valkey-secret"  # noqa: S105 - a directory, not a secret
 RUN_DIR = "/run/valkey"
 #: The agent derives this path from `RUN_DIR`.
 SAVED_CONFIG_DIR = f"{RUN_DIR}-kept"
-DATA_VOLUME = "data"
 SAVED_CONFIG_VOLUME = "kept"
 
 
@@ -59,9 +60,9 @@ SAVED_CONFIG_VOLUME = "kept"
 VALKEY_UID = 999
 
 
-def base_pod_spec(containers: Sequence[ContainerArgsDict], placement: PodSettings, *, grace_s: int) -> PodSpecArgsDict:
+def base_pod_spec(containers: Sequence[ContainerArgsDict], *, grace_s: int) -> PodSpecArgsDict:
     """Return the Pod spec fields that all Pods share. `grace_s` is the termination grace period in seconds."""
-    spec: PodSpecArgsDict = {
+    return {
         "containers": list(containers),
         # A container that needs the API server mounts its own token.
         "automount_service_account_token": False,
@@ -71,22 +72,10 @@ def base_pod_spec(containers: Sequence[ContainerArgsDict], placement: PodSetting
             "run_as_non_root": True,
             "run_as_user": VALKEY_UID,
             "run_as_group": VALKEY_UID,
+            # The kubelet makes the volumes writable for this group at every mount, so the UIDs can differ and change.
             "fs_group": VALKEY_UID,
-            "fs_group_change_policy": "OnRootMismatch",
             "seccomp_profile": {"type": "RuntimeDefault"},
         },
-    }
-    if placement.image_pull_secrets:
-        spec["image_pull_secrets"] = [{"name": name} for name in placement.image_pull_secrets]
-    return spec
-
-
-def restricted_security_context() -> SecurityContextArgsDict:
-    """Return a container security context for the `restricted` Pod Security Standard, with a read-only root."""
-    return {
-        "allow_privilege_escalation": False,
-        "read_only_root_filesystem": True,
-        "capabilities": {"drop": ["ALL"]},
     }
 
 
@@ -125,7 +114,6 @@ def _amounts(amounts: Amounts) -> dict[str, str]:
 # ----------------------------------------------------------------------------------------------------------------------
 # The agent sidecar: a stock Python image that runs the agent bundle from a ConfigMap.
 
-AGENT_CONTAINER = "agent"
 AGENT_METRICS_PORT_NAME = "agent-metrics"
 BUNDLE_DIR = "/opt/agent"
 #: The standard path at which Kubernetes clients find the ServiceAccount credentials.
@@ -253,12 +241,6 @@ def agent_volumes(names: Names) -> list[VolumeArgsDict]:
 # ----------------------------------------------------------------------------------------------------------------------
 # The server Pod template. It meets the `restricted` Pod Security Standard, with read-only root file systems.
 
-#: Termination grace period in seconds. It covers waiting for a syncing replica if none is in sync, the switchover, and
-#: the other replicas catching up.
-GRACE_S = 60
-#: The grace period with persistence, which also covers flushing the AOF.
-GRACE_PERSISTENT_S = 120
-
 
 @dataclass(frozen=True)
 class ServerPod:
@@ -267,6 +249,7 @@ class ServerPod:
     Attributes:
         config_hash: Hash of the files that require a server restart.
         persistent: Whether the `data` volume is a PVC instead of an emptyDir.
+        grace_s: Termination grace period in seconds.
         restart: Arbitrary string. A new value replaces the Pods.
         volumes: Additional volumes.
         mounts: Additional volume mounts of the server container.
@@ -286,7 +269,8 @@ class ServerPod:
     agent: PodAgent
     config_hash: str
     persistent: bool
-    placement: PodSettings = field(default=PodSettings(), hash=False)
+    grace_s: int
+    settings: PodSettings = field(default=PodSettings(), hash=False)
     restart: str | None = None
     volumes: Sequence[VolumeArgsDict] = ()
     mounts: Sequence[VolumeMountArgsDict] = ()
@@ -303,18 +287,19 @@ class ServerPod:
 
 
 def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
-    """Return the Pod template of a shard. It must be deterministic, because any change marks the Pods as outdated."""
+    """Return the Pod template of a shard, in API format. Raises pulumi.RunError for an unsafe customization.
+
+    It must be deterministic, because any change marks the Pods as outdated.
+    """
     groups = PodGroups(selector(pod.names.instance), selector(pod.names.instance, pod.shard), cluster=pod.cluster)
     spec: PodSpecArgsDict = {
         "service_account_name": pod.names.agent,
-        **base_pod_spec(
-            [_server_container(pod)], pod.placement, grace_s=GRACE_PERSISTENT_S if pod.persistent else GRACE_S
-        ),
-        **scheduling_fields(pod.placement.scheduling, groups),
+        **base_pod_spec([_server_container(pod)], grace_s=pod.grace_s),
+        **scheduling_fields(pod.settings.scheduling, groups),
         "init_containers": [agent_container(pod.agent, pod.hostname)],
         "volumes": _volumes(pod),
     }
-    return {
+    template: PodTemplateSpecArgsDict = {
         "metadata": {
             "labels": pod.identity.pod_labels(pod.shard) | NO_MESH_LABELS,
             "annotations": {
@@ -329,6 +314,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
         },
         "spec": spec,
     }
+    return customize(template, pod.settings, instance=pod.names.instance)
 
 
 def _server_container(pod: ServerPod) -> ContainerArgsDict:

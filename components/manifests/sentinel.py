@@ -15,8 +15,10 @@ from valkeyctl.dataplane.acl import SENTINEL as SENTINEL_USER
 from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, OPERATOR_KEY, SENTINEL_PORT
 from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
+    DATA_VOLUME,
     INSTANCE_LABEL,
     NAME_LABEL,
+    NAMES_CONTAINER,
     NO_MESH_ANNOTATIONS,
     NO_MESH_LABELS,
     OWNER_ANNOTATION,
@@ -33,14 +35,13 @@ from ..args.sentinel import SentinelSettings
 from ..config.render import DATA_DIR
 from ..config.versions import version_label
 from ..names import SentinelNames
+from .customize import customize, restricted_security_context
 from .metadata import CONFIG_ANNOTATION, FORCE_APPLY, VERSION_LABEL
 from .pod import (
     CONFIG_DIR,
-    DATA_VOLUME,
     base_pod_spec,
     from_field,
     resource_requirements,
-    restricted_security_context,
 )
 from .scheduling import PodGroups, scheduling_fields
 from .statefulset import claim_spec
@@ -58,7 +59,6 @@ if TYPE_CHECKING:
         VolumeArgsDict,
     )
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
-    from pulumi_kubernetes.policy.v1 import PodDisruptionBudgetSpecArgsDict
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The ConfigMap: configuration files and scripts, shared by all Pods of the set.
@@ -134,7 +134,7 @@ def sentinel_id(pod: str, namespace: str) -> str:
 # The workload. Its Pods meet the `restricted` Pod Security Standard, with read-only root file systems.
 
 SECRETS_DIR = "/etc/valkey-sentinel"
-#: Termination grace period in seconds. It is short because a Sentinel saves its state on every change.
+#: Default termination grace period in seconds. It is short because a Sentinel saves its state on every change.
 GRACE_S = 10
 _NAMES = "names"
 _NAMES_DIR = "/run/names"
@@ -155,6 +155,7 @@ class SentinelPods:
         cluster_domain: The value of `networking.clusterDomain`.
         paused: Whether the StatefulSet is scaled to zero.
         revision: Hash of the Pod template, recorded in an annotation to identify outdated Pods.
+        key: Spec key under which `settings` are written, for errors, or "" for a standalone set.
     """
 
     names: SentinelNames
@@ -167,6 +168,7 @@ class SentinelPods:
     cluster_domain: str | None = None
     paused: bool = False
     revision: str = ""
+    key: str = ""
 
     @property
     def selector(self) -> dict[str, str]:
@@ -207,15 +209,18 @@ def workload_spec(pods: SentinelPods) -> StatefulSetSpecArgsDict:
 
 
 def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
-    """Return the Pod template. It must be deterministic, because any change marks the Pods as outdated."""
+    """Return the Pod template, in API format. Raises pulumi.RunError for an unsafe customization.
+
+    It must be deterministic, because any change marks the Pods as outdated.
+    """
     version = version_label(pods.image)
     spec: PodSpecArgsDict = {
-        **base_pod_spec([_container(pods)], pods.settings, grace_s=GRACE_S),
+        **base_pod_spec([_container(pods)], grace_s=pods.settings.termination_grace_period_s or GRACE_S),
         "init_containers": [_hosts_sidecar(pods)],
         **scheduling_fields(pods.settings.scheduling, PodGroups(pods.selector, pods.selector)),
         "volumes": _volumes(pods),
     }
-    return {
+    template: PodTemplateSpecArgsDict = {
         "metadata": {
             "labels": pods.labels | NO_MESH_LABELS | ({VERSION_LABEL: version} if version else {}),
             "annotations": {
@@ -226,6 +231,7 @@ def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
         },
         "spec": spec,
     }
+    return customize(template, pods.settings, instance=pods.names.name, key=pods.key)
 
 
 def headless_spec(pods: SentinelPods) -> ServiceSpecArgsDict:
@@ -236,15 +242,6 @@ def headless_spec(pods: SentinelPods) -> ServiceSpecArgsDict:
         "publish_not_ready_addresses": True,
         "selector": pods.selector,
         "ports": [{"name": SENTINEL, "port": SENTINEL_PORT, "target_port": SENTINEL, "protocol": "TCP"}],
-    }
-
-
-def budget_spec(pods: SentinelPods) -> PodDisruptionBudgetSpecArgsDict:
-    """Return a PodDisruptionBudget that keeps a majority: one eviction at a time, plus any unready Pods."""
-    return {
-        "max_unavailable": 1,
-        "unhealthy_pod_eviction_policy": "AlwaysAllow",
-        "selector": {"match_labels": pods.selector},
     }
 
 
@@ -277,7 +274,7 @@ def _hosts_sidecar(pods: SentinelPods) -> ContainerArgsDict:
     """Return the native sidecar that creates `/etc/hosts` before the Sentinel starts, and updates it (ADR 0016)."""
     script = f"{CONFIG_DIR}/sentinel_names.sh"
     return {
-        "name": _NAMES,
+        "name": NAMES_CONTAINER,
         "image": pods.image,
         "image_pull_policy": "IfNotPresent",
         "restart_policy": "Always",

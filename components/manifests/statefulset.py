@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
-from valkeyctl.kube.labels import RECLAIM_ANNOTATION
+from valkeyctl.kube.labels import DATA_VOLUME, RECLAIM_ANNOTATION
 
 from ..args.instance import Persistence
 from ..args.validation import size_bytes
 from .metadata import NO_WAIT, selector
-from .pod import DATA_VOLUME, ServerPod, pod_template
+from .pod import ServerPod, pod_template
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.apps.v1 import StatefulSetSpecArgsDict
@@ -103,15 +104,15 @@ def statefulset_spec(
 # PodDisruptionBudget.
 
 
-def budget_spec(instance: str) -> PodDisruptionBudgetSpecArgsDict:
-    """Return a PodDisruptionBudget that allows one eviction at a time in the whole instance.
+def budget_spec(labels: Mapping[str, str]) -> PodDisruptionBudgetSpecArgsDict:
+    """Return a PodDisruptionBudget that allows one eviction at a time among the Pods with `labels`.
 
-    A second eviction could remove a shard's last copy, or the majority of primaries. An unready Pod can always be
-    evicted, so that a broken member does not block a drain. A replica that has just lost its primary is still ready,
-    and therefore protected (ADR 0020).
+    A second eviction could remove a shard's last copy, or the majority of primaries or Sentinels. An unready Pod can
+    always be evicted, so that a broken member does not block a drain. A replica that has just lost its primary is still
+    ready, and therefore protected (ADR 0020).
     """
     return {
         "max_unavailable": 1,
         "unhealthy_pod_eviction_policy": "AlwaysAllow",
-        "selector": {"match_labels": selector(instance)},
+        "selector": {"match_labels": dict(labels)},
     }

@@ -81,7 +81,7 @@ def server_directives(port: int, *, cluster: bool) -> dict[str, str]:
         **listener_directives(port),
         **({"tls-cluster": "yes"} if cluster else {}),
         "unixsocket": str(Environment.run / SOCKET),
-        "unixsocketperm": "700",
+        "unixsocketperm": "770",
     }
 
 

@@ -4,7 +4,7 @@
 # Used by replication groups, and by clusters before Valkey 9.0, which lack `shutdown-on-sigterm failover`. Always exits
 # with 0, because the server stops in any case. The IPC protocol is described in start.sh.
 set -eu
-umask 077
+umask 007
 
 ipc_dir="${VALKEY_RUN:-/run/valkey}/prestop"
 if [ ! -p "$ipc_dir/wake" ] || [ ! -p "$ipc_dir/go" ]; then

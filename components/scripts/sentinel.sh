@@ -5,7 +5,8 @@
 # This script regenerates the file at each start from the ConfigMap, the Pod's stable ID, and the valid lines of the
 # saved state. Lines with an IP address are dropped, because another Pod may have that address by now.
 set -eu
-umask 077
+# The sidecar that reads the state file may run as another user. It shares only the Pod's fsGroup with this container.
+umask 007
 
 config="${VALKEY_CONFIG_DIR:-/etc/valkey}"
 secrets="${VALKEY_SENTINEL_SECRETS:-/etc/valkey-sentinel}"

@@ -1,12 +1,13 @@
 #!/bin/sh
-# Starts this Pod's server after the agent's startup gate permits it. POSIX sh; requires od, tr, mv and mkdir, which
-# every Valkey image has.
+# Starts this Pod's server after the agent's startup gate permits it. POSIX sh; requires od, tr, cat, mv and mkdir,
+# which every Valkey image has.
 #
 # The agent makes the decision and writes the configuration. This script writes a random token to `request`, and waits
 # until `permit` contains that token, optionally followed by an error. The FIFOs `wake` and `go` only notify the other
 # side. All state is in the two files, so either side can restart at any time.
 set -eu
-umask 077
+# The agent may run as another user. It shares only the Pod's fsGroup with this container.
+umask 007
 
 run="${VALKEY_RUN:-/run/valkey}"
 ipc_dir="$run/start"
@@ -46,10 +47,10 @@ if [ -f "$run/set-aside" ]; then
   done
 fi
 
-# Install a nodes.conf without the slots that other nodes now own. It comes from another file system, so it takes a
-# second move to replace the file atomically.
+# Install a nodes.conf without the slots that other nodes now own, atomically. The agent removes the original, because
+# the directory is sticky.
 if [ -f "$run/nodes.conf" ]; then
-  mv -f "$run/nodes.conf" "$data/nodes.conf.new"
+  cat "$run/nodes.conf" >"$data/nodes.conf.new"
   mv -f "$data/nodes.conf.new" "$data/nodes.conf"
 fi
 

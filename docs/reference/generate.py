@@ -36,6 +36,7 @@ from components.args.instance import (  # noqa: E402
     Resources,
     SecretKey,
 )
+from components.args.modules import Module  # noqa: E402
 from components.args.networking import (  # noqa: E402
     ApiServerEgress,
     Certificate,
@@ -45,9 +46,9 @@ from components.args.networking import (  # noqa: E402
     NetworkPolicyPeer,
     Tls,
 )
+from components.args.pod import PodDisruptionBudget, PodSettings  # noqa: E402
 from components.args.replication import AutomaticFailover, Handover, ReplicaArgs  # noqa: E402
 from components.args.scheduling import (  # noqa: E402
-    PodSettings,
     Scheduling,
     Spread,
     SpreadRule,
@@ -267,6 +268,8 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "spread": partial(keys, Spread),
     "spread-rule": partial(keys, SpreadRule),
     "toleration": partial(keys, Toleration),
+    "budget": partial(keys, PodDisruptionBudget),
+    "module": partial(keys, Module),
     "defaults": defaults,
     "owned": owned,
     "owned-without-cluster": owned_without_cluster,

@@ -38,7 +38,7 @@ from schema_hints import (  # noqa: E402
 from setting_meanings import MEANINGS, SETTING_EXAMPLES  # noqa: E402
 
 from components.args.defaults import INSTANCE_MODELS, NOT_IN_DEFAULTS, AnyInstance, keys_of  # noqa: E402
-from components.args.scheduling import PodSettings  # noqa: E402
+from components.args.pod import PodSettings  # noqa: E402
 from components.config.render import CLUSTER_DEFAULTS, SLOT_MIGRATION_DEFAULTS  # noqa: E402
 from components.config.validate import reserved_reason  # noqa: E402
 from components.config.versions import DEFAULTS, SETTINGS, START_ONLY  # noqa: E402
@@ -51,7 +51,7 @@ _NO_CONTROLS = r"^[^\x00-\x1f\x7f]*$"
 _NULL: Schema = {"type": "null"}
 _SOMETHING: Schema = {"$ref": "#/$defs/Something"}
 #: Models whose fields cannot inherit from `valkey:defaults`, so `null` has no default to remove.
-_WITHOUT_DEFAULTS = ("Kubernetes", "Handover", "Toleration")
+_WITHOUT_DEFAULTS = ("Kubernetes", "Handover", "ImagePullSecret", "Module", "Toleration")
 #: Settings whose default in this project differs from the server's.
 _OURS = {"save": "", **CLUSTER_DEFAULTS, **SLOT_MIGRATION_DEFAULTS}
 _PRIMITIVES: Mapping[Any, Schema] = {
@@ -215,7 +215,7 @@ def _not_null(model: type[BaseModel]) -> Schema:
         rule: Schema = {} if field.default is None else dict(_SOMETHING)
         for one in _models_in(field.annotation):
             rule |= _not_null(one)
-        if field.alias in ("config", "nodeSelector"):
+        if field.alias in ("config", "podLabels", "podAnnotations", "nodeSelector"):
             rule["additionalProperties"] = _SOMETHING
         if rule:
             rules[str(field.alias)] = rule
@@ -289,7 +289,8 @@ def server_settings() -> Schema:
             if not reserved_reason(name) and not _LEGACY_TERMS.search(name):
                 kinds.setdefault(name, []).append(kind)
     known = {name: _setting(name, kinds[name], lines) for name in sorted(kinds)}
-    return {"type": "object", "properties": known, "additionalProperties": False}
+    of_modules = {r"^[\w-]+\.[\w.-]+$": {"description": "Setting of a module; takes effect after a restart."}}
+    return {"type": "object", "properties": known, "patternProperties": of_modules, "additionalProperties": False}
 
 
 def _only_in_newer_lines() -> Iterator[Schema]:

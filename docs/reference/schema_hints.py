@@ -47,7 +47,29 @@ _NODE_SELECTOR: Schema = {
     "patternProperties": {_LABEL_KEY: {**_LABEL_VALUE, "type": ["string", "null"]}},
     "additionalProperties": False,
 }
-_PULL_SECRETS: Schema = {"type": "array", "items": _OBJECT_NAME, "uniqueItems": True}
+#: Kubernetes objects, which the API server validates.
+_NAMED_OBJECTS: Schema = {"type": "array", "items": {"type": "object", "required": ["name"]}}
+_STRING_MAP: Schema = {"type": "object", "additionalProperties": {"type": ["string", "null"]}}
+_POD_SCHEMAS: Mapping[str, Schema] = {
+    "containers": _NAMED_OBJECTS,
+    "init_containers": _NAMED_OBJECTS,
+    "volumes": _NAMED_OBJECTS,
+    "pod_labels": _STRING_MAP,
+    "pod_annotations": _STRING_MAP,
+    "pod_security_context": {"type": "object"},
+    "termination_grace_period_s": {"type": "integer", "minimum": 1},
+}
+_POD_EXAMPLES: Mapping[str, Any] = {
+    "image_pull_secrets": [{"name": "registry"}],
+    "containers": [{"name": "log-shipper", "image": "fluent/fluent-bit:4.0"}],
+    "init_containers": [{"name": "setup", "image": "busybox:1.37", "command": ["true"]}],
+    "volumes": [{"name": "scratch", "emptyDir": {}}],
+    "pod_labels": {"team": "payments"},
+    "pod_annotations": {"example.com/owner": "payments"},
+    "pod_security_context": {"runAsUser": 10001, "runAsGroup": 10001, "fsGroup": 10001},
+    "pod_disruption_budget": {"mode": "Disabled"},
+    "termination_grace_period_s": 90,
+}
 
 _DNS_LABEL: Schema = {"pattern": r"^[a-z]([a-z0-9-]*[a-z0-9])?$"}
 INSTANCE_NAME: Schema = {"maxLength": MAX_INSTANCE_NAME, **_DNS_LABEL}
@@ -119,8 +141,10 @@ SCHEMAS: Mapping[str, Schema] = {
     "SentinelReference.name": {**_DNS_LABEL, "type": "string", "maxLength": MAX_SENTINEL_OWNER},
     "SentinelReference.replicas": {"type": "integer", "enum": [3, 5, 7, 9]},
     "Agent.image": {"type": "string", "pattern": _PINNED},
-    "Instance.image_pull_secrets": _PULL_SECRETS,
-    "Sentinel.image_pull_secrets": _PULL_SECRETS,
+    **{f"{model}.{field}": schema for model in ("Instance", "Sentinel") for field, schema in _POD_SCHEMAS.items()},
+    "ImagePullSecret.name": _OBJECT_NAME,
+    "Module.path": {"type": "string", "pattern": "^/"},
+    "Module.args": {"type": "array", "items": {"type": ["string", "integer", "boolean"]}},
     "Scheduling.node_selector": _NODE_SELECTOR,
     "Scheduling.priority_class_name": _OBJECT_NAME,
     "Scheduling.affinity": {"type": "object"},
@@ -279,8 +303,12 @@ EXAMPLES: Mapping[str, Any] = {
     "SecretKey.key": "password",
     "Takeover.after_s": 60,
     "Rollout.max_parallel_shards": 2,
-    "Instance.image_pull_secrets": ["registry"],
-    "Sentinel.image_pull_secrets": ["registry"],
+    **{f"{model}.{field}": example for model in ("Instance", "Sentinel") for field, example in _POD_EXAMPLES.items()},
+    "ImagePullSecret.name": "registry",
+    "PodDisruptionBudget.mode": "Shard",
+    "Instance.modules": [{"path": "/usr/lib/valkey/libjson.so"}],
+    "Module.path": "/usr/lib/valkey/libjson.so",
+    "Module.args": ["--reader-threads", 4],
     "Instance.scheduling": {"node": {"spread": {"shard": {"mode": "Required"}}}},
     "Sentinel.scheduling": {"nodeSelector": {"pool": "system"}},
     "Scheduling.node_selector": {"disk": "ssd"},

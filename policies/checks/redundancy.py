@@ -215,7 +215,7 @@ def _counts_by(term: Any, label: str) -> bool:
 
 
 def disruption_budget(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
-    """Report workloads without a PodDisruptionBudget, and budgets that allow too many evictions."""
+    """Report workloads without exactly one PodDisruptionBudget, and budgets that allow too many evictions."""
     yield from once_per_instance(_budget_violations(resources, params), params)
 
 
@@ -233,12 +233,17 @@ def _budget_violations(resources: Sequence[Resource], params: Params) -> Iterato
         matches = [(item, _budget_selects(item, workload)) for item in budgets if same_namespace(item, workload)]
         if not any(selected is not False for _budget, selected in matches):
             yield Violation(workload, "no PodDisruptionBudget selects its Pods")
-        for budget in (item for item, selected in matches if selected):
+        selecting = [item for item, selected in matches if selected]
+        if len(selecting) > 1:
+            names = ", ".join(item.name for item in selecting)
+            yield Violation(workload, f"several PodDisruptionBudgets select its Pods, which blocks evictions: {names}")
+        for budget in selecting:
             covered.setdefault(budget.urn, []).append(workload)
     # Add up the budgets of an instance: one budget per shard allows one eviction in every shard simultaneously.
     groups: dict[object, list[Resource]] = {}
     for budget in (item for item in budgets if item.urn in covered):
-        groups.setdefault(_budget_group(budget, covered[budget.urn]), []).append(budget)
+        key = budget.urn if params["perShard"] else _budget_group(budget, covered[budget.urn])
+        groups.setdefault(key, []).append(budget)
     for group in groups.values():
         pods = [sum(pod_count(workload) or 0 for workload in covered[budget.urn]) for budget in group]
         counts = [

@@ -29,7 +29,7 @@ class IpcChannel:
         """Create the directory and the pipes. Existing pipes are kept, since a script may have them open."""
         self._folder = folder
         self._write_lock = threading.Lock()
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        folder.mkdir(mode=0o770, parents=True, exist_ok=True)
         for name in ("wake", "go"):
             _make_pipe(folder / name)
         # O_RDWR keeps a writer open, so the pipe does not report EOF when the last script closes it.
@@ -109,8 +109,8 @@ def _open_pipe(path: Path, access: int) -> int:
 
 def _make_pipe(path: Path) -> None:
     try:
-        os.mkfifo(path, 0o600)
+        os.mkfifo(path, 0o660)
     except FileExistsError:
         if not stat.S_ISFIFO(path.lstat().st_mode):
             path.unlink()
-            os.mkfifo(path, 0o600)
+            os.mkfifo(path, 0o660)

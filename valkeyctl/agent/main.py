@@ -169,7 +169,8 @@ def should_load_api_parts(*, serving: bool, held_s: float, has_desired_state: bo
 def main() -> None:
     """Run the agent. Exit with 0 on SIGTERM, or with 1 if a thread failed, so that the kubelet restarts it."""
     environment = read_environment(os.environ)
-    os.umask(0o077)
+    # The server container may run as another user. It shares only the Pod's fsGroup with the agent.
+    os.umask(0o007)
     threading.stack_size(512 << 10)
     succeeded = Agent(environment, Log(as_json=environment.json_log)).run()
     sys.stdout.flush()

@@ -561,6 +561,8 @@ class ClusterStartPolicy(StartPolicy):
 
     def _prepare(self, verdict: Start) -> None:
         self._request_set_aside(verdict)
+        # `start.sh` installs this file at every start, so one from an earlier start must not remain.
+        (self._environment.run / NODE_TABLE).unlink(missing_ok=True)
         self._upstream.check_before_start("" if verdict.as_new_node else self._node_table(verdict))
         render.write(self._environment)
         self._failed_starts.record_permit(verdict)
@@ -581,7 +583,6 @@ class ClusterStartPolicy(StartPolicy):
 
         If the node cedes its slots or its data is set aside, the table is also written for the container to install.
         """
-        file = self._environment.run / NODE_TABLE
         data = self._environment.data
         table = (
             node_table_as_replica(data, verdict.new_primary_id)
@@ -589,7 +590,5 @@ class ClusterStartPolicy(StartPolicy):
             else read_text(data / NODE_TABLE)
         )
         if verdict.release_slots or verdict.without_data:
-            replace_file(file, table.encode())
-        else:
-            file.unlink(missing_ok=True)
+            replace_file(self._environment.run / NODE_TABLE, table.encode())
         return table

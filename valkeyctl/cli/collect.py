@@ -34,7 +34,7 @@ from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.slots import Layout, planned_layout
 from valkeyctl.dataplane.view import Condition, Phase, Status
 from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.desired_state import DesiredState, GroupMembers, read_desired_state
+from valkeyctl.kube.desired_state import CONFIGURATION_WARNING, DesiredState, GroupMembers, read_desired_state
 from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, running_pods
 from valkeyctl.kube.errors import ApiForbiddenError, DesiredStateError, KubeError
 from valkeyctl.kube.labels import (
@@ -204,7 +204,7 @@ class Overview:
 
 def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
     """Return the conditions that are unhealthy or unknown."""
-    bad_when_true = {"PodsOutdated"}
+    bad_when_true = {"PodsOutdated", CONFIGURATION_WARNING}
     return [
         condition
         for condition in conditions
@@ -267,10 +267,11 @@ def _current(recorded: Overview, status: InstanceStatus | None, observation: _Ob
     # If the user has to fix a Pod, omit the steps that wait for a missing Pod.
     steps = (line for line in todo if not (hints and line.wait_reason is WaitReason.POD_MISSING))
     memory = memory_conditions(observation.outcomes.values())
+    configured = status.desired.conditions if status and status.desired else ()
     return replace(
         recorded,
         phase=str(phase),
-        conditions=(*observation.report.conditions, *memory, *pod_conditions(pods)),
+        conditions=(*observation.report.conditions, *memory, *pod_conditions(pods), *configured),
         members=observation.members,
         sentinels=observation.sentinels,
         advice=(*hints, *log_hints(pods, observation.outcomes)),

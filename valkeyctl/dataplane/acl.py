@@ -131,10 +131,11 @@ AGENT_COMMANDS = (
     "client|list",
     "cluster|myid",
     "exec",
+    "module|list",
     "multi",
     "ping",
 )
-"""The additional commands of the agents, the liveness probe and password rotation."""
+"""The additional commands of the agents, the liveness probe, password rotation and the check of the modules."""
 
 _CLUSTER_ADMIN_COMMANDS_IN_8 = tuple(
     f"cluster|{name}"

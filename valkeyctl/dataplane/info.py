@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -253,8 +253,17 @@ def directive(name: str, value: str) -> str:
     """Return the valkey.conf line for a setting. The value is quoted and escaped, except for `MULTI_ARG_SETTINGS`."""
     if name in MULTI_ARG_SETTINGS and value:
         return f"{name} {value}"
+    return f"{name} {_quoted(value)}"
+
+
+def loadmodule_directive(words: Iterable[str]) -> str:
+    """Return the valkey.conf line that loads a module. `words` are its path and its arguments."""
+    return " ".join(("loadmodule", *map(_quoted, words)))
+
+
+def _quoted(value: str) -> str:
     escaped = value.replace("\\", "\\\\").replace('"', '\\"')
-    return f'{name} "{escaped}"'
+    return f'"{escaped}"'
 
 
 def same_value(name: str, desired: str, actual: str) -> bool:

@@ -19,6 +19,7 @@ from valkeyctl.dataplane.errors import InvalidSlotsError
 from valkeyctl.dataplane.model import CLIENT_PORT, MAX_REPLICAS, MAX_SHARDS, Address, Member, Spec, pod_name
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
 from valkeyctl.dataplane.slots import Layout, parse_layout
+from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.labels import (
     CLUSTER,
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 SecretReference = Mapping[str, str | None]
 #: Field metadata: the provider computes the value, so it is not an input of the dynamic resource.
 COMPUTED: Mapping[str, bool] = {"computed": True}
+CONFIGURATION_WARNING = "ConfigurationWarning"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -154,6 +156,7 @@ class DesiredState:
         persistent: The members keep their data on volumes, so all volumes being empty is data loss.
         heal: Agents may restore the desired state by themselves. If false, only `pulumi up` does.
         paused: No member should run. Agents do not heal, even while the last Pods are still stopping.
+        warnings: The settings that are honored although they are unsafe, as a map from condition reason to message.
         formed: The instance has been Ready before.
     """
 
@@ -168,6 +171,7 @@ class DesiredState:
     persistent: bool = False
     heal: bool = True
     paused: bool = False
+    warnings: Mapping[str, str] = field(default_factory=dict[str, str])
     formed: bool = field(default=False, metadata=COMPUTED)
     cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
     replication: ReplicationSection | None = field(default=None, metadata=COMPUTED)
@@ -190,6 +194,13 @@ class DesiredState:
     def may_heal(self) -> bool:
         """Whether agents may correct deviations from this state."""
         return self.heal and not self.paused
+
+    @property
+    def conditions(self) -> tuple[Condition, ...]:
+        """The condition ConfigurationWarning, with the first of `warnings` as its reason, or () if there are none."""
+        if not self.warnings:
+            return ()
+        return (Condition(CONFIGURATION_WARNING, Status.TRUE, min(self.warnings), "; ".join(self.warnings.values())),)
 
     @property
     def members(self) -> tuple[Member, ...]:

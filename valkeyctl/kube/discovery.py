@@ -216,9 +216,11 @@ def _runs_within_grace_period(pod: Object) -> bool:
 
 
 def is_server_running(status: Object) -> bool:
-    """Return whether a Pod status shows the server container as running. The server may still be unresponsive."""
-    containers = status.get("containerStatuses") or []
-    return any(c.get("name") == SERVER_CONTAINER and "running" in (c.get("state") or {}) for c in containers)
+    """Return whether a Pod status shows the server or Sentinel container as running, even if it is unresponsive."""
+    servers = (
+        c for c in status.get("containerStatuses") or [] if c.get("name") in (SERVER_CONTAINER, SENTINEL_CONTAINER)
+    )
+    return any("running" in (c.get("state") or {}) for c in servers)
 
 
 def server_has_run(status: Object) -> bool:
@@ -394,8 +396,7 @@ class SentinelDiscovery(PodDiscovery[Sentinel]):
     def _endpoint(self, pod: Object) -> Endpoint | None:
         member, status = self.member_of(pod), pod.get("status") or {}
         address = status.get("podIP")
-        running = any("running" in (c.get("state") or {}) for c in status.get("containerStatuses") or [])
-        if member is None or not address or not running or terminating(pod):
+        if member is None or not address or not is_server_running(status) or terminating(pod):
             return None
         name = str(pod["metadata"]["name"])
         host = f"{name}.{service_host(self.set_name, self.namespace, cluster_domain_of(pod))}"

@@ -50,6 +50,21 @@ TLS_VOLUME = "tls"
 SENTINEL_CONTAINER = "sentinel"
 #: The environment variable of server and Sentinel Pods with `networking.clusterDomain`, if that is set.
 CLUSTER_DOMAIN_VARIABLE = "CLUSTER_DOMAIN"
+#: The sidecar of a Sentinel that resolves host names.
+NAMES_CONTAINER = "names"
+AGENT_CONTAINER = "agent"
+#: The containers without which a Pod cannot work. Any other container is an optional sidecar.
+CORE_CONTAINERS = (SERVER_CONTAINER, AGENT_CONTAINER, SENTINEL_CONTAINER, NAMES_CONTAINER)
+#: Built-in container → the prefix of its spec keys `image` and `resources`.
+CONTAINER_KEYS = {
+    SERVER_CONTAINER: "",
+    AGENT_CONTAINER: "agent.",
+    "metrics-exporter": "exporter.",
+    SENTINEL_CONTAINER: "sentinel.",
+    NAMES_CONTAINER: "sentinel.",
+}
+#: The volume with the data files of a server, or the state of a Sentinel.
+DATA_VOLUME = "data"
 FIRST_BUS_PORT, BUS_PORTS = 20_000, 10_000
 #: The API version of cert-manager's Certificates and CertificateRequests.
 CERT_MANAGER_API = "cert-manager.io/v1"

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from enum import Enum
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Condition, Status, Unreachable, UnreachableReason
 from valkeyctl.kube.client import age_s
-from valkeyctl.kube.labels import SENTINEL_CONTAINER, SERVER_CONTAINER
+from valkeyctl.kube.labels import CONTAINER_KEYS, CORE_CONTAINERS, SENTINEL_CONTAINER, SERVER_CONTAINER
 from valkeyctl.kube.pods import (
     NO_WORKLOAD_REASONS,
     NODE_LOST,
@@ -37,6 +38,44 @@ _VOLUME_ELSEWHERE = re.compile("volume node affinity|PersistentVolume's node aff
 #: Scheduler messages for the rules under `scheduling`.
 _SCHEDULING_RULE = re.compile("Pod's node affinity/selector|pod (anti-)?affinity rules|topology spread constraints")
 _CRASH_REASONS = frozenset({"CrashLoopBackOff", "RunContainerError", "CreateContainerError", "Error", OUT_OF_MEMORY})
+#: A ResourceQuota lists what it lacks as `must specify limits.cpu for: agent,server; limits.memory for: proxy`.
+_QUOTA_REQUIREMENT = re.compile(r"(?:(limits|requests)\.)?(cpu|memory) for: ([a-z0-9,-]+)")
+#: The kubelet's message for a container that has neither `runAsUser` nor a numeric non-root user in its image.
+_NO_USER = "container has runAsNonRoot and image"
+
+
+class Rejection(Enum):
+    """A known reason why admission rejects a Pod. The value occurs in the message; the API has no code for it."""
+
+    QUOTA_FULL = "exceeded quota"
+    QUOTA_REQUIREMENT = "failed quota"
+    POD_SECURITY = "violates PodSecurity"
+    NO_PRIORITY_CLASS = "no PriorityClass with name"
+    NO_SERVICE_ACCOUNT = "error looking up service account"
+
+
+def rejection_of(message: str) -> Rejection | None:
+    """Classify the message of a refused Pod creation or of a FailedCreate Event. Returns None for other reasons."""
+    return next((rejection for rejection in Rejection if rejection.value in message), None)
+
+
+def quota_advice(message: str) -> str:
+    """Return the advice that names the spec keys which a ResourceQuota requires according to `message`, or ""."""
+    keys = dict.fromkeys(
+        f"`{_spec_key(container, 'resources')}.{kind or 'requests'}.{resource}`"
+        for kind, resource, containers in _QUOTA_REQUIREMENT.findall(message)
+        for container in containers.split(",")
+    )
+    return f"set {', '.join(keys)} (a `resources` key replaces its whole default, so set the rest too)" if keys else ""
+
+
+def _spec_key(container: str, field: str) -> str:
+    """Return the spec key of a container's `image` or `resources`."""
+    return f"{CONTAINER_KEYS.get(container or SERVER_CONTAINER, f'containers[{container}].')}{field}"
+
+
+def _is_sidecar(state: PodState) -> bool:
+    return bool(state.container) and state.container not in CORE_CONTAINERS
 
 
 def describe_pod_problems(states: Sequence[PodState]) -> list[str]:
@@ -148,13 +187,24 @@ def _advice(group: Sequence[PodState]) -> Iterator[str]:
     elif state.reason == "PodUnschedulable":
         yield from _scheduling_advice(state)
     elif state.reason == "CreateContainerConfigError":
-        yield "create the missing Secret, ConfigMap or key"
-    elif state.reason == "FailedCreate" and "exceeded quota" in state.message:
-        yield f"raise the quota (`kubectl -n {state.namespace} describe quota`), or lower `resources`"
+        no_user = "set `podSecurityContext.runAsUser`, because the platform assigns no UID"
+        yield no_user if _NO_USER in state.message else "create the missing Secret, ConfigMap or key"
+    elif state.reason == "FailedCreate":
+        yield from _creation_advice(state)
     elif state.reason == TERMINATING:
         yield from _termination_advice(group)
     elif state.reason in _CRASH_REASONS:
         yield _crash_advice(state)
+
+
+def _creation_advice(state: PodState) -> Iterator[str]:
+    rejection = rejection_of(state.message)
+    if rejection is Rejection.QUOTA_FULL:
+        yield f"raise the quota (`kubectl -n {state.namespace} describe quota`), or lower `resources`"
+    elif rejection is Rejection.NO_PRIORITY_CLASS:
+        yield "create the PriorityClass, or correct `scheduling.priorityClassName`"
+    elif advice := quota_advice(state.message):
+        yield advice
 
 
 def _workload_advice(state: PodState) -> Iterator[str]:
@@ -186,10 +236,10 @@ def _crash_advice(state: PodState) -> str:
 
 def _memory_advice(state: PodState) -> str:
     """Return the advice for an OOM-killed container."""
-    if _is_sentinel(state):
+    if _is_sentinel(state) and not _is_sidecar(state):
         return "raise the memory limit in the Sentinels' `resources.limits`"
     if state.container not in ("", SERVER_CONTAINER):
-        return "raise the memory limit in `agent.resources.limits`"
+        return f"raise the memory limit in `{_spec_key(state.container, 'resources')}.limits`"
     return "raise the memory limit in `resources.limits`, or lower `config.maxmemory`"
 
 
@@ -220,8 +270,8 @@ def _scheduling_advice(state: PodState) -> Iterator[str]:
 def _image_setting(state: PodState) -> str:
     if _is_sentinel(state):
         # The setting's path differs between an instance's own Sentinels and a shared set.
-        return "the Sentinels' `image`"
-    return "`image`" if state.container in ("", SERVER_CONTAINER) else "`agent.image`"
+        return f"the Sentinels' `{_spec_key(state.container, 'image') if _is_sidecar(state) else 'image'}`"
+    return f"`{_spec_key(state.container, 'image')}`"
 
 
 def _is_sentinel(state: PodState) -> bool:
@@ -245,7 +295,9 @@ def _cause(state: PodState) -> tuple[str, ...]:
 def _describe_group(group: Sequence[PodState]) -> str:
     # Prefer the registry's error message to the uninformative one of ImagePullBackOff.
     representative = next((state for state in group if state.reason != "ImagePullBackOff"), group[0])
-    return f"{_names(group)}: {representative.reason}{f' ({representative.message})' if representative.message else ''}"
+    container = f"container {representative.container}: " if _is_sidecar(representative) else ""
+    details = f" ({representative.message})" if representative.message else ""
+    return f"{_names(group)}: {container}{representative.reason}{details}"
 
 
 def _names(states: Sequence[PodState]) -> str:

@@ -15,9 +15,11 @@ from valkeyctl.kube.discovery import M, MemberDiscovery, PodDiscovery, is_server
 from valkeyctl.kube.errors import ApiBusyError, ApiConflictError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.image_drift import ChangedImage, changed_images
 from valkeyctl.kube.labels import (
+    CORE_CONTAINERS,
     INSTANCE_LABEL,
     NAME_LABEL,
     SENTINEL_NAME,
+    SERVER_CONTAINER,
     ZONE_LABEL,
     WorkloadKind,
 )
@@ -72,6 +74,8 @@ _OVERDUE_S = 60.0
 """Seconds past its `deletionTimestamp` after which a terminating Pod counts as stuck. Allows for clock skew."""
 _RECENT_OOM_S = 3600.0
 """Seconds for which an OOM kill is still reported after the container has restarted."""
+_RESTART_SETTLE_S = 10.0
+"""Seconds for which a restarted sidecar must run to count as ready. A crash-looping one is ready for a moment."""
 
 
 @dataclass(frozen=True)
@@ -87,7 +91,7 @@ class PodState:
         reason: A CamelCase reason for the Pod's problem, or "" if there is none.
         message: A one-line description of the problem.
         uid: The UID, which distinguishes Pods of the same name.
-        server_running: The server container is running.
+        server_running: The server or Sentinel container is running.
         container: The container that `reason` or `recent_oom_kill` refers to. `image` is its image.
         revision: The Pod's revision annotation, or "".
         template_revision: The revision annotation of the workload's template, or "".
@@ -100,6 +104,7 @@ class PodState:
         out_of_memory: The container that `reason` refers to last terminated with the reason OOMKilled.
         workload_kind: The kind of the member's workload.
         held_by: The Deployment that keeps the Pod on an old template until it is resumed, or "".
+        unready_sidecars: The names of the containers other than `CORE_CONTAINERS` that are not ready.
     """
 
     member: Member
@@ -130,6 +135,7 @@ class PodState:
     out_of_memory: bool = False
     workload_kind: WorkloadKind = WorkloadKind.STATEFULSET
     held_by: str = ""
+    unready_sidecars: tuple[str, ...] = ()
 
     @property
     def stuck(self) -> bool:
@@ -157,7 +163,10 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
     metadata, status = pod["metadata"], pod.get("status") or {}
     conditions = {c.get("type"): c for c in status.get("conditions") or []}
     containers = list(status.get("containerStatuses") or [])
-    problem = _find_problem(status, conditions, [*(status.get("initContainerStatuses") or []), *containers])
+    every = [*(status.get("initContainerStatuses") or []), *containers]
+    sidecars = [container for container in every if container.get("name") not in CORE_CONTAINERS]
+    # A failing sidecar must not hide a problem of the server.
+    problem = _find_problem(status, conditions, [*(c for c in every if c not in sidecars), *sidecars])
     node = str((pod.get("spec") or {}).get("nodeName") or "")
     reason, message = problem.reason, problem.message
     if terminating(pod):
@@ -195,7 +204,14 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         out_of_memory=problem.out_of_memory,
         workload_kind=kind,
         held_by=name_of(workload) if workload and outdated and kind is WorkloadKind.DEPLOYMENT else "",
+        unready_sidecars=tuple(str(container.get("name")) for container in sidecars if not _is_settled(container)),
     )
+
+
+def _is_settled(container: Object) -> bool:
+    running = (container.get("state") or {}).get("running")
+    just_restarted = running and container.get("restartCount") and age_s(running.get("startedAt")) < _RESTART_SETTLE_S
+    return bool(container.get("ready")) and not just_restarted
 
 
 class PodFailoverMode(NamedTuple):
@@ -220,7 +236,9 @@ def read_failover_modes(discovery: MemberDiscovery) -> Mapping[Member, PodFailov
     for pod in discovery.pods():
         member = discovery.member_of(pod)
         if member is not None:
-            containers = (pod.get("spec") or {}).get("containers") or []
+            containers = [
+                c for c in (pod.get("spec") or {}).get("containers") or [] if c.get("name") == SERVER_CONTAINER
+            ]
             env = {variable.get("name"): variable.get("value") for c in containers for variable in c.get("env") or []}
             uses_lease = bool(env.get("VALKEY_AUTOMATIC_FAILOVER"))
             modes[member] = PodFailoverMode(str(env.get("VALKEY_ARCHITECTURE") or ""), uses_lease)

@@ -7,11 +7,11 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from valkeyctl.dataplane.client import Client, Dialer
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
-from valkeyctl.dataplane.info import changed_settings, directive, parse_config_get
+from valkeyctl.dataplane.info import changed_settings, directive, loadmodule_directive, parse_config_get
 from valkeyctl.dataplane.model import Endpoint, Member, one_line
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.kube.client import Api, Object, path_of
@@ -56,7 +56,8 @@ exec valkey-server valkey.conf --port 0 --unixsocket ./socket
 class DryRun:
     """A dry run of `image` with `text` as its `valkey.conf`.
 
-    `placement` holds extra Pod spec fields, so that the Pod is scheduled and pulls its image like the instance's Pods.
+    `placement` holds extra Pod spec fields, so that the Pod is admitted, is scheduled and pulls its image like the
+    instance's Pods.
     """
 
     namespace: str
@@ -153,7 +154,6 @@ def _pod(job: DryRun) -> Object:
     """Return a Pod spec that meets the `restricted` Pod Security Standard, with limits in case a quota needs them."""
     amounts = {"cpu": "250m", "memory": "128Mi"}
     return {
-        **job.placement,
         "restartPolicy": "Never",
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
@@ -165,6 +165,7 @@ def _pod(job: DryRun) -> Object:
             "fsGroup": 999,
             "seccompProfile": {"type": "RuntimeDefault"},
         },
+        **job.placement,
         "containers": [
             {
                 "name": "dry-run",
@@ -218,6 +219,7 @@ class ConfigUnderTest:
         version: The desired version, such as "9.1.2". Only a server of the same minor version is used for the test.
         image: The image for the dry-run Job, or "" to skip the Job.
         at_start: The directives that need a restart.
+        modules: The path and the arguments of each module.
         cluster: Whether the dry-run server runs in cluster mode.
         placement: See `DryRun`.
     """
@@ -228,6 +230,7 @@ class ConfigUnderTest:
     credentials: Mapping[str, str | None] | None
     image: str = ""
     at_start: Mapping[str, str] = field(default_factory=dict[str, str])
+    modules: Sequence[Sequence[str]] = ()
     cluster: bool = True
     placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
 
@@ -268,22 +271,27 @@ def _test_on_running_server(ref: InstanceRef, desired: ConfigUnderTest) -> bool:
 
 def _test_in_job(ref: InstanceRef, desired: ConfigUnderTest, engine: Engine) -> None:
     directives = {"cluster-enabled": "yes" if desired.cluster else "no", **desired.at_start, **desired.live}
-    text = "".join(f"{directive(name, value)}\n" for name, value in directives.items())
+    lines = (
+        *map(loadmodule_directive, desired.modules),
+        *(directive(name, value) for name, value in directives.items()),
+    )
+    text = "".join(f"{line}\n" for line in lines)
 
     job = DryRun(ref.namespace, ref.instance, ref.owner, desired.image, text, desired.placement)
     outcome = run_dry_run_job(kube_client(ref), job, engine.waiting)
     if outcome.refusal:
-        raise _refused(f"a temporary server with image {desired.image}", outcome.refusal)
+        keys = "`config` or `modules`" if desired.modules else "`config`"
+        raise _refused(f"a temporary server with image {desired.image}", outcome.refusal, keys=keys)
     if outcome.skip_reason:
         engine.info(f"skipped the config dry run: {outcome.skip_reason}")
 
 
-def _refused(server: str, cause: str, where: str = "") -> ConfigRejectedError:
+def _refused(server: str, cause: str, where: str = "", keys: str = "`config`") -> ConfigRejectedError:
     return ConfigRejectedError(
         f"{server} rejected the config; nothing was written",
         where=where,
         cause=cause,
-        remedy="Correct the setting under `config`.",
+        remedy=f"Correct the setting under {keys}.",
     )
 
 
@@ -462,6 +470,40 @@ def differences(session: VerifySession, pool: ConnectionPool, desired: Mapping[s
             for name, value in changed_settings(desired, actual).items()
         ]
     return mismatches
+
+
+def verify_modules(session: VerifySession, paths: Sequence[str]) -> None:
+    """Check with `MODULE LIST` that every member has loaded the modules at `paths`. Read-only.
+
+    Raises ConfigMismatchError if a module is missing or a member does not respond, or KubeError.
+    """
+    if not paths:
+        return
+
+    def loaded_paths(connection: Client) -> set[str]:
+        reply = connection.execute([("MODULE", "LIST")])[0]
+        if isinstance(reply, ValkeyctlError):
+            raise reply
+        modules = (dict(zip(entry[::2], entry[1::2], strict=True)) for entry in cast("list[list[Any]]", reply))
+        return {module[b"path"].decode(errors="replace") for module in modules}
+
+    endpoints = {member: endpoint for member, endpoint in session.discovery().items() if member in session.members}
+    with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+        replies = pool.each(endpoints, loaded_paths)
+    problems: list[str] = []
+    for member in session.members:
+        loaded = replies.get(member)
+        if loaded is None or isinstance(loaded, ValkeyctlError):
+            problems.append(f"{member}: {loaded.problem if loaded else 'its Pod is not running'}")
+        else:
+            problems += [f"{member} lacks {path}" for path in paths if path not in loaded]
+    if problems:
+        raise ConfigMismatchError(
+            "cannot confirm that every server has loaded the `modules`",
+            cause="; ".join(problems[:_MAX_LISTED]),
+            where=session.ref.instance,
+            remedy="Run `pulumi up` again. If a module is still missing, change `restart` to replace the Pods.",
+        )
 
 
 def _report_mismatches(session: VerifySession, found: list[Difference]) -> list[str]:

@@ -8,14 +8,14 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
-from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import ApiForbiddenError, ApiNotFoundError, KubeError
 from valkeyctl.kube.labels import WorkloadKind
-from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes
+from valkeyctl.kube.pod_diagnosis import Rejection, describe_pod_problems, rejection_of, suggest_fixes
 from valkeyctl.kube.pods import (
     NO_CAPACITY_REASONS,
     NO_WORKLOAD_REASONS,
@@ -49,7 +49,10 @@ STUCK_POD_TIMEOUT_S: dict[str, float] = {
 }
 #: Registry messages for an image that does not exist. Retrying such a pull does not help.
 _IMAGE_NOT_FOUND = ("not found", "manifest unknown", "does not exist", "name unknown")
-_IMAGE_NOT_FOUND_TIMEOUT_S = 4.0
+#: Rejections of a Pod that persist until the spec or the namespace changes.
+_LASTING_REJECTIONS = (Rejection.QUOTA_REQUIREMENT, Rejection.POD_SECURITY, Rejection.NO_PRIORITY_CLASS)
+#: The timeout for these two cases. It is not 0, because a FailedCreate Event may remain from an earlier template.
+_LASTING_TIMEOUT_S = 4.0
 
 
 @dataclass
@@ -93,7 +96,9 @@ def stuck_timeout_s(pod: PodState) -> float:
     """Return the number of seconds to wait for this Pod's problem to clear."""
     timeout_s = STUCK_POD_TIMEOUT_S.get(pod.reason, 120.0)
     if pod.reason in ("ErrImagePull", "ImagePullBackOff") and any(word in pod.message for word in _IMAGE_NOT_FOUND):
-        return min(timeout_s, _IMAGE_NOT_FOUND_TIMEOUT_S)
+        return _LASTING_TIMEOUT_S
+    if pod.reason == "FailedCreate" and rejection_of(pod.message) in _LASTING_REJECTIONS:
+        return _LASTING_TIMEOUT_S
     return timeout_s
 
 
@@ -112,6 +117,58 @@ def _stuck_error(pods: Sequence[PodState]) -> BlockedError:
         else "Pods cannot start"
     )
     return BlockedError(f"{summary}: {names}{more}", remedy=remedy)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Sidecars. A server responds even if a sidecar fails, but its Pod is not Ready and leaves the Services. A rollout must
+# therefore stop at the first such Pod, and an update must not report success.
+
+_SIDECAR_POLL_S = 0.3
+
+
+@dataclass
+class SidecarWatch:
+    """A check that the sidecars of all up-to-date Pods are ready."""
+
+    _start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
+
+    def pending(self, pods: Sequence[PodState]) -> str:
+        """Return what to wait for, or "" if the sidecars are ready. Raises BlockedError if one is stuck."""
+        unready = [pod for pod in pods if pod.unready_sidecars and not pod.outdated and not pod.terminating]
+        self._start_deadline.check(unready)
+        if not unready:
+            return ""
+        return f"waiting for container {unready[0].unready_sidecars[0]} of Pod {unready[0].pod} to become ready"
+
+
+def wait_for_sidecars(
+    read_pods: Callable[[], Sequence[PodState]],
+    *,
+    deadline: float,
+    show_progress: Callable[[str], None],
+    check_interrupted: Callable[[], None],
+) -> None:
+    """Wait until the sidecars of all up-to-date Pods are ready. Read-only.
+
+    Raises BlockedError if a sidecar is stuck, DeadlineExceededError at the monotonic `deadline`, or the errors of the
+    callbacks.
+    """
+    watch = SidecarWatch()
+    while reason := watch.pending(read_pods()):
+        check_interrupted()
+        if time.monotonic() >= deadline:
+            raise DeadlineExceededError(
+                f"timed out {reason}",
+                remedy="Check the container's log and readiness probe with `kubectl describe pod`, then run "
+                "`pulumi up` again.",
+            )
+        show_progress(reason)
+        time.sleep(_SIDECAR_POLL_S)
+
+
+def has_failing_sidecar(pods: Sequence[PodState]) -> bool:
+    """Return whether a sidecar keeps an outdated Pod unready. That uses up the budget which its replacement needs."""
+    return any(pod.outdated and pod.unready_sidecars and not pod.terminating for pod in pods)
 
 
 # ----------------------------------------------------------------------------------------------------------------------

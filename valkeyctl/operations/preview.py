@@ -60,6 +60,7 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
     before, after = olds.get("settings"), news.get("settings")
     if not before or not after or is_unknown([before, after]) or olds.get("paused") or news.get("paused"):
         return
+    yield from _describe_module_changes(olds.get("modules") or (), news.get("modules") or ())
     old, new = ({**(entry.get("live") or {}), **(entry.get("restart") or {})} for entry in (before, after))
     changed = sorted(name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
     # A removed directive is classified by the old properties.
@@ -76,6 +77,16 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
         yield f"apply live{later}: {_join_truncated(live_changes)}"
     if restart_names := [name for name in changed if name not in live]:
         yield f"replace Pods to change {_join_truncated(restart_names)}"
+
+
+def _describe_module_changes(old: Sequence[str], new: Sequence[str]) -> Iterator[str]:
+    if added := [path for path in new if path not in old]:
+        yield f"replace Pods to load {_join_truncated(added)}"
+    if removed := [path for path in old if path not in new]:
+        yield (
+            f"replace Pods to unload {_join_truncated(removed)}: delete the module's keys first, because a server "
+            "without the module cannot load them"
+        )
 
 
 def describe_sentinel_changes(olds: Props, news: Props) -> Iterator[str]:

@@ -355,7 +355,7 @@ class ProgressReporter:
         self.status = replace(
             self.status,
             phase=str(health.phase),
-            conditions=tuple(health.conditions),
+            conditions=(*health.conditions, *(self.status.desired.conditions if self.status.desired else ())),
             layout=health.layout or self.status.layout,
             primaries=health.primaries,
             server_version=health.server_version or self.status.server_version,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
@@ -115,6 +115,7 @@ class AssignmentInputs(DesiredState):
         allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes, or choosing a
             primary although a missing member may have newer data.
         settings: `{"live": {name: value}, "restart": {…}}`. Previews show them, so they must contain no secret.
+        modules: The paths of the modules that every server must have loaded.
         workload_revision: Any string that changes when the Pod templates do.
         version: The Valkey version according to the image, or "" if it is unknown.
         migration: A cluster's slot migration settings.
@@ -136,6 +137,7 @@ class AssignmentInputs(DesiredState):
     timeout_s: float = 600.0
     allow_data_loss: bool = False
     settings: Mapping[str, Mapping[str, str]] | None = None
+    modules: Sequence[str] = ()
     workload_revision: str = ""
     version: str = ""
     migration: Migration = field(default_factory=Migration)

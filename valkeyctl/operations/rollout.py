@@ -6,6 +6,7 @@ their own servers and fail over a lost primary.
 
 from __future__ import annotations
 
+import re
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
@@ -28,6 +29,7 @@ from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
 from valkeyctl.kube.pods import PodState, delete_pod, evict, read_pod_states
 from valkeyctl.kube.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
+from valkeyctl.operations.pod_wait import SidecarWatch, has_failing_sidecar
 from valkeyctl.operations.primary_placement import with_placed_primaries
 from valkeyctl.operations.progress import TIMEOUT_REMEDY
 from valkeyctl.operations.props import InstanceRef
@@ -140,6 +142,11 @@ class Evictor:
                 "`pulumi up` again.",
             )
         return EvictionRefusal(f"waiting to evict Pod {pod.pod}: {reason}", now - first)
+
+
+def is_refused_by(reason: str, budget: str) -> bool:
+    """Return whether an eviction was refused by the PodDisruptionBudget `budget`, or by that of one of its shards."""
+    return re.search(rf"disruption budget {re.escape(budget)}(-s\d+)? needs", reason) is not None
 
 
 def describe_replacement(pod: PodState, step: Replace) -> str:
@@ -304,13 +311,15 @@ class PodReplacer:
         """Try to remove a Pod, and return whether it was removed. `is_first` is false if `step` already removed one.
 
         The instance's own PodDisruptionBudget allows one disruption at a time. It is bypassed by deleting the Pod if
-        the step covers several shards, as the user allowed, or if a departing Pod is not Ready and may never be. This
-        is safe because the planner has already checked everything that this budget protects.
+        the step covers several shards, as the user allowed, or if a departing Pod or an outdated Pod's sidecar is not
+        Ready and may never be. This is safe because the planner has already checked everything that this budget
+        protects.
         """
 
         def may_bypass(reason: str) -> bool:
-            by_own_pdb = f"disruption budget {self.ref.instance} needs" in reason
-            return by_own_pdb and (not is_first or self._has_unready_departing_pod())
+            return is_refused_by(reason, self.ref.instance) and (
+                not is_first or has_failing_sidecar(self.pods) or self._has_unready_departing_pod()
+            )
 
         if not step.not_running and self._evictor.is_backing_off(pod):
             return False
@@ -352,6 +361,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
     def __init__(self, replacer: PodReplacer, options: RolloutOptions) -> None:
         self._replacer = replacer
         self._options = options
+        self._sidecars = SidecarWatch()
 
     def plan_pass(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
         """Return the reconcile plan, or Done to return control to the rollout as soon as a Pod can be replaced."""
@@ -379,7 +389,13 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
                 raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
 
     def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
-        return plan_rollout(self._observed(spec, view), rollout_pods(self._replacer.pods), self._options)
+        replacer = self._replacer
+        step = plan_rollout(self._observed(spec, view), rollout_pods(replacer.pods), self._options)
+        disrupts = isinstance(step, SwitchPrimaries) or (isinstance(step, Replace) and not step.not_running)
+        if disrupts and (reason := self._sidecars.pending(replacer.pods)):
+            replacer.context.show_progress(f"{replacer.progress_prefix}{reason}")
+            return Await(reason)
+        return step
 
     def _execute(self, step: RolloutStep, view: ViewT) -> None:
         match step:

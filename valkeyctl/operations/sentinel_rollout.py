@@ -24,10 +24,10 @@ from valkeyctl.kube.pods import PodState, read_pod_states
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.workloads import is_observed
-from valkeyctl.operations.pod_wait import PodStartDeadline, restore_selector_labels
+from valkeyctl.operations.pod_wait import PodStartDeadline, SidecarWatch, has_failing_sidecar, restore_selector_labels
 from valkeyctl.operations.progress import TIMEOUT_REMEDY, Engine
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
-from valkeyctl.operations.rollout import Evictor, describe_replacement
+from valkeyctl.operations.rollout import Evictor, describe_replacement, is_refused_by
 from valkeyctl.operations.rollout_plan import (
     Await,
     Finished,
@@ -381,6 +381,7 @@ class _SentinelRollout:
     show_progress: Callable[[str], None]
     deadline: float
     _start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
+    _sidecars: SidecarWatch = field(default_factory=SidecarWatch)
     _last_line: str = ""
     _unhealthy_since: dict[str, float] = field(default_factory=dict[str, float])
     _ignored_names: frozenset[str] = frozenset()
@@ -399,6 +400,8 @@ class _SentinelRollout:
             workload = self.sentinels.discovery.workload()
             if workload is None or not is_observed(workload):
                 self._wait("waiting for the StatefulSet controller to observe the update", pods)
+            elif reason := self._sidecars.pending([pod for pod in pods if pod.member in reports]):
+                self._wait(reason, pods)
             elif isinstance(step, Finished):
                 return
             elif isinstance(step, Await):
@@ -422,8 +425,13 @@ class _SentinelRollout:
 
     def _replace(self, step: Replace, pods: list[PodState]) -> None:
         by_member = {pod.member: pod for pod in pods}
+
+        def may_bypass(reason: str) -> bool:
+            # The planner has already checked the quorum that this budget protects.
+            return is_refused_by(reason, self.sentinels.discovery.set_name) and has_failing_sidecar(pods)
+
         for member in step.members:
-            if refusal := self.evictor.remove(by_member[member], step, deadline=self.deadline):
+            if refusal := self.evictor.remove(by_member[member], step, deadline=self.deadline, may_bypass=may_bypass):
                 # Retry only after observing the other Sentinels again, because one may fail in the meantime.
                 self._wait(refusal.message, pods)
                 return
@@ -448,9 +456,11 @@ class _SentinelRollout:
 
 
 def _rollout_pods(pods: Iterable[PodState]) -> Pods:
-    """Return the planner's input for the existing Sentinel Pods, which run no server container."""
+    """Return the planner's input for the existing Sentinel Pods."""
     return {
-        pod.member: RolloutPod(pod.member, outdated=pod.outdated, running=pod.started, terminating=pod.terminating)
+        pod.member: RolloutPod(
+            pod.member, outdated=pod.outdated, running=pod.server_running, terminating=pod.terminating
+        )
         for pod in pods
         if pod.phase != "Absent"
     }

@@ -13,15 +13,15 @@ from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status
 from valkeyctl.kube.client import Api, Object
-from valkeyctl.kube.desired_state import write_desired_state
+from valkeyctl.kube.desired_state import DesiredState, write_desired_state
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.ownership import prune_stale_managed_fields
 from valkeyctl.kube.pod_diagnosis import describe_pod_problems, paused_condition
 from valkeyctl.kube.pods import TERMINATING, read_pod_states
 from valkeyctl.kube.status import EventRecorder, FailureDetails, InstanceStatus, read_status, write_status
-from valkeyctl.operations.config_check import verify_config
-from valkeyctl.operations.pod_wait import restore_replica_counts, restore_selector_labels
+from valkeyctl.operations.config_check import verify_config, verify_modules
+from valkeyctl.operations.pod_wait import restore_replica_counts, restore_selector_labels, wait_for_sidecars
 from valkeyctl.operations.progress import Engine, ProgressReporter, UpdateFailedError
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.session import hold_update_lease, kube_client
@@ -76,6 +76,13 @@ def _publish(desired: AssignmentInputs, api: Api, *, formed: bool) -> None:
     write_desired_state(api, desired.ref.namespace, desired.published(formed=formed))
 
 
+def _record_new_warnings(recorder: EventRecorder, previous: DesiredState | None, spec: DesiredState) -> None:
+    """Record one Event for each configuration warning that the previous spec did not have."""
+    for reason, message in spec.warnings.items():
+        if previous is None or reason not in previous.warnings:
+            recorder.warning(reason, message)
+
+
 def _has_finished(status: InstanceStatus | None) -> bool:
     # An interrupted destroy has deleted the dynamic resource, which may not return to Pulumi's state.
     return status is not None and status.finished and not status.destroying
@@ -96,6 +103,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         updater.prepare()
         if reporter.status.desired != spec:
             reporter.write(replace(reporter.status, desired=spec))
+        _record_new_warnings(reporter.recorder, previous_spec, spec)
         _publish(topology.desired, context.api, formed=context.formed)
         prune_stale_managed_fields(context.api, session.ref.namespace, session.discovery.workloads())
         reporter.record_steps(restore_replica_counts(session.discovery, session.spec.members))
@@ -110,6 +118,13 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
             check_interrupted=updater.check_continue,
         ):
             engine.warn(warning)
+        verify_modules(session, topology.desired.modules)
+        wait_for_sidecars(
+            lambda: updater.watch.read_pods(session.spec.members),
+            deadline=reporter.deadline.at,
+            show_progress=engine.progress,
+            check_interrupted=context.check_interrupted,
+        )
         result = updater.finish()
     except ValkeyctlError as error:
         raise _report_failure(error, updater, reporter) from error
@@ -160,6 +175,7 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
         observer=context.reporter.observer,
     )
     write(status)
+    _record_new_warnings(recorder, previous.desired if previous else None, spec)
     _publish(topology.desired, api, formed=context.formed)
     try:
         _await_pods_gone(context, discovery, spec.shards)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -46,7 +47,7 @@ class PreflightProvider(Provider):
         the running instance does not allow. If a later resource rejected them, they would already be partly applied.
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
-        from valkeyctl.operations.preflight import checks  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, pod_templates  # noqa: PLC0415
 
         refuse_move(olds, news)
         refuse_replaced_provider(olds, news)
@@ -74,6 +75,7 @@ class PreflightProvider(Provider):
                 checks.check_version_change(olds, inputs)
             checks.check_certificate(inputs, engine(), planning=True)
             checks.warn_of_missing_classes(olds, inputs, engine())
+            pod_templates.check_pod_templates(olds, inputs, engine())
         return inputs
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
@@ -124,6 +126,7 @@ class PreflightProvider(Provider):
         found = checks.refuse_foreign_objects(news)
         checks.check_certificate(news, engine())
         steps.wait_for_terminating(news, found, engine())
+        steps.delete_replaced_budgets(olds, news)
         if not checks.has_servers(news):
             return dict(news)
         steps.check_capacity(news, engine())
@@ -178,6 +181,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         namespace: pulumi.Input[str],
         instance: pulumi.Input[str],
         objects: Sequence[Mapping[str, pulumi.Input[str]]],
+        pod_templates: Sequence[tuple[str, str, Mapping[str, Any]]] = (),
         storage: Mapping[str, Any] | None = None,
         persistent: bool = False,
         settings: Mapping[str, str] | None = None,
@@ -206,13 +210,15 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         Args:
             objects: `{"kind", "apiVersion", "name"}` of each object that the instance writes in `namespace`. The names
                 must be known during the preview.
+            pod_templates: The fields of a `PodTemplate` for each kind of Pod, which the API server validates in a dry
+                run.
             storage: `{"size", "bytes", "storageClassName"}` of each Pod's PVC, or None without PVCs.
             persistent: Whether the servers keep their data on the volumes when they stop.
             settings: The live settings. A change is tested on a running server of the same minor version as `version`,
                 if one responds, before it is written.
-            start: `{"image", "settings"}` with the settings that require a restart, or None if the spec has no
-                `config`. If it changes, or no running server can test the live settings, a temporary server tests all
-                settings.
+            start: `{"image", "settings", "modules"}` with what requires a restart, or None if the spec has neither
+                `config` nor `modules`. If it changes, or no running server can test the live settings, a temporary
+                server tests all settings.
             dry_run_placement: Scheduling fields of the Pod of that temporary server.
             replicas: Number of replicas per primary.
             tls: The argument of `check_certificates`, or None without TLS.
@@ -229,6 +235,8 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "namespace": namespace,
             "instance": instance,
             "objects": [dict(entry) for entry in objects],
+            # As JSON, because Pulumi passes integers as floats. Not compared in `diff`, because only `check` uses it.
+            "pod_templates": json.dumps(pod_templates, sort_keys=True) if pod_templates else None,
             "storage": dict(storage) if storage is not None else None,
             "persistent": persistent,
             "settings": dict(settings) if settings is not None else None,

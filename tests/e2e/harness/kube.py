@@ -180,12 +180,12 @@ class Kube:
         result = self.execute(namespace, pod, command, **more)
         return result if result.out or result.code else self.execute(namespace, pod, command, **more)
 
-    def kubectl(self, namespace: str, *arguments: str) -> None:
+    def kubectl(self, namespace: str, *arguments: str, timeout_s: float = 30) -> None:
         """Run kubectl, so that the changed fields belong to kubectl's field manager, as after a manual edit.
 
         Raises AssertionError if kubectl fails.
         """
-        result = _kubectl(["-n", namespace, *arguments])
+        result = _kubectl(["-n", namespace, *arguments], timeout_s=timeout_s)
         assert result.code == 0, f"kubectl {' '.join(arguments)}: {result.err}"
 
     def snapshot(self, namespace: str) -> dict[str, Object]:

@@ -15,6 +15,11 @@ def allow_no_jobs(kube: Kube, namespace: str) -> None:
     _allow(kube, namespace, {"count/jobs.batch": "0"})
 
 
+def require_cpu_limits(kube: Kube, namespace: str) -> None:
+    """Reject new Pods with a container that has no CPU limit, and wait until the quota is enforced."""
+    _allow(kube, namespace, {"limits.cpu": "100"})
+
+
 def _allow(kube: Kube, namespace: str, hard: dict[str, str]) -> None:
     kube.create("resourcequotas", namespace, {"metadata": {"name": NAME}, "spec": {"hard": hard}})
 

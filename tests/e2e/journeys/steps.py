@@ -13,6 +13,8 @@ from tests.e2e.harness.program import Result, Stack
 #: For anything that Kubernetes or the agents do on their own while other journeys share the CPUs.
 TIMEOUT_S = 120
 RETAINED_VOLUMES = {"size": "64Mi", "reclaimPolicy": "Retain"}
+#: Makes every step depend on the file permissions through which the agent and the server share their volumes.
+OWN_AGENT_USER = [{"name": "agent", "securityContext": {"runAsUser": 2002, "runAsGroup": 2002}}]
 #: A tag of the running minor version that no registry has.
 MISSING_IMAGE = "valkey/valkey:8.1.987"
 #: Contains characters that break careless quoting in a shell or in valkey.conf.
@@ -106,6 +108,19 @@ def assert_refused(result: Result, *facts: str) -> None:
     assert "Traceback" not in output, result.output
     for fact in facts:
         assert fact in output, f"{fact!r} is missing from:\n{result.output}"
+
+
+def user_of(kube: Kube, namespace: str, pod: str, container: str) -> str:
+    """Return the user and group that a container runs as, in the form `UID:GID`."""
+    script = 'while read -r key id _; do case $key in [UG]id:) echo "$id" ;; esac; done </proc/self/status'
+    return ":".join(kube.execute_with_retry(namespace, pod, ["sh", "-c", script], container=container).out.split())
+
+
+def assert_agents_have_own_user(deployment: Deployment[Any]) -> None:
+    """Assert that the agents run as the user of `OWN_AGENT_USER`, and the servers as the default one."""
+    for instance in deployment.instances:
+        place = (instance.kube, deployment.stack.namespace, min(instance.pods()))
+        assert (user_of(*place, "agent"), user_of(*place, "server")) == ("2002:2002", "999:999")
 
 
 def change_settings(deployment: Deployment[Any]) -> None:

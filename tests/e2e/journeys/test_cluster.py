@@ -14,7 +14,7 @@ from tests.e2e.harness.leaks import leaks
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 from tests.e2e.journeys import commands, steps
 
-SPEC = small(version="8.1", persistence=steps.RETAINED_VOLUMES, config={"hz": 20})
+SPEC = small(version="8.1", persistence=steps.RETAINED_VOLUMES, config={"hz": 20}, containers=steps.OWN_AGENT_USER)
 
 Nodes = Mapping[str, probe.Node]
 
@@ -55,6 +55,7 @@ def test_first_up(deployment: Deployment[Cluster], cluster: Cluster) -> None:
     assert probe.spread(nodes) == [5461, 5461, 5462]
     assert output["primaries"] == {f"s{shard}": pod for shard, pod in primaries(nodes).items()}
 
+    steps.assert_agents_have_own_user(deployment)
     deployment.write(2000)
     assert cluster.client.count(INSTANCE) == 2000
     deployment.assert_nothing_lost()

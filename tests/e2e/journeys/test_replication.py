@@ -21,7 +21,12 @@ from tests.e2e.journeys import commands, steps
 def deployment(module_sandbox: Sandbox) -> GroupPair:
     """Both instances with one replica each. They have two from the scale-out until the scale-in."""
     return deploy_group_pair(
-        module_sandbox, replicas=1, version="8.1", persistence=steps.RETAINED_VOLUMES, config={"hz": 20}
+        module_sandbox,
+        replicas=1,
+        version="8.1",
+        persistence=steps.RETAINED_VOLUMES,
+        config={"hz": 20},
+        containers=steps.OWN_AGENT_USER,
     )
 
 
@@ -36,6 +41,7 @@ def test_first_up(deployment: GroupPair) -> None:
     statuses = json.loads(stack.valkeyctl("status", "--namespace", stack.namespace, "--exit-code", "--json"))
     assert {status["instance"]: status["phase"] for status in statuses} == {"cache": "Ready", "orders": "Ready"}
 
+    steps.assert_agents_have_own_user(deployment)
     deployment.write(1000)
     deployment.assert_nothing_lost()
     for instance in deployment.instances:

@@ -26,4 +26,16 @@ valkey:instances:
       zone:
         spread: {primaries: {mode: Preferred}}
         pinning: {zones: [zone-a, zone-b, zone-c]}
-    imagePullSecrets: [registry]
+    imagePullSecrets: [{name: registry}]
+    modules: [{path: /opt/modules/libjson.so}]
+    containers:
+      - {name: server, volumeMounts: [{name: modules, mountPath: /opt/modules}]}
+      - {name: log-shipper, image: "fluent/fluent-bit:4.0"}
+    initContainers:
+      - {name: modules, image: "example.com/modules:1", volumeMounts: [{name: modules, mountPath: /out}]}
+    volumes: [{name: modules, emptyDir: {}}]
+    podLabels: {team: payments}
+    podAnnotations: {example.com/owner: payments}
+    podSecurityContext: {runAsUser: 10001}
+    podDisruptionBudget: {mode: Shard}
+    terminationGracePeriodSeconds: 90

@@ -183,12 +183,14 @@ def test_any_password_works_and_is_not_leaked(kind: str, version: str, tmp_path:
 
 
 @core_on("9.1")
-def test_runtime_files_are_accessible_only_to_owner(pod: Pod) -> None:
+def test_runtime_files_are_accessible_only_to_owner_and_group(pod: Pod) -> None:
     pod.start()
     paths = list((pod.folder / "run").rglob("*"))
     assert {"password", "users.acl", "valkey.conf"} <= {path.name for path in paths}
     for path in paths:
-        assert path.stat().st_mode & 0o777 == (0o700 if path.is_dir() else 0o600), path
+        # Containers with different UIDs share these files through the Pod's fsGroup.
+        needed = 0o070 if path.is_dir() else 0o060 if path.is_fifo() else 0o040
+        assert path.stat().st_mode & (needed | 0o007) == needed, path
 
 
 @core_on("9.1")

@@ -21,6 +21,7 @@ class StatefulSets:
 
     Attributes:
         broken: Maps a revision to the waiting reason and message of its Pods, or to `("", "")` if they start.
+        sidecars: Maps a revision to the statuses of additional containers in its Pods.
         nodes: Kubernetes node overrides by member, e.g. `{"s0-0": "node1"}`.
         gone: Members whose Pods are not recreated.
         volumes: Whether a new Pod keeps the data of its predecessor.
@@ -30,6 +31,7 @@ class StatefulSets:
     fake: FakeApi
     fleet: Fleet | ReplicationGroup
     broken: Callable[[str], tuple[str, str]] = lambda _revision: ("", "")
+    sidecars: Callable[[str], list[dict[str, Any]]] = lambda _revision: []
     nodes: dict[str, str] = field(default_factory=dict[str, str])
     gone: set[Member] = field(default_factory=set[Member])
     volumes: bool = False
@@ -55,6 +57,7 @@ class StatefulSets:
         else:
             address = self.fleet.directory()[member].address
             manifest = pod(member.shard, member.ordinal, revision=revision, podIP=address)
+        manifest["status"]["containerStatuses"] += self.sidecars(revision)
         manifest["spec"]["nodeName"] = self.nodes.get(str(member), manifest["spec"]["nodeName"])
         self.fake.put(f"{PODS}/sessions-{member}", manifest)
 

@@ -6,11 +6,13 @@ import threading
 import time
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.dataplane.servers import Fleet
+from tests.example_module import compile_module
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
@@ -19,7 +21,7 @@ from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.operations import config_check
-from valkeyctl.operations.config_check import ConfigMismatchError, verify_config
+from valkeyctl.operations.config_check import ConfigMismatchError, verify_config, verify_modules
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.session import Session
 
@@ -162,3 +164,16 @@ def test_empty_config_needs_no_api_requests(env: UpdateEnv) -> None:
     env.session = replace(env.session, desired=replace(env.session.desired, settings={"live": {}}))
     env.fake.close()
     assert env.check() == []
+
+
+def test_modules_are_verified_on_every_member(fake: FakeApi, tmp_path: Path) -> None:
+    path = str(compile_module(tmp_path))
+    with Fleet(SPEC, "9.1", {"enable-module-command": "yes"}) as fleet:
+        fleet.start()
+        session = UpdateEnv(fake, fleet).session
+        fleet.execute(FIRST, "MODULE", "LOAD", path, "hello")
+        with pytest.raises(ConfigMismatchError) as raised:
+            verify_modules(session, [path])
+        assert raised.value.cause == f"{SECOND} lacks {path}"
+        fleet.execute(SECOND, "MODULE", "LOAD", path, "hello")
+        verify_modules(session, [path])

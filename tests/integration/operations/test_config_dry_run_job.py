@@ -7,10 +7,12 @@ from pathlib import Path
 import pytest
 
 from tests.dataplane.servers import VERSIONS
+from tests.example_module import compile_module
 from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode
 from tests.unit.operations.test_config_dry_run import GOOD, dry_run_of, ignore_progress
+from valkeyctl.dataplane.info import loadmodule_directive
 from valkeyctl.kube.client import Api
 from valkeyctl.operations.config_check import run_dry_run_job
 
@@ -40,3 +42,12 @@ def test_job_reports_server_config_error(api: Api, node: DryRunNode, tmp_path: P
     assert len(node.jobs) == 1
     assert (tmp_path / "dry-run" / "valkey.conf").read_text() == GOOD + extra
     assert not any(path.startswith(JOBS) for path in node.fake.objects), "the Job is deleted"
+
+
+@pytest.mark.parametrize(("arguments", "loads"), [(['say "hi"'], True), ([], False)], ids=["good", "argument missing"])
+@pytest.mark.usefixtures("node")
+def test_job_loads_modules(api: Api, tmp_path: Path, arguments: list[str], *, loads: bool) -> None:
+    path = str(compile_module(tmp_path))
+    outcome = run_dry_run_job(api, dry_run_of(f"{GOOD}{loadmodule_directive([path, *arguments])}\n"), ignore_progress)
+    assert outcome.skip_reason == ""
+    assert outcome.refusal == "" if loads else f"Can't load module from {path}" in outcome.refusal

@@ -593,3 +593,38 @@ def test_reverting_interrupted_upgrade_is_refused_as_downgrade(env: RolloutEnv) 
     finally:
         for server in env.fleet.servers.values():
             server.thaw()
+
+
+def test_failing_sidecar_stops_rollout_at_first_pod(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+    crashing = {"name": "proxy", "ready": False, "state": {"waiting": {"reason": "CrashLoopBackOff"}}}
+    env.sets.sidecars = lambda revision: [crashing] if revision == BAD else []
+    monkeypatch.setitem(pod_wait.STUCK_POD_TIMEOUT_S, "CrashLoopBackOff", 3.0)
+    env.sets.declare(BAD)
+    with pytest.raises(UpdateFailedError, match="container proxy: CrashLoopBackOff") as raised:
+        env.update(workload_revision=BAD)
+    assert "-c proxy" in raised.value.remedy
+    assert env.rollout_steps() == ["s0-1: replaced Pod"]
+
+    # The unready Pod uses up the budget, which must not block the fix.
+    def budget(_path: str) -> str:
+        return "The disruption budget sessions needs 5 healthy pods" if BAD in env.sets.revisions().values() else ""
+
+    env.fake.budget = budget
+    env.sets.declare(FIXED)
+    assert env.update(workload_revision=FIXED)["phase"] == "Ready"
+    assert set(env.sets.revisions().values()) == {FIXED}
+
+
+def test_configuration_warning_is_a_condition_with_one_event(env: RolloutEnv) -> None:
+    def events() -> list[int]:
+        return [
+            item["count"] for item in list(env.fake.objects.values()) if item.get("reason") == "GracePeriodTooShort"
+        ]
+
+    condition = {"type": "ConfigurationWarning", "status": "True", "reason": "GracePeriodTooShort"}
+    for message in ("is 5", "is 6"):
+        assert condition in env.update(warnings={"GracePeriodTooShort": message})["conditions"]
+        assert message in env.fake.objects[STATUS]["data"]["conditions"]
+        assert events() == [1]
+    assert condition not in env.update()["conditions"]
+    assert "ConfigurationWarning" not in env.fake.objects[STATUS]["data"]["conditions"]

@@ -189,11 +189,14 @@ def test_wake_agent_ends_wait(run: Path) -> None:
     assert time.monotonic() - began < TIMEOUT_S
 
 
-def test_channel_is_private_to_its_user(run: Path) -> None:
-    IpcChannel(run / "start").answer("token")
-    for path in (run / "start").iterdir():
-        assert path.stat().st_mode & 0o077 == 0 or path.name == "permit", path
-    assert stat.S_IMODE((run / "start").stat().st_mode) == 0o700
+def test_channel_is_private_to_its_user_and_group(run: Path) -> None:
+    before = os.umask(0)
+    try:
+        IpcChannel(run / "start").answer("token")
+    finally:
+        os.umask(before)
+    modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in (run / "start", *(run / "start").iterdir())}
+    assert modes == {"start": 0o770, "wake": 0o660, "go": 0o660, "permit": 0o640}
 
 
 def test_regular_file_at_fifo_path_is_replaced(run: Path) -> None:

@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
+from typing import Any
+
 import pytest
 
 from tests.unit.dataplane.cluster.views import S00, S01, absent, formed
-from valkeyctl.dataplane.errors import BlockedError
-from valkeyctl.kube.pods import NO_WORKLOAD_REASONS, NOT_SELECTED, SCALED_DOWN, STUCK_REASONS, PodState
+from tests.unit.kube.pod_builders import pod, workload
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
+from valkeyctl.kube.pod_diagnosis import describe_pod_problems
+from valkeyctl.kube.pods import NO_WORKLOAD_REASONS, NOT_SELECTED, SCALED_DOWN, STUCK_REASONS, PodState, pod_state_of
 from valkeyctl.operations import pod_wait
-from valkeyctl.operations.pod_wait import STUCK_POD_TIMEOUT_S, PodStartDeadline, stuck_timeout_s
+from valkeyctl.operations.pod_wait import (
+    STUCK_POD_TIMEOUT_S,
+    PodStartDeadline,
+    SidecarWatch,
+    stuck_timeout_s,
+    wait_for_sidecars,
+)
 
 
 def stuck(reason: str, message: str = "", *, outdated: bool = False) -> PodState:
@@ -82,3 +93,59 @@ def test_replacing_pod_resets_timeout(clock: list[float]) -> None:
     deadline.reset_replaced([S01])
     clock[0] += STUCK_POD_TIMEOUT_S["ImagePullBackOff"]
     deadline.check([stuck("ImagePullBackOff")])
+
+
+def test_quota_requirement_fails_quickly_and_names_the_spec_keys(clock: list[float]) -> None:
+    message = 'pods "sessions-s0-1" is forbidden: failed quota: q: must specify limits.cpu for: agent,proxy,server'
+    deadline = PodStartDeadline()
+    deadline.check([stuck("FailedCreate", message)])
+    clock[0] += 5
+    deadline.check([stuck("FailedCreate", "exceeded quota: q")])
+    with pytest.raises(BlockedError) as raised:
+        deadline.check([stuck("FailedCreate", message)])
+    for key in ("agent.resources", "containers[proxy].resources", "resources"):
+        assert f"`{key}.limits.cpu`" in raised.value.remedy
+
+
+def with_sidecar(**status: Any) -> PodState:
+    manifest = pod(0, 1)
+    manifest["spec"]["containers"] = [{"name": "proxy", "image": "example.com/proxy:1"}]
+    manifest["status"]["containerStatuses"].insert(0, {"name": "proxy", **status})
+    return pod_state_of(S01, manifest, workload(0))
+
+
+@pytest.mark.parametrize(
+    ("status", "fix"),
+    [
+        ({"state": {"waiting": {"reason": "ErrImagePull"}}}, "`containers[proxy].image`: example.com/proxy:1"),
+        ({"state": {"waiting": {"reason": "CrashLoopBackOff"}}}, "logs sessions-s0-1 -c proxy"),
+        (
+            {
+                "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+                "lastState": {"terminated": {"reason": "OOMKilled"}},
+            },
+            "`containers[proxy].resources.limits`",
+        ),
+    ],
+)
+def test_failing_sidecar_is_blamed_by_name(clock: list[float], status: dict[str, Any], fix: str) -> None:
+    state, watch = with_sidecar(**status), SidecarWatch()
+    assert state.server_running
+    assert describe_pod_problems([state])[0].startswith("sessions-s0-1: container proxy: ")
+    assert "container proxy of Pod sessions-s0-1" in watch.pending([state])
+    clock[0] += 30
+    with pytest.raises(BlockedError) as raised:
+        watch.pending([state])
+    assert fix in raised.value.remedy
+
+
+def test_sidecar_that_has_just_restarted_is_not_ready() -> None:
+    state = {"running": {"startedAt": datetime.now(tz=UTC).isoformat()}}
+    assert SidecarWatch().pending([with_sidecar(ready=True, state=state, restartCount=0)]) == ""
+    assert SidecarWatch().pending([with_sidecar(ready=True, state=state, restartCount=1)]) != ""
+
+
+def test_sidecar_that_never_becomes_ready_is_named_at_the_deadline() -> None:
+    pods = [with_sidecar(ready=False, state={"running": {}})]
+    with pytest.raises(DeadlineExceededError, match="container proxy"):
+        wait_for_sidecars(lambda: pods, deadline=0.0, show_progress=print, check_interrupted=lambda: None)

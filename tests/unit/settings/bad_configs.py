@@ -158,12 +158,12 @@ BAD: dict[str, Bad] = {
         {"architecture": "failover", "sentinel": {"nodeSelector": {}}},
         ".sentinel.nodeSelector = {}: has moved to sentinel.scheduling.nodeSelector",
     ),
-    "imagePullSecrets in Pod syntax": _bad(
-        {"imagePullSecrets": [{"name": "registry"}]},
-        ".imagePullSecrets[0] = (hidden): must be a plain name: `- registry`, not `- name: registry`",
+    "imagePullSecrets as plain names": _bad(
+        {"imagePullSecrets": ["registry"]},
+        ".imagePullSecrets[0] = (hidden): must be a map with a `name`, as in a Kubernetes Pod",
     ),
     "duplicate image pull Secret": _bad(
-        {"imagePullSecrets": ["registry", "registry"]}, ".imagePullSecrets[1] = (hidden): is listed twice"
+        {"imagePullSecrets": [{"name": "registry"}] * 2}, ".imagePullSecrets[1].name = (hidden): is listed twice"
     ),
     "server timeout outside config": _bad(
         {"timeout": 600},

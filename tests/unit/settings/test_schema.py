@@ -222,7 +222,12 @@ GOOD: list[Any] = [
     {"scheduling": {"tolerations": [{"key": "a/b", "value": "", "effect": "NoExecute", "tolerationSeconds": 0}]}},
     {"scheduling": {"affinity": {}, "topologySpreadConstraints": [{"labelSelector": {}}], "node": {"spread": {}}}},
     {"scheduling": {"zone": {"pinning": {"zones": ["a"]}, "spread": {"pods": {"mode": "Preferred"}}}}},
-    {"architecture": "failover", "sentinel": {"scheduling": {"nodeSelector": {}}, "imagePullSecrets": ["my.registry"]}},
+    {
+        "architecture": "failover",
+        "sentinel": {"scheduling": {"nodeSelector": {}}, "imagePullSecrets": [{"name": "a.b"}]},
+    },
+    {"modules": [{"path": "/a.so", "args": [1]}], "config": {"a.b": 1}, "podDisruptionBudget": {"mode": "Shard"}},
+    {"containers": [{"name": "server"}], "podSecurityContext": {"runAsUser": None}, "podLabels": {"a": "b"}},
 ]
 
 

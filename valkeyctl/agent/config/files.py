@@ -180,14 +180,14 @@ def read_shared(path: Path) -> bytes:
 
 
 def replace_file(path: Path, content: bytes, *, durable: bool = False) -> None:
-    """Replace a file atomically, with mode 0600.
+    """Replace a file atomically, with mode 0640, so that the server container can read it through the Pod's fsGroup.
 
     `durable` calls fsync first, because a power loss could otherwise leave an empty file under the new name.
     """
     temporary = path.with_name(f".{path.name}.new")
     # The server container can write this volume. Always create a new file, so that a planted link is never followed.
     temporary.unlink(missing_ok=True)
-    handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
+    handle = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o640)
     with os.fdopen(handle, "wb") as file:
         file.write(content)
         if durable:

@@ -1,6 +1,6 @@
 """Rendering of the files that the local server starts with: valkey.conf and the ACL file.
 
-The password is written, hashed or hex-escaped, only to files with mode 0600 on a memory volume. It is never passed as
+The password is written, hashed or hex-escaped, only to files with mode 0640 on a memory volume. It is never passed as
 an argument or an environment variable (ADR 0020).
 """
 

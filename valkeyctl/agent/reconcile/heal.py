@@ -115,7 +115,7 @@ class ReconcileReporter:
         failed_process = self.status.failed_process if in_progress else self._observer
         status = replace(
             observed,
-            conditions=self._conditions(tuple(observed.conditions), failure),
+            conditions=(*self._conditions(tuple(observed.conditions), failure), *self.state.conditions),
             applied_steps=self.completed or self.status.applied_steps,
             failure=failure,
             failed_process=failed_process if failure else "",

@@ -11,7 +11,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import Object
 from valkeyctl.kube.desired_state import ensure_desired_state, layout_of
 from valkeyctl.kube.lock import ensure_lease
-from valkeyctl.kube.ownership import ObjectRef, release_fields, wait_for_deletion
+from valkeyctl.kube.ownership import ObjectRef, delete_owned, release_fields, wait_for_deletion
 from valkeyctl.kube.status import ensure_status, read_status
 from valkeyctl.operations import scale_in
 from valkeyctl.operations.config_check import ConfigUnderTest, dry_run
@@ -20,11 +20,13 @@ from valkeyctl.operations.preflight.checks import (
     architecture_of,
     claims_of,
     is_replication_group,
+    objects_of,
     sentinels_of,
     settings_of,
     shards_of,
     workloads_of_other_kind,
 )
+from valkeyctl.operations.preflight.immutable import owners
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import WRITE_RETRY_S, Props, changed, instance_ref_of
 from valkeyctl.operations.scale_in import ReplicaScaleIn, ShardScaleIn, require_shard_capacity
@@ -73,6 +75,17 @@ def release_field_managers(props: Props, found: Mapping[ObjectRef, Object]) -> N
     release_fields(kube_client(ref, retry_s=WRITE_RETRY_S), ref.namespace, found)
 
 
+def delete_replaced_budgets(olds: Props, news: Props) -> None:
+    """Delete the PodDisruptionBudgets of the previous mode in a change between `Cluster` and `Shard`. Idempotent.
+
+    Kubernetes refuses to evict a Pod that two budgets select, and Pulumi would delete these only after the rollout.
+    """
+    ref = instance_ref_of(news)
+    old, new = ({item for item in objects_of(props) if item.kind == "PodDisruptionBudget"} for props in (olds, news))
+    if ref.instance in {item.name for item in old ^ new} and new - old:
+        delete_owned(kube_client(ref, retry_s=WRITE_RETRY_S), ref.namespace, old - new, owners(olds, news))
+
+
 def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
     """Dry-run the settings if they or the image changed. Raises ConfigRejectedError if a server rejects one."""
     start: Mapping[str, Any] = news.get("start") or {}
@@ -86,6 +99,7 @@ def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
         credentials=news.get("credentials"),
         image=str(start.get("image") or ""),
         at_start=settings_of(start),
+        modules=start.get("modules") or (),
         cluster=not is_replication_group(news),
         placement=news.get("dry_run_placement") or {},
     )

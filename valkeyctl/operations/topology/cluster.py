@@ -86,8 +86,9 @@ class ClusterTopology:
 
     def outputs(self, health: Report, pods: list[PodState]) -> dict[str, Any]:
         """Return the resource's outputs for a health report."""
+        conditions = (*health.conditions, *pod_conditions(pods), *self.desired.conditions)
         return {
-            **health_outputs(health.phase, (*health.conditions, *pod_conditions(pods)), health.server_version),
+            **health_outputs(health.phase, conditions, health.server_version),
             **endpoint_outputs(self.desired),
             "primaries": dict(health.primaries),
             **({"layout": describe_layout(health.layout)} if any(health.layout) else {}),

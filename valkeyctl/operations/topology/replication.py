@@ -126,7 +126,7 @@ class ReplicationTopology:
 
     def outputs(self, health: GroupReport, pods: list[PodState]) -> dict[str, Any]:
         """Return the resource's outputs for a health report."""
-        conditions = (*health.conditions, *(pod_conditions(pods) if pods else ()))
+        conditions = (*health.conditions, *(pod_conditions(pods) if pods else ()), *self.desired.conditions)
         return {
             **health_outputs(health.phase, conditions, health.server_version),
             **endpoint_outputs(self.desired),

@@ -19,7 +19,7 @@ NODE_SELECTION = {
     ],
     "priorityClassName": "databases",
 }
-SCHEDULING = {"scheduling": NODE_SELECTION, "imagePullSecrets": ["registry"]}
+SCHEDULING = {"scheduling": NODE_SELECTION, "imagePullSecrets": [{"name": "registry"}]}
 POD_FIELDS = {
     "nodeSelector": {"disk": "ssd"},
     "tolerations": [
@@ -71,6 +71,7 @@ def test_dry_run_pod_gets_same_placement() -> None:
     placement = program("replica", **SCHEDULING, config={"hz": 20})["Preflight sessions"].inputs["dry_run_placement"]
     first = {"key": "dedicated", "operator": "Equal", "value": "valkey", "effect": "NoExecute"}
     # The priority class is omitted, so that the dry run preempts no Pod.
+    assert placement.pop("securityContext")["runAsUser"] == 999
     assert placement == {
         "nodeSelector": POD_FIELDS["nodeSelector"],
         "tolerations": [first, {"operator": "Exists"}],
@@ -166,7 +167,7 @@ def test_pinning_restricts_every_node_selector_term_and_spreads_shards() -> None
     terms = [{"matchExpressions": [NO_SPOT, in_zones]}, {**by_name, "matchExpressions": [in_zones]}]
     expected = {"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": terms}}}
     assert rules(result) == (expected, [hard(ZONE, SHARD)])
-    assert result["Preflight sessions"].inputs["dry_run_placement"] == {"affinity": expected}
+    assert result["Preflight sessions"].inputs["dry_run_placement"]["affinity"] == expected
 
 
 def test_explicit_shard_spread_overrides_default_of_pinning() -> None:

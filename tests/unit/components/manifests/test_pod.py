@@ -229,10 +229,11 @@ def test_extra_volumes_are_added_to_pod() -> None:
         agent=PodAgent(Names("sessions"), Agent(), SecretKey(name="mine"), "1"),
         config_hash="0",
         persistent=False,
+        grace_s=60,
         volumes=[{"name": "certificates", "secret": {"secret_name": "tls"}}],
     )
     spec: Any = pod_template(pod)["spec"]
-    assert [container["name"] for container in spec["init_containers"]] == ["agent"]
+    assert [container["name"] for container in spec["initContainers"]] == ["agent"]
     assert [container["name"] for container in spec["containers"]] == ["server"]
     assert "certificates" in {volume["name"] for volume in spec["volumes"]}
     statefulset: Any = statefulset_spec(pod, replicas=1, persistence=None)

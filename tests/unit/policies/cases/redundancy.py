@@ -206,6 +206,11 @@ BAD: Cases = {
         "covers one of two shards": Case(
             [shard("0"), shard("1"), budget(selector={"matchLabels": {"shard": "0"}})], ["no PodDisruptionBudget"]
         ),
+        "overlapping budgets": Case(
+            [shard("0"), budget(), shard_budget("0")],
+            ["several PodDisruptionBudgets select its Pods"],
+            {"perShard": True},
+        ),
         "separate budget per shard": Case(
             [shard("0"), shard("1"), *(shard_budget(number) for number in "01")],
             ["allows 2 of 6 Pods to be unavailable together with cache-s1"],
@@ -302,6 +307,9 @@ GOOD: Cases = {
         "pinned by node affinity": one(pods(topologySpreadConstraints=[], affinity=in_zones("a"))),
     },
     "disruption-budget": {
+        "separate budget per shard with perShard": Case(
+            [shard("0"), shard("1"), *(shard_budget(number) for number in "01")], [], {"perShard": True}
+        ),
         "matchExpressions match": Case(
             [
                 statefulset(),

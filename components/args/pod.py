@@ -1,0 +1,239 @@
+"""Spec keys that server Pods and Sentinel Pods share: placement, customization, image pulls, disruptions and shutdown.
+
+Kubernetes objects are passed through in their API format. This module checks only their outer shape and the rules of
+this project. `manifests.customize` checks them against the Pod template, and the API server validates the result.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Annotated, Any, Literal, cast
+
+from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
+
+from valkeyctl.kube.labels import (
+    COMPONENT_LABEL,
+    INSTANCE_LABEL,
+    MANAGED_BY_LABEL,
+    MANAGER,
+    NAME_LABEL,
+    PART_OF_LABEL,
+    SERVER_CONTAINER,
+)
+
+from ..manifests.metadata import VERSION_LABEL
+from .scheduling import Scheduling, sentinel_scheduling
+from .validation import Model, ObjectName, Path, Problem, fail, raise_problems
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Validators.
+
+#: Labels that identify an instance's Pods, or that their controller sets.
+_RESERVED_LABELS = (
+    NAME_LABEL,
+    INSTANCE_LABEL,
+    COMPONENT_LABEL,
+    PART_OF_LABEL,
+    MANAGED_BY_LABEL,
+    VERSION_LABEL,
+    "apps.kubernetes.io/pod-index",
+    "controller-revision-hash",
+    "pod-template-hash",
+    "statefulset.kubernetes.io/pod-name",
+)
+
+
+def _kubernetes_object(value: object) -> dict[str, Any]:
+    """Return a copy of a map that contains only JSON values."""
+    if not isinstance(value, Mapping):
+        fail("must be a map, as in a Kubernetes manifest")
+    try:
+        copy: dict[str, Any] = json.loads(json.dumps(dict(cast("Mapping[str, Any]", value))))
+    except TypeError:
+        fail("must contain only maps, lists, strings, numbers and booleans; Pulumi outputs are not supported")
+    raise_problems(_directive_problems(copy, ()))
+    return copy
+
+
+def _directive_problems(value: object, path: Path) -> Iterator[Problem]:
+    if isinstance(value, list):
+        for index, item in enumerate(cast("list[Any]", value)):
+            yield from _directive_problems(item, (*path, index))
+    elif isinstance(value, dict):
+        for key, item in cast("dict[str, Any]", value).items():
+            if key.startswith("$"):
+                yield Problem(
+                    (*path, key), item, "patch directives are not supported; set a field to null to remove it"
+                )
+            else:
+                yield from _directive_problems(item, (*path, key))
+
+
+def _list_of_named(value: object) -> object:
+    if not isinstance(value, list | tuple):
+        fail("must be a list of maps, each with a `name`")
+    items = cast("Sequence[Any]", value)
+    raise_problems(_name_problems(items))
+    return items
+
+
+def _name_problems(items: Sequence[Any]) -> Iterator[Problem]:
+    seen: set[str] = set()
+    for index, item in enumerate(items):
+        name = cast("Mapping[str, Any]", item).get("name") if isinstance(item, Mapping) else getattr(item, "name", None)
+        if not isinstance(name, str) or not name:
+            yield Problem((index,), item, "must be a map with a `name`, as in a Kubernetes Pod")
+        elif name in seen:
+            yield Problem((index, "name"), name, "is listed twice")
+        else:
+            seen.add(name)
+
+
+def _string_map(value: object, reserved: Sequence[str] = ()) -> dict[str, str]:
+    if not isinstance(value, Mapping):
+        fail("must be a map from key to string, such as {team: payments}")
+    entries = {str(key): item for key, item in cast("Mapping[Any, Any]", value).items()}
+    raise_problems(_entry_problems(entries, reserved))
+    return entries
+
+
+def _entry_problems(entries: Mapping[str, Any], reserved: Sequence[str]) -> Iterator[Problem]:
+    for key, value in entries.items():
+        if key in reserved or key.startswith(f"{MANAGER}/"):
+            yield Problem((key,), value, "is reserved, because the instance identifies and tracks its Pods by it")
+        elif isinstance(value, bool | int | float):
+            yield Problem((key,), value, f'must be a string; write "{str(value).lower()}" in quotes')
+        elif not isinstance(value, str):
+            yield Problem((key,), value, "must be a string")
+
+
+def _labels(value: object) -> dict[str, str]:
+    return _string_map(value, _RESERVED_LABELS)
+
+
+def _annotations(value: object) -> dict[str, str]:
+    return _string_map(value)
+
+
+def root_problems(context: Mapping[str, Any]) -> Iterator[Problem]:
+    """Yield a problem for each field of a Pod's or container's security context that would allow root."""
+    if context.get("runAsUser") == 0:
+        yield Problem(("runAsUser",), 0, "must not be root; any other UID works")
+    if context.get("runAsNonRoot", True) is not True:
+        yield Problem(("runAsNonRoot",), context["runAsNonRoot"], "must stay true; any UID other than 0 works")
+
+
+def _pod_security_context(context: Mapping[str, Any]) -> Mapping[str, Any]:
+    problems = list(root_problems(context))
+    removed = {key for key, value in context.items() if value is None}
+    if "fsGroup" in removed and "runAsUser" not in removed:
+        reason = (
+            "is required, because the containers share their volumes through this group; if the platform assigns the "
+            "IDs, set runAsUser, runAsGroup and fsGroup to null together"
+        )
+        problems.append(Problem(("fsGroup",), None, reason))
+    raise_problems(problems)
+    return context
+
+
+def _grace_period(seconds: int) -> int:
+    return seconds if seconds > 0 else fail("must be at least 1 second; omit it to use a safe default")
+
+
+#: A Kubernetes object in API format, with camelCase keys.
+KubernetesObject = Annotated[Mapping[str, Any], PlainValidator(_kubernetes_object)]
+_NamedObjects = Annotated[Sequence[KubernetesObject], BeforeValidator(_list_of_named)]
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Models.
+
+
+class ImagePullSecret(Model):
+    """A reference to a Secret with registry credentials."""
+
+    name: ObjectName = Field(description="Name of a Secret in the Pods' namespace.")
+
+
+class PodDisruptionBudget(Model):
+    """The limit on voluntary evictions, as in a node drain."""
+
+    mode: Literal["Cluster", "Shard", "Disabled"] = Field(
+        default="Cluster",
+        description="`Cluster` allows one eviction at a time in the whole instance. `Shard` allows one in each shard, "
+        "which drains a large cluster faster; without shards it equals `Cluster`. `Disabled` deletes the budget.",
+    )
+
+
+class PodSettings(Model):
+    """Spec keys that configure server Pods and Sentinel Pods alike."""
+
+    scheduling: Scheduling = Field(
+        default=Scheduling(),
+        description="Placement of the Pods on Kubernetes nodes. By default, they prefer different nodes and zones. See "
+        "*scheduling*.",
+    )
+    image_pull_secrets: Annotated[Sequence[ImagePullSecret], BeforeValidator(_list_of_named)] | None = Field(
+        default=None,
+        description="Image pull Secrets in the Pods' namespace, such as `[{name: registry}]`. They apply to all "
+        "images.",
+    )
+    containers: _NamedObjects | None = Field(
+        default=None,
+        description="Kubernetes containers. One with the name of a built-in container is merged into it as a strategic "
+        "merge patch. Any other is added as a sidecar, by default with the restricted security context.",
+    )
+    init_containers: _NamedObjects | None = Field(
+        default=None,
+        description="Kubernetes init containers, merged like `containers`. Added ones start before the built-in ones.",
+    )
+    volumes: _NamedObjects | None = Field(default=None, description="Kubernetes volumes to add to the Pods.")
+    pod_labels: Annotated[Mapping[str, str], PlainValidator(_labels)] | None = Field(
+        default=None, description="Labels to add to the Pods."
+    )
+    pod_annotations: Annotated[Mapping[str, str], PlainValidator(_annotations)] | None = Field(
+        default=None, description="Annotations to add to the Pods."
+    )
+    pod_security_context: Annotated[KubernetesObject, AfterValidator(_pod_security_context)] | None = Field(
+        default=None,
+        description="Kubernetes Pod security context, merged over the default, in which `runAsUser`, `runAsGroup` and "
+        "`fsGroup` are 999. Any UID other than 0 works. Set all three to `null` if the platform assigns them, as "
+        "OpenShift does.",
+    )
+    pod_disruption_budget: PodDisruptionBudget | None = Field(
+        default=None, description="Limit on voluntary evictions. Defaults to `{mode: Cluster}`."
+    )
+    termination_grace_period_s: Annotated[int, AfterValidator(_grace_period)] | None = Field(
+        default=None,
+        description="Seconds that a Pod has to shut down. For servers, defaults to 60, or 120 with `persistence`, and "
+        "grows with a `cluster-manual-failover-timeout` above 10 s. A value that is too short for a switchover is "
+        "honored, with the condition `ConfigurationWarning`. For Sentinels, defaults to 10.",
+    )
+
+    @property
+    def budget_mode(self) -> str:
+        """The effective `podDisruptionBudget.mode`."""
+        return (self.pod_disruption_budget or PodDisruptionBudget()).mode
+
+    @property
+    def added_server_mounts(self) -> list[str]:
+        """The mount paths that the spec adds to the server container."""
+        patches = (*(self.containers or ()), *(self.init_containers or ()))
+        mounts = (
+            mount for patch in patches if patch["name"] == SERVER_CONTAINER for mount in patch.get("volumeMounts") or ()
+        )
+        return [str(mount.get("mountPath")) for mount in mounts]
+
+
+#: The fields that refer to the containers of one kind of Pod, so Sentinels do not inherit them.
+_NOT_INHERITED = ("containers", "init_containers", "volumes", "termination_grace_period_s")
+
+
+def inherit_pod_settings(own: PodSettings, instance: PodSettings) -> dict[str, Any]:
+    """Return the `PodSettings` fields of an instance's Sentinels. Those that `own` omits come from `instance`."""
+    values = ((name, getattr(own, name)) for name in PodSettings.model_fields)
+    return {
+        name: getattr(instance, name) if value is None and name not in _NOT_INHERITED else value
+        for name, value in values
+    } | {"scheduling": sentinel_scheduling(own.scheduling, instance.scheduling)}

@@ -1,0 +1,199 @@
+"""Customized server and Sentinel Pods: validation, UIDs, sidecars, modules, disruption budgets and the grace period.
+
+The tests are the steps of one deployment, and depend on the steps before them.
+"""
+
+import base64
+from typing import Any
+
+import pytest
+
+from tests import example_module
+from tests.e2e.harness import probe, replication
+from tests.e2e.harness.certificates import SECRET, TlsSecret
+from tests.e2e.harness.client import PYTHON
+from tests.e2e.harness.cluster import Cluster
+from tests.e2e.harness.deployment import Deployment
+from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.quota import remove_quota, require_cpu_limits
+from tests.e2e.harness.sandbox import Sandbox, tiny
+from tests.e2e.journeys.steps import assert_refused, user_of
+
+pytestmark = pytest.mark.xdist_group("pod-customization")
+
+VOLUME = {"size": "64Mi", "reclaimPolicy": "Delete"}
+MODULE = f"/modules/lib{example_module.NAME}.so"
+QUOTA_KEYS = ("`resources.limits.cpu`", "`agent.resources.limits.cpu`")
+
+
+def user(container: str, uid: int, **more: Any) -> dict[str, Any]:
+    """Return a patch that gives a container its own user and primary group."""
+    return {"name": container, "securityContext": {"runAsUser": uid, "runAsGroup": uid}, **more}
+
+
+def sidecar(script: str) -> dict[str, Any]:
+    return {"name": "helper", "image": PYTHON, "command": ["sh", "-c", script]}
+
+
+HEALTHY = sidecar("trap 'exit 0' TERM; sleep 3600 & wait")
+INSTALL = f"import os, shutil; os.chmod(shutil.copyfile('/source/so', '{MODULE}'), 0o755)"
+#: An init container copies the module to a volume, as from an image that contains it.
+WITH_MODULE = {
+    "modules": [{"path": MODULE, "args": ["hello world"]}],
+    "volumes": [{"name": "modules", "emptyDir": {}}, {"name": "source", "configMap": {"name": "module"}}],
+    "initContainers": [
+        {
+            "name": "install",
+            "image": PYTHON,
+            "command": ["python", "-Sc", INSTALL],
+            "volumeMounts": [{"name": "modules", "mountPath": "/modules"}, {"name": "source", "mountPath": "/source"}],
+        }
+    ],
+}
+
+
+def server_patches(server_uid: int) -> list[dict[str, Any]]:
+    mounts = [{"name": "modules", "mountPath": "/modules"}]
+    return [
+        user("server", server_uid, volumeMounts=mounts, env=[{"name": "MY_VAR", "value": "x"}]),
+        user("agent", 2002),
+    ]
+
+
+SPECS = {
+    "sessions": tiny(
+        **WITH_MODULE,
+        persistence=VOLUME,
+        containers=[*server_patches(2001), HEALTHY],
+        podSecurityContext={"fsGroup": 3000},
+        podDisruptionBudget={"mode": "Shard"},
+        terminationGracePeriodSeconds=15,
+    ),
+    "orders": replication.small(
+        replication.FAILOVER,
+        **WITH_MODULE,
+        replicas=1,
+        containers=server_patches(2001),
+        podLabels={"cost_center": "a"},
+        podAnnotations={"example.com/owner": "b"},
+        # With TLS, the agent connects through the server's Unix socket.
+        networking={"tls": {"certificate": {"secretName": SECRET}}},
+        sentinel=replication.sentinel_section(containers=[user("sentinel", 2003), user("names", 2004)]),
+    ),
+    # The IDs that OpenShift assigns: an arbitrary UID, the root group, and an fsGroup.
+    "cache": replication.small(
+        replication.REPLICA, replicas=1, podSecurityContext={"runAsUser": 54321, "runAsGroup": None, "fsGroup": 54321}
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def deployment(module_sandbox: Sandbox, kube: Kube, tmp_path_factory: pytest.TempPathFactory) -> Deployment[Cluster]:
+    """Deploy `SPECS`. Only the cluster has a client, and changes later."""
+    folder = tmp_path_factory.mktemp("pods")
+    TlsSecret(module_sandbox, kube, folder, instances=["orders"])
+    library = base64.b64encode(example_module.compile_module(folder).read_bytes()).decode()
+    kube.create("configmaps", module_sandbox.namespace, {"metadata": {"name": "module"}, "binaryData": {"so": library}})
+    stack = module_sandbox.stack()
+    stack.configure(SPECS)
+    stack.up()
+    return Deployment(stack, (Cluster(kube, stack, module_sandbox.client(stack)),))
+
+
+def budgets(kube: Kube, namespace: str) -> set[str]:
+    return {item["metadata"]["name"] for item in kube.items("poddisruptionbudgets", namespace)}
+
+
+def grace_period_events(kube: Kube, namespace: str) -> list[int]:
+    return [event["count"] for event in kube.items("events", namespace) if event["reason"] == "GracePeriodTooShort"]
+
+
+def test_preview_rejects_invalid_pods(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack()
+
+    def refuses(spec: dict[str, Any], *facts: str) -> None:
+        stack.configure({"sessions": spec})
+        assert_refused(stack.run("preview", expect=None), *facts)
+
+    misspelled = {"scheduling": {"affinity": {"nodeAfinity": {"a": 1}}}}
+    refuses(
+        replication.small(
+            replication.FAILOVER, containers=[HEALTHY | {"ports": [{"containerPort": 70000}]}], sentinel=misspelled
+        ),
+        "containers[helper].ports[0].containerPort",
+        "sentinel.scheduling.affinity.nodeAfinity",
+    )
+    refuses(tiny(containers=[{"name": "server", "command": ["sh"]}]), "containers[0].command")
+
+    kube.create_namespace(sandbox.namespace, **{"pod-security.kubernetes.io/enforce": "restricted"})
+    refuses(tiny(volumes=[{"name": "host", "hostPath": {"path": "/"}}]), "violates PodSecurity")
+    require_cpu_limits(kube, sandbox.namespace)
+    refuses(replication.small(replication.FAILOVER), *QUOTA_KEYS, "`sentinel.resources.limits.cpu`")
+    assert kube.items("pods", sandbox.namespace) == []
+
+
+def test_containers_run_as_their_own_users(deployment: Deployment[Cluster], kube: Kube) -> None:
+    stack = deployment.stack
+    assert {output["phase"] for output in stack.outputs().values()} == {"Ready"}
+    for pod, container, ids in (
+        ("sessions-s0-0", "server", "2001:2001"),
+        ("sessions-s0-0", "agent", "2002:2002"),
+        ("sessions-s0-0", "helper", "999:999"),
+        ("orders-sentinel-0", "sentinel", "2003:2003"),
+        ("orders-sentinel-0", "names", "2004:2004"),
+        ("cache-s0-0", "server", "54321:0"),
+    ):
+        assert user_of(kube, stack.namespace, pod, container) == ids, (pod, container)
+    # The sidecar finds these names in the state file that the Sentinel writes.
+    hosts = kube.execute_with_retry(stack.namespace, "orders-sentinel-0", ["cat", "/etc/hosts"], container="sentinel")
+    assert "orders-s0-0" in hosts.out
+    for pod in kube.items("pods", stack.namespace, "app.kubernetes.io/instance=orders"):
+        assert pod["metadata"]["labels"]["cost_center"] == "a"
+        assert pod["metadata"]["annotations"]["example.com/owner"] == "b"
+
+
+def test_every_server_has_the_module(deployment: Deployment[Cluster], kube: Kube) -> None:
+    for pod in ("sessions-s0-0", "sessions-s0-1", "orders-s0-0", "orders-s0-1"):
+        assert probe.command(kube, deployment.stack.namespace, pod, example_module.COMMAND).strip() == "hello world"
+
+
+def test_short_grace_period_is_honored_with_a_warning(deployment: Deployment[Cluster], kube: Kube) -> None:
+    stack = deployment.stack
+    assert {pod["spec"]["terminationGracePeriodSeconds"] for pod in deployment.instances[0].pods().values()} == {15}
+    condition = {"type": "ConfigurationWarning", "status": "True", "reason": "GracePeriodTooShort"}
+    assert condition in stack.outputs()["sessions"]["conditions"]
+    assert "GracePeriodTooShort" in stack.valkeyctl("status", "--namespace", stack.namespace)
+    assert grace_period_events(kube, stack.namespace) == [1]
+
+
+def test_failing_sidecar_stops_the_rollout(deployment: Deployment[Cluster], kube: Kube) -> None:
+    stack = deployment.stack
+    assert budgets(kube, stack.namespace) == {"sessions-s0", "orders", "orders-sentinel", "cache"}
+    deployment.write(200)
+    before = deployment.pod_uids()
+    deployment.change(containers=[*server_patches(2001), sidecar("echo no upstream; exit 3")])
+    assert_refused(stack.up(expect=None), "container helper", "no upstream", "-c helper")
+    assert [pod for pod, uid in deployment.pod_uids().items() if uid != before[pod]] == ["sessions-s0-1"]
+
+
+def test_uid_and_budget_mode_change_in_one_rollout(deployment: Deployment[Cluster], kube: Kube) -> None:
+    stack = deployment.stack
+    stack.merge("orders", podDisruptionBudget={"mode": "Disabled"})
+    before = deployment.pod_uids()
+    with deployment.writing(must_recover=True):
+        deployment.apply(containers=[*server_patches(2005), HEALTHY], podDisruptionBudget=None)
+    assert set(deployment.pod_uids().values()).isdisjoint(before.values())
+    deployment.assert_nothing_lost()
+    assert budgets(kube, stack.namespace) == {"sessions", "cache"}
+    assert grace_period_events(kube, stack.namespace) == [1]
+
+
+def test_new_quota_fails_the_update_at_the_first_rejected_pod(deployment: Deployment[Cluster], kube: Kube) -> None:
+    stack = deployment.stack
+    require_cpu_limits(kube, stack.namespace)
+    kube.delete("pods", stack.namespace, "cache-s0-1", grace_s=0)
+    try:
+        # The command would be killed long before the instance's own timeout of 600 s.
+        assert_refused(stack.up("--refresh", expect=None, timeout_s=90), "FailedCreate", *QUOTA_KEYS)
+    finally:
+        remove_quota(kube, stack.namespace)

@@ -1,0 +1,166 @@
+"""Tests of the dry run of Pod templates, and of the change between disruption budget modes.
+
+The messages are those of a real API server.
+"""
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from tests.unit.kube.fake_api import FakeApi, Object
+from tests.unit.operations.preflight.test_storage import storage_inputs
+from valkeyctl.kube.labels import OWNER_ANNOTATION
+from valkeyctl.operations.preflight.pod_templates import PodRejectedError
+from valkeyctl.operations.preflight.steps import delete_replaced_budgets
+from valkeyctl.providers.preflight import PreflightProvider
+
+TEMPLATE: Object = {
+    "metadata": {"labels": {}},
+    "spec": {
+        "serviceAccountName": "sessions-agent",
+        "priorityClassName": "databases",
+        "containers": [{"name": "server"}, {"name": "proxy", "ports": [{"containerPort": 0}]}],
+        "volumes": [{"name": "config"}],
+    },
+}
+FORBIDDEN = 'pods "sessions-s0-x7k2p" is forbidden: '
+UNDECODABLE = 'Pod in version "v1" cannot be handled as a Pod: strict decoding error: '
+Response = tuple[int, str] | None
+
+
+class Admission:
+    """Scripted responses to the dry runs. `respond` gets the path and the object, and returns None to admit it."""
+
+    def __init__(self, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.respond: Callable[[str, Object], Response] = lambda _path, _body: None
+        self.may_create = True
+        self.received: list[Object] = []
+        self._fake, self._serve = fake, fake.serve
+        monkeypatch.setattr(fake, "serve", self._intercept)
+
+    def _intercept(self, method: str, target: str, body: Any) -> tuple[int, Object]:
+        if target.endswith("/selfsubjectaccessreviews"):
+            return 201, {"status": {"allowed": self.may_create}}
+        if method != "POST":
+            return self._serve(method, target, body)
+        assert target.endswith("?dryRun=All&fieldValidation=Strict")
+        self.received.append(body)
+        response = self.respond(target, body)
+        return (201, body) if response is None else (response[0], {"message": response[1]})
+
+    def inputs(self, key: str = "") -> Object:
+        return storage_inputs(self._fake, 1) | {"pod_templates": json.dumps([["sessions-s0", key, TEMPLATE]])}
+
+    def refusal(self, key: str = "") -> PodRejectedError:
+        with pytest.raises(PodRejectedError) as raised:
+            PreflightProvider().check({}, self.inputs(key))
+        return raised.value
+
+
+@pytest.fixture
+def admission(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Admission:
+    return Admission(fake, monkeypatch)
+
+
+def test_pod_has_its_claim_and_only_an_existing_service_account(admission: Admission, fake: FakeApi) -> None:
+    PreflightProvider().check({}, admission.inputs())
+    fake.put("/api/v1/namespaces/valkey/serviceaccounts/sessions-agent", {})
+    PreflightProvider().check({}, admission.inputs())
+    assert [pod["spec"].get("serviceAccountName") for pod in admission.received] == [None, "sessions-agent"]
+    assert admission.received[0]["spec"]["volumes"][-1]["persistentVolumeClaim"] == {"claimName": "data-sessions-s0-0"}
+
+
+def test_unchanged_instance_is_not_checked(admission: Admission) -> None:
+    inputs = admission.inputs()
+    PreflightProvider().check(inputs, inputs)
+    assert admission.received == []
+
+
+@pytest.mark.parametrize(
+    ("key", "response", "cause"),
+    [
+        (
+            "",
+            (422, 'Pod "sessions-s0-x7k2p" is invalid: spec.containers[1].ports[0].containerPort: Required value'),
+            "containers[proxy].ports[0].containerPort: Required value",
+        ),
+        (
+            "sentinel",
+            (
+                400,
+                f'{UNDECODABLE}unknown field "spec.affinity.node", unknown field "spec.securityContext.runAs"',
+            ),
+            'unknown field "sentinel.scheduling.affinity.node", unknown field "sentinel.podSecurityContext.runAs"',
+        ),
+        ("", (403, f'{FORBIDDEN}violates PodSecurity "restricted:latest"'), 'violates PodSecurity "restricted:latest"'),
+    ],
+)
+def test_rejection_is_reported_with_spec_keys(admission: Admission, key: str, response: Response, cause: str) -> None:
+    admission.respond = lambda _path, _body: response
+    assert admission.refusal(key).cause == cause
+
+
+def test_quota_requirement_names_the_keys_to_set(admission: Admission) -> None:
+    message = f"{FORBIDDEN}failed quota: q: must specify limits.cpu for: agent,server; requests.memory for: proxy"
+    admission.respond = lambda _path, _body: (403, message)
+    keys = "`agent.resources.limits.cpu`, `resources.limits.cpu`, `containers[proxy].resources.requests.memory`"
+    assert keys in admission.refusal().remedy
+
+
+def test_fields_are_validated_before_the_namespace_exists(admission: Admission) -> None:
+    invalid = (
+        'PodTemplate "a" is invalid: [template.labels: Invalid value, template.spec.containers[1].image: Required]'
+    )
+    admission.respond = lambda path, _body: (422, invalid) if "/default/podtemplates" in path else (404, "not found")
+    assert admission.refusal().cause == "[podLabels: Invalid value, containers[proxy].image: Required]"
+
+
+@pytest.mark.parametrize(
+    ("response", "may_create"),
+    [
+        ((403, f"{FORBIDDEN}exceeded quota: q, requested: pods=1"), True),
+        ((403, f"{FORBIDDEN}error looking up service account valkey/default"), True),
+        ((403, 'pods is forbidden: User "me" cannot create resource "pods"'), False),
+        ((404, 'namespaces "valkey" not found'), True),
+        ((500, "failed calling webhook"), True),
+    ],
+)
+def test_inconclusive_dry_run_passes(admission: Admission, response: Response, *, may_create: bool) -> None:
+    admission.respond, admission.may_create = lambda _path, _body: response, may_create
+    assert PreflightProvider().check({}, admission.inputs()).failures == []
+    assert admission.received
+
+
+def test_missing_priority_class_warns_and_the_rest_is_checked(
+    admission: Admission, capsys: pytest.CaptureFixture[str]
+) -> None:
+    missing = f"{FORBIDDEN}no PriorityClass with name databases was found"
+    admission.respond = lambda _path, pod: (403, missing if "priorityClassName" in pod["spec"] else "denied")
+    assert admission.refusal().cause == "denied"
+    assert "scheduling.priorityClassName: PriorityClass 'databases'" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "kept"),
+    [
+        (["sessions"], ["sessions-s0", "sessions-s1"], []),
+        (["sessions-s0", "sessions-s1"], ["sessions"], []),
+        (["sessions-s0", "sessions-s1"], ["sessions-s0"], ["sessions-s0", "sessions-s1"]),
+    ],
+    ids=["to Shard", "to Cluster", "scale-in"],
+)
+def test_only_overlapping_budgets_are_deleted_early(
+    fake: FakeApi, old: list[str], new: list[str], kept: list[str]
+) -> None:
+    olds, news = (
+        storage_inputs(fake, 1)
+        | {"objects": [{"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "name": name} for name in names]}
+        for names in (old, new)
+    )
+    budgets = "/apis/policy/v1/namespaces/valkey/poddisruptionbudgets"
+    for name in old:
+        fake.put(f"{budgets}/{name}", {"metadata": {"annotations": {OWNER_ANNOTATION: news["owner"]}}})
+    delete_replaced_budgets(olds, news)
+    assert [path.rpartition("/")[2] for path in fake.objects if path.startswith(budgets)] == kept

@@ -1,0 +1,191 @@
+"""Validation of an instance's Pod templates by the API server, in a dry run of one Pod from each template.
+
+A StatefulSet is accepted even if its Pods will be rejected: Pod Security, quotas, LimitRanges and most admission
+policies apply only to Pods. Pulumi's own dry run of the StatefulSet therefore does not find these problems.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple, cast
+
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.kube.client import Api, Object, path_of
+from valkeyctl.kube.errors import ApiError, ApiForbiddenError, ApiInvalidError, ApiNotFoundError
+from valkeyctl.kube.labels import DATA_VOLUME
+from valkeyctl.kube.pod_diagnosis import Rejection, quota_advice, rejection_of
+from valkeyctl.operations.progress import Engine
+from valkeyctl.operations.props import Props, changed, instance_ref_of
+from valkeyctl.operations.session import kube_client
+
+_DRY_RUN = "?dryRun=All&fieldValidation=Strict"
+#: The inputs whose change makes Kubernetes create Pods.
+_TRIGGERS = ("pod_templates", "replicas", "shards", "paused")
+#: Path in a Pod → the spec key that is passed through to it.
+_SPEC_KEYS = {
+    "metadata.labels": "podLabels",
+    "metadata.annotations": "podAnnotations",
+    "spec.securityContext": "podSecurityContext",
+    **{f"spec.{key}": key for key in ("containers", "initContainers", "volumes", "imagePullSecrets")},
+    **{
+        f"spec.{key}": f"scheduling.{key}"
+        for key in ("nodeSelector", "tolerations", "affinity", "topologySpreadConstraints", "priorityClassName")
+    },
+}
+_PATH = re.compile(rf"(?<![\w.])(?:template\.)?({'|'.join(map(re.escape, _SPEC_KEYS))})\b((?:\[\d+\]|\.\w+)*)")
+#: The start of a validation or decoding error, which names the dry-run object instead of anything the user wrote.
+_PREAMBLE = re.compile(
+    r'^\w+ (".*?" is invalid|in version "v1" cannot be handled as a \w+): (strict decoding error: |json: )?'
+    r'|^pods ".*?" is forbidden: '
+)
+
+
+class PodRejectedError(ValkeyctlError):
+    """The API server would reject the instance's Pods. Nothing was written."""
+
+
+class PodTemplate(NamedTuple):
+    """The Pod template of the StatefulSet `workload`, in API format. `key` is the parent of its spec keys, or ""."""
+
+    workload: str
+    key: str
+    template: Mapping[str, Any]
+
+    def spec_key(self, name: str) -> str:
+        """Return the full path of one of the template's spec keys, such as `sentinel.volumes`."""
+        return f"{self.key}.{name}" if self.key else name
+
+
+def check_pod_templates(olds: Props, news: Props, engine: Engine) -> None:
+    """Dry-run a Pod from each template in the `pod_templates` input, if the update will create Pods. Read-only.
+
+    An unchanged instance is not checked, so that a new admission policy does not block a switchover or a repair.
+    Raises PodRejectedError, or ApiUnreachableError.
+    """
+    if not news.get("pod_templates") or not changed(olds, news, _TRIGGERS):
+        return
+    ref = instance_ref_of(news)
+    templates = [PodTemplate(*entry) for entry in json.loads(news["pod_templates"])]
+    rejected = [(pod, error) for pod in templates if (error := _dry_run(kube_client(ref), ref.namespace, pod, engine))]
+    if rejected:
+        raise PodRejectedError(
+            f"Kubernetes would reject the Pods of {' and '.join(pod.workload for pod, _ in rejected)}",
+            where=ref.instance,
+            cause="; ".join(dict.fromkeys(_with_spec_keys(error.server_message, pod) for pod, error in rejected)),
+            remedy=" ".join(_remedies([error for _, error in rejected])),
+        )
+
+
+def _dry_run(api: Api, namespace: str, pod: PodTemplate, engine: Engine) -> ApiError | None:
+    """Return the API server's rejection of the Pod, or None if the Pod is valid or the result is inconclusive."""
+    manifest = _pod_manifest(pod)
+    if not _service_account_exists(api, namespace, manifest):
+        # The update creates it. Until then, the namespace's default ServiceAccount takes its place.
+        manifest["spec"].pop("serviceAccountName", None)
+    error = _create(api, path_of("v1", "pods", namespace), manifest)
+    if error is not None and rejection_of(error.server_message) is Rejection.NO_PRIORITY_CLASS:
+        # Only a warning, because the same update may create the class.
+        missing = manifest["spec"].pop("priorityClassName", "")
+        engine.warn(
+            f"{pod.spec_key('scheduling.priorityClassName')}: PriorityClass {missing!r} does not exist, and no Pod can "
+            "be created until it does"
+        )
+        error = _create(api, path_of("v1", "pods", namespace), manifest)
+    if error is None or isinstance(error, ApiInvalidError):
+        return error
+    if isinstance(error, ApiNotFoundError):
+        return _validate_without_namespace(api, manifest)
+    if not isinstance(error, ApiForbiddenError) or not _may_create_pods(api, namespace):
+        engine.info(f"skipped the dry run of the Pods of {pod.workload}: {error.server_message}")
+        return None
+    # A full quota counts the Pods that the update replaces, and a new namespace gets its ServiceAccount in a moment.
+    return None if rejection_of(error.server_message) in (Rejection.QUOTA_FULL, Rejection.NO_SERVICE_ACCOUNT) else error
+
+
+def _create(api: Api, collection: str, manifest: Object) -> ApiError | None:
+    try:
+        api.create(f"{collection}{_DRY_RUN}", manifest)
+    except ApiError as error:
+        return error
+    return None
+
+
+def _pod_manifest(pod: PodTemplate) -> Object:
+    """Return a Pod as the StatefulSet controller would create it, except for its name."""
+    spec = dict(pod.template["spec"])
+    if all(volume["name"] != DATA_VOLUME for volume in spec["volumes"]):
+        claim = {"name": DATA_VOLUME, "persistentVolumeClaim": {"claimName": f"{DATA_VOLUME}-{pod.workload}-0"}}
+        spec["volumes"] = [*spec["volumes"], claim]
+    metadata = {**pod.template["metadata"], "generateName": f"{pod.workload}-"}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
+
+
+def _service_account_exists(api: Api, namespace: str, manifest: Object) -> bool:
+    name = manifest["spec"].get("serviceAccountName")
+    return bool(name) and api.find(path_of("v1", "serviceaccounts", namespace, name)) is not None
+
+
+def _may_create_pods(api: Api, namespace: str) -> bool:
+    """Return whether RBAC allows the request. Admission and RBAC both refuse with the status 403."""
+    review = {"spec": {"resourceAttributes": {"namespace": namespace, "verb": "create", "resource": "pods"}}}
+    with suppress(ApiError):
+        return bool(
+            api.create(path_of("authorization.k8s.io/v1", "selfsubjectaccessreviews"), review)["status"]["allowed"]
+        )
+    return False
+
+
+def _validate_without_namespace(api: Api, pod: Object) -> ApiError | None:
+    """Validate only the fields, as a PodTemplate in the namespace `default`, whose policies for Pods do not apply.
+
+    `pulumi up` repeats the full dry run after it has created the instance's namespace.
+    """
+    manifest = {
+        "apiVersion": "v1",
+        "kind": "PodTemplate",
+        "metadata": {"generateName": pod["metadata"]["generateName"]},
+        "template": {"metadata": pod["metadata"], "spec": pod["spec"]},
+    }
+    error = _create(api, path_of("v1", "podtemplates", "default"), manifest)
+    return error if isinstance(error, ApiInvalidError) else None
+
+
+def _with_spec_keys(message: str, pod: PodTemplate) -> str:
+    """Replace each path in the Pod with its spec key: `spec.containers[2].image` → `containers[backup].image`.
+
+    List items are identified by name, because the built-in items shift the indexes.
+    """
+
+    def spec_key(match: re.Match[str]) -> str:
+        section, field = match[1].split(".")
+        value: Any = pod.template[section].get(field)
+        path = pod.spec_key(_SPEC_KEYS[match[1]])
+        for index, name in re.findall(r"\[(\d+)\]|\.(\w+)", match[2]):
+            value = _child(value, name or int(index))
+            path += f".{name}" if name else f"[{_child(value, 'name') or index}]"
+        return path
+
+    # A decoding error prefixes the path with the name of a Go type, and a PodTemplate error omits `metadata`.
+    cause = re.sub(r"Go struct field \w+\.", "", _PREAMBLE.sub("", message))
+    return _PATH.sub(spec_key, re.sub(r"\btemplate\.(?=labels|annotations)", "metadata.", cause))
+
+
+def _child(value: object, key: str | int) -> Any:
+    with suppress(LookupError, TypeError):
+        return cast("Any", value)[key]
+    return None
+
+
+def _remedies(errors: Sequence[ApiError]) -> Iterator[str]:
+    if advice := quota_advice(" ".join(f"{error.server_message};" for error in errors)):
+        yield f"{advice[0].upper()}{advice[1:]}."
+    if any(isinstance(error, ApiInvalidError) for error in errors):
+        yield "Correct these keys; they have the format of a Kubernetes Pod (`kubectl explain pod.spec`)."
+    elif not advice:
+        yield (
+            "Adapt `resources`, `podSecurityContext`, `containers` or `volumes` to the namespace's policy; see "
+            "docs/how-to/customize-pods.md."
+        )
