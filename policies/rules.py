@@ -201,6 +201,16 @@ RULES: tuple[Rule, ...] = (
         valkey_only=True,
     ),
     Rule(
+        "tls-secret-not-shared",
+        "Each instance must have its own TLS certificate.",
+        "a private key that leaks from one instance lets an attacker impersonate the servers of the others",
+        "set `networking.tls.certificate` per instance instead of in `valkey:defaults`, or use `issuerRef`, which "
+        "creates one certificate per instance",
+        stack_check=access.shared_tls_secrets,
+        valkey_only=True,
+        limitations="instances in other stacks, and Secrets that have different names but the same key",
+    ),
+    Rule(
         "default-user-closed",
         "Servers must require a password.",
         "any client that can reach an open server can read, change and delete all of its data",
@@ -235,8 +245,19 @@ RULES: tuple[Rule, ...] = (
         "A NetworkPolicy must restrict ingress, and the cluster bus must not be open to all sources.",
         "the cluster bus has no password, so any peer that reaches it can join the cluster or merge it with another",
         "add an ingress NetworkPolicy that selects the Pods and opens the bus port only to them. The bus port is "
-        f"`cluster-port`, or the client port plus 10000 ({network.BUS_PORT} by default)",
+        f"`cluster-port`, or the client port plus 10000 ({network.BUS_PORT} by default). The Valkey components use a "
+        f"port from {network.COMPONENT_BUS_PORTS[0]} to {network.COMPONENT_BUS_PORTS[-1]}",
         stack_check=network.network_policy,
+    ),
+    Rule(
+        "client-port-restricted",
+        "The client ports of servers and Sentinels must not be open to all sources.",
+        "any compromised Pod in the Kubernetes cluster can otherwise guess passwords or exhaust the connections",
+        "list the applications' namespaces or Pods in `networking.policy.clients`. For other workloads, add `from` to "
+        "the NetworkPolicy's ingress rule",
+        stack_check=network.open_client_ports,
+        valkey_only=True,
+        limitations="Pods that no NetworkPolicy selects; the `network-policy` rule reports those",
     ),
     Rule(
         "exposed-service",

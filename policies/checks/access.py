@@ -4,15 +4,25 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from pathlib import PurePosixPath
 from typing import Any
 
 from ..model import Context, Params, Resource, Violation
 from ..parsing import as_int, as_list, as_map, as_str, at
-from ..pods import INSTANCE_LABEL, containers, once_per_instance, same_namespace, selects_pods
+from ..pods import (
+    INSTANCE_LABEL,
+    containers,
+    instance_of,
+    namespace_of,
+    once_per_instance,
+    pod_spec,
+    same_namespace,
+    selects_pods,
+)
 from ..ports import configured_port, has_tls_port, plaintext_port, target_ports
-from ..scope import selector_of
+from ..scope import selector_of, workloads_in_scope
 from ..server_config import server_settings
-from ..servers import data_containers, data_workloads, sentinel_containers, server_container
+from ..servers import data_containers, data_workloads, is_sentinel, sentinel_containers, server_container
 from .users import find_open_user, has_password, known_directives, secures_default_user
 
 _EXTERNAL_TYPES = ("NodePort", "LoadBalancer")
@@ -106,3 +116,33 @@ def _may_target_server(service: Resource, workload: Resource, resources: Sequenc
     server_ports = {configured_port(settings, "port", 6379), configured_port(settings, "tls-port", 0)}
     targets = target_ports(service, workload)
     return not targets or any(target not in other_ports or target in server_ports for target in targets)
+
+
+def shared_tls_secrets(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report an instance whose servers use the same private key as those of another instance in its namespace."""
+    first_user: dict[tuple[Any, str], Resource] = {}
+    found: list[Violation] = []
+    for workload in workloads_in_scope(resources, params):
+        # Sentinels belong to the instances that they monitor, and may use their certificate.
+        secret = "" if is_sentinel(workload) else _tls_secret(workload, resources)
+        if secret and instance_of(workload):
+            other = first_user.setdefault((namespace_of(workload), secret), workload)
+            if instance_of(other) != instance_of(workload):
+                found.append(Violation(workload, f"uses the TLS Secret {secret}, as {other.label} does"))
+    yield from once_per_instance(found, params)
+
+
+def _tls_secret(workload: Resource, resources: Sequence[Resource]) -> str:
+    """Return the name of the Secret that is mounted at the server's `tls-key-file`, or "" if none is known."""
+    key_file = PurePosixPath(*(server_settings(workload, resources) or {}).get("tls-key-file", [])[:1])
+    volumes = {
+        as_str(at(mount, "name"))
+        for mount in as_list(at(server_container(workload), "volumeMounts"))
+        if key_file.is_absolute() and key_file.is_relative_to(as_str(at(mount, "mountPath")) or "unknown")
+    }
+    secrets = (
+        as_str(at(volume, "secret", "secretName"))
+        for volume in as_list(at(pod_spec(workload), "volumes"))
+        if as_str(at(volume, "name")) in volumes
+    )
+    return next(filter(None, secrets), "")

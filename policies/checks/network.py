@@ -1,4 +1,4 @@
-"""Checks for NetworkPolicies and the cluster bus port."""
+"""Checks for NetworkPolicies: who can reach the client ports and the cluster bus."""
 
 from __future__ import annotations
 
@@ -14,41 +14,73 @@ from ..server_config import server_settings
 from ..servers import data_containers, is_sentinel
 
 BUS_PORT = 16379
+#: The bus ports of this project's clusters. The agent derives one from the namespace and name when the Pod starts.
+COMPONENT_BUS_PORTS = range(20_000, 30_000)
+SENTINEL_PORT = 26379
 
 
 def network_policy(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
     """Report workloads without an ingress NetworkPolicy, and policies that open the cluster bus to all sources."""
-    policies = [resource for resource in resources if resource.kind == "NetworkPolicy" and resource.is_kubernetes]
-    yield from once_per_instance(_ingress_violations(resources, policies, params), params)
+    yield from once_per_instance(_bus_violations(resources, params), params)
 
 
-def _ingress_violations(
-    resources: Sequence[Resource], policies: Sequence[Resource], params: Params
-) -> Iterator[Violation]:
+def open_client_ports(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report NetworkPolicies that open the client port of a server or Sentinel to all sources."""
+    found = (
+        Violation(policy, f"opens the client port ({port}) to all sources")
+        for workload in workloads_in_scope(resources, params)
+        for port in _client_ports(workload, resources)
+        for policy in _policies_that_open(range(port, port + 1), workload, resources)
+    )
+    yield from once_per_instance(found, params)
+
+
+def _bus_violations(resources: Sequence[Resource], params: Params) -> Iterator[Violation]:
     for workload in (candidate for candidate in workloads_in_scope(resources, params) if not is_sentinel(candidate)):
-        matches = [
-            (policy, selects_pods(at(policy.props, "spec", "podSelector"), workload))
-            for policy in policies
-            if same_namespace(policy, workload) and _is_for_ingress(policy)
-        ]
-        if not any(selected is not False for _policy, selected in matches):
+        if all(selected is False for _policy, selected in _ingress_policies(workload, resources)):
             yield Violation(workload, "no ingress NetworkPolicy selects its Pods")
-        bus = _bus_port(workload, resources) if data_containers(workload) else 0
-        for policy in (policy for policy, selected in matches if selected and bus):
-            for rule in as_list(at(policy.props, "spec", "ingress")):
-                if _allows_all_sources(rule) and _allows_port(rule, bus, workload):
-                    yield Violation(policy, f"opens the cluster bus (port {bus}) to all sources")
+        if bus := _bus_ports(workload, resources):
+            ports = f"port {bus[0]}" if len(bus) == 1 else f"a port from {bus[0]} to {bus[-1]}"
+            for policy in _policies_that_open(bus, workload, resources):
+                yield Violation(policy, f"opens the cluster bus ({ports}) to all sources")
 
 
-def _bus_port(workload: Resource, resources: Sequence[Resource]) -> int:
-    """Return `cluster-port`, or else the client port plus 10000. Return 0 if cluster mode is known to be off."""
+def _ingress_policies(workload: Resource, resources: Sequence[Resource]) -> Iterator[tuple[Resource, bool | None]]:
+    """Yield each ingress NetworkPolicy of the workload's namespace, and whether it selects the Pods, if known."""
+    for policy in resources:
+        is_policy = policy.kind == "NetworkPolicy" and policy.is_kubernetes
+        if is_policy and same_namespace(policy, workload) and _is_for_ingress(policy):
+            yield policy, selects_pods(at(policy.props, "spec", "podSelector"), workload)
+
+
+def _policies_that_open(ports: range, workload: Resource, resources: Sequence[Resource]) -> Iterator[Resource]:
+    """Yield the NetworkPolicies that are known to admit every source to one of the workload's `ports`."""
+    for policy, selected in _ingress_policies(workload, resources):
+        rules = as_list(at(policy.props, "spec", "ingress")) if selected else []
+        if any(_allows_all_sources(rule) and _allows_port(rule, ports, workload) for rule in rules):
+            yield policy
+
+
+def _client_ports(workload: Resource, resources: Sequence[Resource]) -> list[int]:
+    """Return the plaintext and TLS ports on which the server or Sentinel accepts clients."""
+    settings = server_settings(workload, resources) or {}
+    default = SENTINEL_PORT if is_sentinel(workload) else 6379
+    return sorted({configured_port(settings, "port", default), configured_port(settings, "tls-port", 0)} - {0})
+
+
+def _bus_ports(workload: Resource, resources: Sequence[Resource]) -> range:
+    """Return the ports that the cluster bus may use, or no ports if cluster mode is known to be off."""
     settings = server_settings(workload, resources) or {}
     # `cluster-enabled` defaults to no.
-    if settings and "include" not in settings and settings.get("cluster-enabled", ["no"])[:1] == ["no"]:
-        return 0
+    standalone = settings and "include" not in settings and settings.get("cluster-enabled", ["no"])[:1] == ["no"]
+    if standalone or not data_containers(workload):
+        return range(0)
+    if workload.is_from_component:
+        return COMPONENT_BUS_PORTS
     plain, encrypted = configured_port(settings, "port", 6379), configured_port(settings, "tls-port", 0)
     clients = encrypted if settings.get("tls-cluster") == ["yes"] or not plain else plain
-    return configured_port(settings, "cluster-port", 0) or (clients + 10000 if clients else BUS_PORT)
+    port = configured_port(settings, "cluster-port", 0) or (clients + 10000 if clients else BUS_PORT)
+    return range(port, port + 1)
 
 
 def _is_for_ingress(policy: Resource) -> bool:
@@ -85,17 +117,17 @@ def _is_wide(cidr: str) -> bool:
     return "/" in cidr and length.isdecimal() and int(length) < (7 if ":" in cidr else 8)
 
 
-def _allows_port(rule: Any, port: int, workload: Resource) -> bool:
-    """Return whether an ingress rule is known to allow a TCP port. A rule without ports allows all of them."""
-    ports = at(rule, "ports")
-    if ports is UNKNOWN:
+def _allows_port(rule: Any, ports: range, workload: Resource) -> bool:
+    """Return whether an ingress rule is known to allow one of the TCP `ports`. A rule without ports allows all."""
+    entries = at(rule, "ports")
+    if entries is UNKNOWN:
         return False
-    if not ports:
+    if not entries:
         return True
-    for entry in as_list(ports):
+    for entry in as_list(entries):
         low, high = port_number(at(entry, "port"), workload), as_int(at(entry, "endPort"))
         if at(entry, "protocol") in ("UDP", "SCTP"):
             continue
-        if at(entry, "port") in (None, "bus") or (low is not None and low <= port <= (high or low)):
+        if at(entry, "port") is None or (low is not None and low <= ports[-1] and ports[0] <= (high or low)):
             return True
     return False

@@ -142,7 +142,8 @@ def budget(**changes: Any) -> Resource:
 
 def network_policy(*rules: dict[str, Any], **changes: Any) -> Resource:
     selector = {"podSelector": {"matchLabels": LABELS}}
-    good = [{"ports": [{"port": 6379.0}]}, {"ports": [{"port": 16379.0}], "from": [selector]}]
+    clients = {"podSelector": {"matchLabels": {"app": "web"}}}
+    good = [{"ports": [{"port": 6379.0}], "from": [clients]}, {"ports": [{"port": 16379.0}], "from": [selector]}]
     spec = {**selector, "policyTypes": ["Ingress"], "ingress": list(rules) or good, **changes}
     return resource("NetworkPolicy", "cache", {"spec": spec})
 

@@ -12,11 +12,14 @@ import pytest
 import yaml
 
 from components import create_instance
+from policies.checks.network import COMPONENT_BUS_PORTS
 from policies.evaluate import evaluate, evaluate_stack
 from policies.model import Context, Resource
 from policies.rules import BY_NAME
 from settings import parse
 from tests.unit.components.recording import record
+from tests.unit.policies.objects import resource
+from valkeyctl.kube.labels import BUS_PORTS, FIRST_BUS_PORT, bus_port
 
 CHECKOUT = Path(__file__).parents[3]
 ENVIRONMENTS = ("dev", "staging", "prod")
@@ -252,3 +255,19 @@ def test_typical_mistake_fails_the_prod_profile(mistake: str) -> None:
 
 def test_prod_requires_tls() -> None:
     assert profile("prod")["tls"]["enforcementLevel"] == "mandatory"
+
+
+def test_open_bus_port_of_a_component_is_reported() -> None:
+    """The agent sets `cluster-port` when the Pod starts, so the rule cannot read the port from the config."""
+    assert range(FIRST_BUS_PORT, FIRST_BUS_PORT + BUS_PORTS) == COMPONENT_BUS_PORTS
+    rule, resources = BY_NAME["network-policy"], resources_of(config_of("prod"))
+
+    def details(port: int) -> list[str]:
+        spec = {"podSelector": {}, "ingress": [{"ports": [{"port": port}]}]}
+        policy = resource("NetworkPolicy", "extra", {"metadata": {"namespace": "valkey-prod"}, "spec": spec})
+        return [one.detail for one in evaluate_stack(rule, [*resources, policy], rule.params({}), Context({}, dict))]
+
+    assert details(bus_port("sessions", "valkey-prod")) == [
+        "opens the cluster bus (a port from 20000 to 29999) to all sources"
+    ]
+    assert details(16379) == []

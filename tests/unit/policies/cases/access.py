@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from policies.model import Resource
 from tests.unit.policies.cases.case import Case, Cases, one
 from tests.unit.policies.objects import (
     LABELS,
@@ -23,10 +24,28 @@ from tests.unit.policies.objects import (
 CLUSTER = "cluster-enabled yes\n"
 NO_SECRET = [{"name": "config", "configMap": {"name": "cache-config"}}]
 
+
+def with_certificate(instance: str, secret: str, shard: int = 0) -> Resource:
+    """Return a StatefulSet of `instance` whose server reads its private key from `secret`."""
+    server = container(
+        args=["--tls-key-file", "/certs/tls.key"], volumeMounts=[{"name": "certs", "mountPath": "/certs"}]
+    )
+    spec = pod_spec(server, volumes=[{"name": "certs", "secret": {"secretName": secret}}])
+    labels = {**LABELS, "app.kubernetes.io/instance": instance}
+    server["command"] = ["valkey-server"]
+    return statefulset(f"{instance}-s{shard}", template={"metadata": {"labels": labels}, "spec": spec})
+
+
 BAD: Cases = {
     "tls": {
         "plaintext": Case([statefulset(), config_map("port 6379\n")], ["TLS is disabled"]),
         "TLS and plaintext": Case([statefulset(), config_map("tls-port 6380\n")], ["plaintext port is open"]),
+    },
+    "tls-secret-not-shared": {
+        "two instances": Case(
+            [with_certificate("cache", "tls"), with_certificate("jobs", "tls"), with_certificate("jobs", "tls", 1)],
+            ["uses the TLS Secret tls, as StatefulSet data/cache-s0 does"],
+        ),
     },
     "default-user-closed": {
         "nopass": one(config_map("user default on nopass ~* +@all\n"), "valkey.conf allows user default"),
@@ -132,6 +151,17 @@ BAD: Cases = {
             ["the cluster bus (port 7001)"],
         ),
     },
+    "client-port-restricted": {
+        "no peers": Case([statefulset(), network_policy({"ports": [{"port": 6379.0}]})], ["client port (6379)"]),
+        "all namespaces": Case(
+            [statefulset(), network_policy({"from": [{"namespaceSelector": {}}]})], ["client port (6379)"]
+        ),
+        "TLS port": Case(
+            [statefulset(), config_map("port 0\ntls-port 6380\n"), network_policy({"ports": [{"port": 6380.0}]})],
+            ["client port (6380)"],
+        ),
+        "Sentinel port": Case([*sentinels(3.0), network_policy({"ports": [{"port": 26379.0}]})], ["(26379)"]),
+    },
     "exposed-service": {
         "load balancer without TLS": Case(
             [statefulset(), config_map("port 6379\n"), service("LoadBalancer")], ["LoadBalancer without TLS"]
@@ -173,6 +203,16 @@ BAD: Cases = {
 }
 
 GOOD: Cases = {
+    "tls-secret-not-shared": {
+        "one Secret per instance": Case([with_certificate("cache", "a"), with_certificate("jobs", "b")]),
+        "shards of one instance": Case([with_certificate("cache", "a"), with_certificate("cache", "a", 1)]),
+    },
+    "client-port-restricted": {
+        "selected Pods": Case(
+            [statefulset(), network_policy({"from": [{"podSelector": {"matchLabels": {"a": "b"}}}]})]
+        ),
+        "only the metrics port is open": Case([statefulset(), network_policy({"ports": [{"port": 9121.0}]})]),
+    },
     "tls": {"TLS only": Case([statefulset(), config_map()])},
     "default-user-closed": {
         "Secret in an env variable": one(
