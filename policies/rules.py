@@ -221,6 +221,16 @@ RULES: tuple[Rule, ...] = (
         includes_related=True,
     ),
     Rule(
+        "application-users",
+        "Application users must have a password, and must not be able to administer the servers.",
+        "a user that can run CONFIG, ACL or REPLICAOF can read the other users' credentials, and can delete or "
+        "copy all data",
+        "in `users`, replace `nopass` with a `passwordSecret`, and add `@admin` to `commands.deny`",
+        check=users.privileged_users,
+        valkey_only=True,
+        limitations="users of servers that the Valkey components did not create",
+    ),
+    Rule(
         "no-plain-password",
         "Passwords must not appear in plain text.",
         "stack configs, ConfigMaps, command lines and environment variables are widely readable, and end up in "

@@ -1,7 +1,8 @@
-"""Checks for servers and ACL users that accept clients without a password."""
+"""Checks for servers and ACL users that need no password, and for application users that can administer a server."""
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -16,6 +17,16 @@ from ..servers import server_command, server_container
 from .passwords import server_config_files
 
 _DEFAULT = "default"
+#: The key of the ConfigMap in which the Valkey components list an instance's application users.
+_USERS_FILE = "users.json"
+#: Commands that give control of a server, or a copy of all its data. They are in all of `_ADMIN_CATEGORIES`.
+_ADMIN_COMMANDS = (
+    *("acl|setuser", "acl|deluser", "config|get", "config|set", "debug", "module|load", "monitor", "shutdown"),
+    *("failover", "psync", "replicaof", "slaveof", "sync"),
+    *("cluster|failover", "cluster|forget", "cluster|meet", "cluster|replicate", "cluster|reset", "cluster|setslot"),
+)
+_ADMIN_CATEGORIES = ("@all", "@admin", "@dangerous", "@slow")
+_SELECTOR = re.compile(r"(?<!\S)\((.*?)\)(?!\S)")
 #: Annotations that make a webhook inject secrets into Pods, for example the Vault agent injector:
 #: https://developer.hashicorp.com/vault/docs/deploy/kubernetes/injector/annotations
 _INJECTED = re.compile(r"(vault|bao|1password|secrets?|conjur|doppler)\S*/\S*inject", re.IGNORECASE)
@@ -176,3 +187,45 @@ def _env_has_secret(container: Any) -> bool:
         for variable in as_list(variables)
     )
     return by_key or any(at(source, "secretRef") for source in as_list(env_from))
+
+
+def privileged_users(resource: Resource, _params: Params, _: Context) -> Iterator[Violation]:
+    """Report enabled application users that need no password, or that may run administrative commands."""
+    for user in _application_users(resource):
+        if at(user, "enabled") is False:
+            continue
+        if at(user, "nopass"):
+            yield Violation(resource, f"user {at(user, 'name')} needs no password")
+        if commands := _allowed_admin_commands(as_str(at(user, "rules"))):
+            named = ", ".join(command.replace("|", " ").upper() for command in commands[:3])
+            yield Violation(resource, f"user {at(user, 'name')} may run administrative commands, such as {named}")
+
+
+def _application_users(resource: Resource) -> Sequence[Any]:
+    text = as_str(at(resource.props, "data", _USERS_FILE)) if resource.kind == "ConfigMap" else ""
+    try:
+        return as_list(json.loads(text))
+    except ValueError:
+        return []
+
+
+def _allowed_admin_commands(rules: str) -> list[str]:
+    """Return the `_ADMIN_COMMANDS` that ACL rules allow, either directly or in a selector.
+
+    Source: https://valkey.io/topics/acl/. Rules apply from left to right, and each selector starts with no commands.
+    """
+    selectors = [_SELECTOR.sub("", rules), *_SELECTOR.findall(rules)]
+    return [command for command in _ADMIN_COMMANDS if any(_allows(selector, command) for selector in selectors)]
+
+
+def _allows(rules: str, command: str) -> bool:
+    allowed = False
+    for word in rules.lower().split():
+        rule = {"allcommands": "+@all", "nocommands": "-@all", "reset": "-@all"}.get(word, word)
+        # `+debug|sleep` allows one first argument of a command that has no subcommands.
+        matches = rule[1:] in (*_ADMIN_CATEGORIES, command, command.partition("|")[0]) or rule.startswith(
+            f"+{command}|"
+        )
+        if rule[0] in "+-" and matches:
+            allowed = rule[0] == "+"
+    return allowed

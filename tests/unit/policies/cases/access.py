@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 from policies.model import Resource
@@ -34,6 +35,12 @@ def with_certificate(instance: str, secret: str, shard: int = 0) -> Resource:
     labels = {**LABELS, "app.kubernetes.io/instance": instance}
     server["command"] = ["valkey-server"]
     return statefulset(f"{instance}-s{shard}", template={"metadata": {"labels": labels}, "spec": spec})
+
+
+def with_user(rules: str, **fields: bool) -> Resource:
+    """Return the ConfigMap in which a component lists the application user `app`."""
+    users = [{"name": "app", "enabled": True, "nopass": False, "rules": rules, **fields}]
+    return resource("ConfigMap", "cache-config", {"data": {"users.json": json.dumps(users)}})
 
 
 BAD: Cases = {
@@ -100,6 +107,15 @@ BAD: Cases = {
         "only a -crt Secret": one(
             pods(volumes=[{"name": "tls", "secret": {"secretName": "cache-crt"}}]), "uses no Secret"
         ),
+    },
+    "application-users": {
+        "all commands": one(with_user("~* +@all"), "user app may run administrative commands, such as ACL SETUSER"),
+        "nopass": one(with_user("~* +@read", nopass=True), "user app needs no password"),
+        "allowed after the denial": one(with_user("+@all -@admin +CONFIG|get"), "such as CONFIG GET"),
+        "container command": one(with_user("+cluster"), "CLUSTER FAILOVER"),
+        "broad category": one(with_user("+@slow"), "administrative"),
+        "selector": one(with_user("+@read (~a +replicaof) -@admin"), "such as REPLICAOF"),
+        "first argument": one(with_user("+debug|sleep"), "such as DEBUG"),
     },
     "network-policy": {
         "no NetworkPolicy": Case([statefulset()], ["no ingress NetworkPolicy"]),
@@ -203,6 +219,10 @@ BAD: Cases = {
 }
 
 GOOD: Cases = {
+    "application-users": {
+        "administration denied": one(with_user("~* allcommands -@admin +role +client|list (&a +publish)")),
+        "disabled": one(with_user("+@all", enabled=False, nopass=True)),
+    },
     "tls-secret-not-shared": {
         "one Secret per instance": Case([with_certificate("cache", "a"), with_certificate("jobs", "b")]),
         "shards of one instance": Case([with_certificate("cache", "a"), with_certificate("cache", "a", 1)]),
