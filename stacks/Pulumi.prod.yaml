@@ -7,7 +7,8 @@
 # 3. Replace both image digests. They are placeholders that cannot be pulled.
 #      docker buildx imagetools inspect valkey/valkey:9.1.2 --format '{{.Manifest.Digest}}'
 #      docker buildx imagetools inspect python:3.13.9-slim --format '{{.Manifest.Digest}}'
-# 4. Create the Secret `valkey-tls` with a certificate for all instances; see docs/how-to/enable-tls.md.
+# 4. Create a TLS Secret for each instance, or let cert-manager do it with `issuerRef`; see docs/how-to/enable-tls.md.
+# 5. List the namespaces or Pods of your applications under `networking.policy.clients`.
 # CI checks this stack against policies/profiles/prod.json.
 config:
   valkey:kubernetes:
@@ -20,7 +21,11 @@ config:
     replicas: 2
     # Pulumi refuses to delete or replace an instance's resources until you apply `protect: false`.
     protect: true
-    networking: {tls: {certificate: {secretName: valkey-tls}}}
+    networking:
+      policy:
+        # Only Pods in the applications' namespace may connect.
+        clients:
+          - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: apps}}
     # Needs three Kubernetes nodes with zone labels. Add `nodeSelector` and `tolerations` for dedicated nodes.
     scheduling:
       node:
@@ -37,9 +42,11 @@ config:
       log: json
   valkey:instances:
     sessions:
+      networking: {tls: {certificate: {secretName: sessions-tls}}}
       config: {maxmemory-policy: noeviction}
     # A larger instance, with twice the shards and twice the volume size.
     catalog:
+      networking: {tls: {certificate: {secretName: catalog-tls}}}
       shards: 6
       config: {maxmemory-policy: noeviction, maxmemory-clients: 5%}
       persistence: {size: 40Gi}

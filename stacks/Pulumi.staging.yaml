@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=../docs/reference/stack-config.schema.json
 # A smaller version of production. Before the first `pulumi up`, pin the Kubernetes context:
 #   pulumi config set --stack staging --path valkey:kubernetes.context my-staging
-# Also create the Secret `valkey-tls` with a certificate for both instances; see docs/how-to/enable-tls.md.
+# Also create a TLS Secret for each instance (see docs/how-to/enable-tls.md), and list your applications under `clients`.
 # CI checks this stack against policies/profiles/staging.json.
 config:
   valkey:kubernetes:
@@ -12,7 +12,11 @@ config:
     version: "9.1.2"
     shards: 3
     replicas: 1
-    networking: {tls: {certificate: {secretName: valkey-tls}}}
+    networking:
+      policy:
+        # Only Pods in the applications' namespace may connect.
+        clients:
+          - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: apps}}
     persistence: {size: 1Gi}
     resources:
       requests: {cpu: 100m, memory: 512Mi}
@@ -20,8 +24,10 @@ config:
     agent: {image: "python:3.13.9-slim"}
   valkey:instances:
     sessions:
+      networking: {tls: {certificate: {secretName: sessions-tls}}}
       config: {maxmemory-policy: noeviction}
     # A cache can lose its data, so it has no volumes and evicts the least recently used keys.
     cache:
+      networking: {tls: {certificate: {secretName: cache-tls}}}
       persistence: null
       config: {maxmemory-policy: allkeys-lru}

@@ -113,7 +113,7 @@ def test_change_to_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kub
     environment.approve(STORAGE_CLASS)
     deployed = scaled_down(environment.config)
     environment.declare(deployed)
-    if tls := deployed.get("valkey:defaults", {}).get("networking", {}).get("tls"):
+    if tls := deployed["valkey:instances"]["sessions"].get("networking", {}).get("tls"):
         TlsSecret(sandbox, kube, tmp_path, secret=tls["certificate"]["secretName"])
     environment.stack.up(timeout_s=240)
 
@@ -156,7 +156,7 @@ def production(module_sandbox: Sandbox) -> Environment:
     environment = Environment(module_sandbox, "prod")
     environment.config["valkey:instances"] = {
         "catalog": {**environment.config["valkey:instances"]["catalog"], "shards": 3},
-        "orders": {"architecture": "failover"},
+        "orders": {"architecture": "failover", "networking": {"tls": {"certificate": {"secretName": "orders-tls"}}}},
     }
     return environment
 
@@ -170,10 +170,11 @@ BATCHES = [
         "volumes not retained",
         "no storage class",
         "no protection",
+        "an open client port",
         "a password in the stack config",
     ],
     ["a tag without a digest", "no requests", "maxmemory too high", "another storage class"],
-    ["an unapproved registry", "no volumes"],
+    ["an unapproved registry", "no volumes", "a shared certificate"],
 ]
 
 

@@ -180,6 +180,11 @@ def _no_volumes(config: Config) -> None:
     del config["valkey:defaults"]["persistence"], config["valkey:instances"]["catalog"]["persistence"]
 
 
+def _shared_certificate(config: Config) -> None:
+    for instance in config["valkey:instances"].values():
+        instance["networking"] = {"tls": {"certificate": {"secretName": "shared"}}}
+
+
 def _plain_password(config: Config) -> None:
     config["backup:password"] = "hunter2"
 
@@ -232,6 +237,8 @@ MISTAKES: dict[str, tuple[Callable[[Config], None], str, str, str]] = {
         "PersistentVolumeClaim",
         "default StorageClass",
     ),
+    "an open client port": (_set("networking.policy", None), "client-port-restricted", "NetworkPolicy", "(6379)"),
+    "a shared certificate": (_shared_certificate, "tls-secret-not-shared", "StatefulSet", "TLS Secret shared"),
     "no protection": (_set("protect", None), "protected", "PersistentVolumeClaim", "not protected"),
     "a password in the stack config": (_plain_password, "no-plain-password", "Stack", "backup:password in plain text"),
 }
