@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 
 import pytest
 import valkey
@@ -172,6 +173,16 @@ def test_frozen_member_does_not_delay_observing_others(version: str) -> None:
         assert isinstance(silent, Unreachable)
         assert silent.reason is UnreachableReason.TIMEOUT
         assert len(view.nodes) == 5
+
+
+def test_terminating_replica_is_absent_but_terminating_primary_is_observed() -> None:
+    with Fleet(cluster_helpers.spec_of(1, 1), "9.1") as fleet:
+        fleet.start()
+        cluster_helpers.run(fleet)
+        terminating = {member: replace(endpoint, terminating=True) for member, endpoint in fleet.directory().items()}
+        view = observe(fleet.spec, terminating, fleet.dialer)
+        assert list(view.nodes) == [Member(0, 0)]
+        assert isinstance(view.outcomes[Member(0, 1)], Absent)
 
 
 def test_observation_is_retried_after_timeout() -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, cast
 
 import pytest
 
-from tests.unit.kube.pod_builders import pod
+from tests.unit.kube.pod_builders import deployment, deployment_pod, pod
 from valkeyctl.agent import prestop
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import ServerPhase, ServerState
@@ -51,6 +52,9 @@ class FakeKubernetes:
             raise ApiForbiddenError("forbidden", status=403)
         return self.objects.get(name)
 
+    def items(self, _path: str, _query: Object) -> list[Object]:
+        return [item for item in self.objects.values() if "ownerReferences" in item["metadata"]]
+
 
 def terminating(item: Object, grace_s: int = 60) -> Object:
     item["metadata"] |= {"deletionTimestamp": "2026-12-24T00:01:00Z", "deletionGracePeriodSeconds": grace_s}
@@ -69,7 +73,7 @@ def kubernetes(monkeypatch: pytest.MonkeyPatch) -> FakeKubernetes:
     return FakeKubernetes()
 
 
-def count_polls(kubernetes: FakeKubernetes, *infos: tuple[str, ...]) -> int:
+def count_polls(kubernetes: FakeKubernetes, *infos: tuple[str, ...], env: Environment = ENV) -> int:
     """Run the guard and return its number of polls.
 
     Each poll returns the next of `infos`, and the last one repeats. An empty one simulates an unresponsive server.
@@ -85,7 +89,7 @@ def count_polls(kubernetes: FakeKubernetes, *infos: tuple[str, ...]) -> int:
             polls, ServerPhase.SERVING if lines else ServerPhase.UNRESPONSIVE, 0, 0, info="\n".join(lines).encode()
         )
 
-    LastCopyGuard(ENV, poll, lambda: cast("Api", kubernetes), Log(to=io.StringIO())).wait(lambda: None)
+    LastCopyGuard(env, poll, lambda: cast("Api", kubernetes), Log(to=io.StringIO())).wait(lambda: None)
     return polls
 
 
@@ -108,6 +112,18 @@ def test_loading_replica_does_not_end_wait(kubernetes: FakeKubernetes) -> None:
 def test_terminating_replica_does_not_end_wait(kubernetes: FakeKubernetes) -> None:
     kubernetes.objects[OTHER] = terminating(kubernetes.objects[OTHER])
     assert count_polls(kubernetes, with_replica("10.0.0.2"), with_replica("10.0.0.2"), ("role:slave",)) == 3
+
+
+def test_deployment_pod_waits_for_the_new_replica_without_patching_itself(kubernetes: FakeKubernetes) -> None:
+    own, old_replica = terminating(deployment_pod(0)), terminating(deployment_pod(0, 1, "old", containerStatuses=[]))
+    items = (own, old_replica, deployment_pod(0, 1, "new", minute=1, podIP="10.0.0.9"), deployment(0), deployment(0, 1))
+    kubernetes.objects = {item["metadata"]["name"]: item for item in items}
+    env = replace(ENV, pod=own["metadata"]["name"])
+    assert count_polls(kubernetes, with_replica("10.0.0.2"), NO_REPLICAS, with_replica("10.0.0.9"), env=env) == 3
+    assert kubernetes.still_serving == []
+
+    terminating(kubernetes.objects[OTHER])
+    assert count_polls(kubernetes, NO_REPLICAS, env=env) == 1, "no replica will come: its Deployment is being deleted"
 
 
 def _without(name: str) -> Callable[[Any], object]:
