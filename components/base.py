@@ -13,8 +13,9 @@ import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.model import CLIENT_PORT, Member
-from valkeyctl.kube.labels import CLUSTER_DOMAIN_VARIABLE, WorkloadKind
-from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignment, SlotAssignment
+from valkeyctl.kube.labels import CLUSTER_DOMAIN_VARIABLE, PASSWORD_KEY, WorkloadKind
+from valkeyctl.kube.secrets import system_credentials
+from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignment, SlotAssignment, SystemPasswords
 from valkeyctl.providers.agent_bundle import agent_bundle
 
 from .args.cluster import ClusterArgs
@@ -69,8 +70,6 @@ def revision_of(template: Any) -> str:
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Child resources that all topologies share.
-
-PASSWORD_KEY = "password"  # noqa: S105 - the key in a Secret
 
 Args = ClusterArgs | ReplicaArgs | FailoverArgs
 
@@ -163,9 +162,7 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     @property
     def _credentials(self) -> dict[str, pulumi.Input[str] | None]:
-        return tls.credentials_with_tls(
-            {"user": None, "secretName": self._password.name, "key": self._password.key}, self._tls_secret
-        )
+        return tls.credentials_with_tls(system_credentials(self._instance), self._tls_secret)
 
     @property
     def _workload_kind(self) -> WorkloadKind:
@@ -209,6 +206,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             allow_data_loss=args.allow_data_loss,
             port=CLIENT_PORT,
             credentials=self._credentials,
+            client_secret={"secretName": self._password.name, "key": self._password.key},
             tls=self._tls_input(),
             cluster_domain=args.networking.cluster_domain,
             paused=args.paused,
@@ -288,6 +286,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             *([("networking.k8s.io/v1", "NetworkPolicy", names.service)] if args.networking.policy.enabled else []),
             *certificate_objects(args.tls, self._instance),
             ("v1", "ConfigMap", names.agent),
+            ("v1", "Secret", names.system_secret),
             ("v1", "ServiceAccount", names.agent),
             (f"{rbac.RBAC}/v1", "Role", names.agent),
             (f"{rbac.RBAC}/v1", "RoleBinding", names.agent),
@@ -344,9 +343,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             *self._create_agent_resources(preflight),
             *self._create_admission_policies(preflight),
         ]
-        if self._spec.auth.password_secret is None:
-            resources.append(self._create_password(names.secret, PASSWORD_KEY, preflight))
-        return resources
+        return [*resources, *self._create_passwords(preflight)]
 
     def _create_network_policy(self, preflight: Preflight) -> list[pulumi.Resource]:
         name, policy = self._names.service, self._spec.networking.policy
@@ -361,17 +358,28 @@ class ValkeyInstance(pulumi.ComponentResource):
             )
         ]
 
-    def _create_password(self, secret: str, key: str, *after: pulumi.Resource) -> Password:
-        return Password(
-            secret,
-            connection=self._access.connection,
-            namespace=self._spec.namespace,
-            secret_name=secret,
-            key=key,
-            owner=self._owner,
-            labels=self._identity.labels(),
-            opts=self._child_options(*after),
+    def _create_passwords(self, preflight: Preflight) -> list[pulumi.Resource]:
+        """Generate the passwords of the system users, and that of `default` unless the spec provides it."""
+        args, names = self._spec, self._names
+        shared: dict[str, Any] = {
+            "connection": self._access.connection,
+            "namespace": args.namespace,
+            "owner": self._owner,
+            "labels": self._identity.labels(),
+        }
+        generated: list[pulumi.Resource] = []
+        if args.auth.password_secret is None:
+            opts = self._child_options(preflight)
+            generated.append(Password(names.secret, secret_name=names.secret, **shared, opts=opts))
+        system = SystemPasswords(
+            names.system_secret,
+            target=self._instance,
+            client_secret=names.secret if generated else None,
+            rotate=args.auth.rotate,
+            **shared,
+            opts=self._child_options(preflight, *generated),
         )
+        return [*generated, system]
 
     def _rbac_rules(self) -> Sequence[Rule]:
         """Return the RBAC rules of the agent."""

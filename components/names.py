@@ -18,6 +18,7 @@ from valkeyctl.kube.labels import (
     secret_name,
     sentinel_set_name,
     status_name,
+    system_secret_name,
     workload_name,
 )
 
@@ -69,6 +70,11 @@ class Names:
         return secret_name(self.instance)
 
     @property
+    def system_secret(self) -> str:
+        """The Secret with the passwords of the system users."""
+        return system_secret_name(self.instance)
+
+    @property
     def status(self) -> str:
         """The status ConfigMap, which the dynamic providers and the agents write."""
         return status_name(self.instance)
@@ -111,6 +117,7 @@ class Names:
             self.headless,
             self.config_map,
             self.secret,
+            self.system_secret,
             self.agent,
             self.status,
             self.desired_state,
@@ -133,6 +140,11 @@ class SentinelNames:
     def set_name(self) -> str:
         """The name shared by the StatefulSet, Service, PodDisruptionBudget, NetworkPolicy, ConfigMap and Secret."""
         return sentinel_set_name(self.name)
+
+    @property
+    def system_secret(self) -> str:
+        """The Secret with the passwords of the system users."""
+        return system_secret_name(self.set_name)
 
     def claim(self, ordinal: int) -> str:
         """Return the name of a Sentinel's PVC: `<claim template>-<Pod>`."""

@@ -11,8 +11,9 @@ import pulumi_kubernetes as kubernetes
 from pulumi import Alias, ResourceOptions
 
 from valkeyctl.dataplane.acl import SENTINEL
-from valkeyctl.dataplane.sentinel.model import OPERATOR_KEY, SENTINEL_PORT
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import FAILOVER, REPLICA, monitored_name, sentinel_host
+from valkeyctl.kube.secrets import system_credentials
 from valkeyctl.providers import Preflight, PrimaryAssignment
 
 from .args.instance import Persistence
@@ -268,7 +269,7 @@ class ValkeyFailover(ValkeyReplicationGroup):
                 for n in members
             },
             "credentials": operator_credentials(self._sentinel_names, self._tls_secret),
-            "monitor_as": {**operator_credentials(self._sentinel_names, None), "user": SENTINEL},
+            "monitor_as": system_credentials(self._sentinel_names.set_name, SENTINEL),
             "own": settings.reference is None,
         }
 
@@ -304,6 +305,8 @@ class ValkeyFailover(ValkeyReplicationGroup):
             resources=own.resources,
             persistence=self._sentinel_persistence(),
             **inherit_pod_settings(own, args),
+            anonymous_discovery=own.anonymous_discovery,
+            rotate=args.auth.rotate,
             networking=args.networking,
             namespace=args.namespace,
             connection=args.connection,
@@ -330,8 +333,7 @@ class ValkeyFailover(ValkeyReplicationGroup):
             {
                 "name": _SENTINEL_VOLUME,
                 "secret": {
-                    "secret_name": self._sentinel_names.set_name,
-                    "items": [{"key": OPERATOR_KEY, "path": "password"}],
+                    "secret_name": self._sentinel_names.system_secret,
                     "default_mode": 0o440,
                 },
             },

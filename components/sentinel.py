@@ -10,10 +10,10 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
-from valkeyctl.dataplane.acl import OPERATOR
-from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, CRASHES_ON_SWITCHOVER, OPERATOR_KEY, SENTINEL_PORT
-from valkeyctl.kube.labels import SENTINEL
-from valkeyctl.providers import Password, Preflight, SentinelMonitor
+from valkeyctl.dataplane.sentinel.model import CRASHES_ON_SWITCHOVER, SENTINEL_PORT
+from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL
+from valkeyctl.kube.secrets import system_credentials
+from valkeyctl.providers import Password, Preflight, SentinelMonitor, SystemPasswords
 
 from .args.sentinel import SentinelArgs
 from .base import component_type, owner_of, revision_of
@@ -63,8 +63,8 @@ class ValkeySentinel(pulumi.ComponentResource):
         namespace: Namespace of the Sentinels.
         service: Name of the headless Service that clients query for the address of a primary.
         port: Port of the Sentinels.
-        secret_name: Name of the Secret that contains the Sentinel passwords.
-        secret_key: Key of the client password in that Secret.
+        secret_name: Name of the Secret that contains the password of the Sentinels' clients.
+        secret_key: Key of the password in that Secret.
         workload: The StatefulSet.
         monitor: The `SentinelMonitor` resource, which completes when all Sentinels respond.
     """
@@ -125,12 +125,12 @@ class ValkeySentinel(pulumi.ComponentResource):
         self.service = pulumi.Output.from_input(self._names.set_name)
         self.port = pulumi.Output.from_input(SENTINEL_PORT)
         self.secret_name = pulumi.Output.from_input(self._names.set_name)
-        self.secret_key = pulumi.Output.from_input(CLIENTS_KEY)
+        self.secret_key = pulumi.Output.from_input(PASSWORD_KEY)
         self.register_outputs(self.summary)
 
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
-        """All outputs, keyed by their stack export names. They include the passwords' Secret, never a password."""
+        """All outputs, keyed by their stack export names. They include the password's Secret, never a password."""
         return {
             "namespace": self.namespace,
             "service": self.service,
@@ -243,22 +243,25 @@ class ValkeySentinel(pulumi.ComponentResource):
         ]
 
     def _create_passwords(self, preflight: Preflight) -> list[pulumi.Resource]:
-        """Generate two passwords in one Secret: one for clients, one for `pulumi up`, agents and peer Sentinels."""
-        passwords: list[pulumi.Resource] = []
-        for key in (CLIENTS_KEY, OPERATOR_KEY):
-            password = Password(
-                self._names.set_name if key == CLIENTS_KEY else f"{self._names.set_name}-{key}",
-                connection=self._access.connection,
-                namespace=self._args.namespace,
-                secret_name=self._names.set_name,
-                key=key,
-                owner=self._owner,
-                labels=dict[str, pulumi.Input[str]](self._pods.labels),
-                # Sequential, because the first password creates the Secret.
-                opts=self._child_options(preflight, *passwords),
-            )
-            passwords.append(password)
-        return passwords
+        """Generate the password of the Sentinels' clients, and those of the system users in a second Secret."""
+        name = self._names.set_name
+        shared: dict[str, Any] = {
+            "connection": self._access.connection,
+            "namespace": self._args.namespace,
+            "owner": self._owner,
+            "labels": self._pods.labels,
+        }
+        clients = Password(name, secret_name=name, **shared, opts=self._child_options(preflight))
+        system = SystemPasswords(
+            self._names.system_secret,
+            target=name,
+            sentinels=True,
+            client_secret=name,
+            rotate=self._args.rotate,
+            **shared,
+            opts=self._child_options(preflight, clients),
+        )
+        return [clients, system]
 
     def _create_claims(self, preflight: Preflight) -> list[pulumi.Resource]:
         persistence = self._args.persistence
@@ -292,7 +295,8 @@ class ValkeySentinel(pulumi.ComponentResource):
 
 
 def _config_files(args: SentinelArgs) -> dict[str, str]:
-    return config_data(tls=args.tls is not None, client_auth=args.tls.client_auth if args.tls else "none")
+    client_auth = args.tls.client_auth if args.tls else "none"
+    return config_data(tls=args.tls is not None, client_auth=client_auth, anonymous=args.anonymous_discovery)
 
 
 def sentinel_pods(name: str, args: SentinelArgs, *, owned: bool, paused: bool = False) -> SentinelPods:
@@ -319,7 +323,7 @@ def sentinel_pod_template(pods: SentinelPods) -> tuple[str, str, Mapping[str, An
 
 def operator_credentials(names: SentinelNames, tls_secret: str | None) -> dict[str, pulumi.Input[str] | None]:
     """Return the `credentials` input with which `pulumi up` authenticates to the Sentinels."""
-    return credentials_with_tls({"user": OPERATOR, "secretName": names.set_name, "key": OPERATOR_KEY}, tls_secret)
+    return credentials_with_tls(system_credentials(names.set_name), tls_secret)
 
 
 def sentinel_certificate_names(names: SentinelNames, replicas: int) -> CertificateNames:
@@ -340,5 +344,6 @@ def sentinel_objects(names: SentinelNames, args: SentinelArgs) -> list[tuple[str
     claims = [names.claim(ordinal) for ordinal in range(args.replicas)] if args.persistence else []
     return [
         *((version, kind, names.set_name) for version, kind in kinds),
+        ("v1", "Secret", names.system_secret),
         *(("v1", "PersistentVolumeClaim", claim) for claim in claims),
     ]

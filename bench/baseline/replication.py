@@ -9,12 +9,13 @@ from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE
 
 _MONITOR_SCRIPT = """
-password=$(cat /etc/valkey-sentinel/operator)
+password=$(cat /etc/valkey-sentinel/_operator)
 export REDISCLI_AUTH="$password" VALKEYCLI_AUTH="$password"
 cli() { timeout 5 valkey-cli -e -p 26379 --user _operator "$@"; }
 until cli SENTINEL MYID; do sleep 0.1; done
 cli SENTINEL MONITOR NAME HOST 6379 2
-cli SENTINEL SET NAME auth-user _sentinel auth-pass "$password" down-after-milliseconds 2000
+cli SENTINEL SET NAME auth-user _sentinel auth-pass "$(cat /etc/valkey-sentinel/_sentinel)"
+cli SENTINEL SET NAME down-after-milliseconds 2000
 """
 
 

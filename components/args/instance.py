@@ -269,12 +269,18 @@ class SecretKey(Model):
 
 
 class Auth(Model):
-    """Client authentication. A password is always required."""
+    """The password of the `default` user, which applications use, and the rotation of generated passwords."""
 
     password_secret: SecretKey | None = Field(
         default=None,
         description="Existing Secret that contains the password. If omitted, a password is generated and stored in "
         "the Secret `<instance>-auth`.",
+    )
+    rotate: ShortString | None = Field(
+        default=None,
+        description="Any string. A new value makes `pulumi up` replace all generated passwords without a restart: "
+        "those of the system users, that of `default` unless `passwordSecret` is set, and those of the instance's "
+        "own Sentinels. The previous passwords stay valid for two more minutes.",
     )
 
 
@@ -437,7 +443,10 @@ def config_warnings(args: InstanceSettings) -> Iterator[str]:
 def secret_name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
     """Yield a problem if the user's Secret has the name of a generated one, because it would be deleted with that."""
     own = args.auth.password_secret
-    generated = (Names(instance).secret, *(() if args.cluster_mode else (SentinelNames(instance).set_name,)))
+    names, sentinels = Names(instance), SentinelNames(instance)
+    generated = [names.secret, names.system_secret]
+    if not args.cluster_mode:
+        generated += [sentinels.set_name, sentinels.system_secret]
     if own is not None and own.name in generated:
         reason = f"{own.name} is reserved for a generated Secret; give your Secret another name"
         yield Problem(("auth", "passwordSecret", "name"), own.name, reason)

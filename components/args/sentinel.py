@@ -11,7 +11,7 @@ from valkeyctl.dataplane.sentinel.model import Parameters, majority
 
 from ..config.versions import DEFAULT_VERSION, image_of
 from ..names import sentinel_name_problem
-from .instance import Amounts, Image, Location, Persistence, Resources, Version, between
+from .instance import Amounts, Image, Location, Persistence, Resources, ShortString, Version, between
 from .networking import Networking, Tls
 from .pod import PodSettings
 from .scheduling import SCHEDULING_KEYS
@@ -22,7 +22,7 @@ from .validation import Model, Problem, fail, raise_problems, yaml_key
 
 MIN_SENTINELS = 3
 #: The fields that configure the Sentinel Pods, by Python name and (below) by stack config key.
-_POD_FIELDS = ("replicas", "image", "resources", "persistence", *PodSettings.model_fields)
+_POD_FIELDS = ("replicas", "image", "resources", "persistence", "anonymous_discovery", *PodSettings.model_fields)
 SENTINEL_POD_KEYS = frozenset(map(yaml_key, _POD_FIELDS))
 #: More Sentinels do not make a failover safer, and each one communicates with all the others.
 MAX_SENTINELS = 9
@@ -106,6 +106,12 @@ class SentinelSettings(PodSettings):
         description="Volume on which each Sentinel stores its votes. Defaults to a small volume if the instance has "
         "`persistence`. With `null`, a replaced Sentinel keeps its ID and relearns the remaining state from its "
         "peers. Immutable.",
+    )
+    anonymous_discovery: bool = Field(
+        default=False,
+        description="Lets clients run the read-only discovery commands on the Sentinels without a password, for "
+        "libraries that cannot send a separate Sentinel password. The servers still require theirs. A change "
+        "replaces the Sentinel Pods.",
     )
 
 
@@ -191,6 +197,11 @@ class SentinelArgs(SentinelSettings, Location):
     networking: Networking = Field(
         default=Networking(),
         description="Network settings. The Sentinels and all instances that they monitor must use the same CA.",
+    )
+    rotate: ShortString | None = Field(
+        default=None,
+        description="Any string. A new value makes `pulumi up` replace the passwords of the set without a restart, "
+        "like `auth.rotate` of an instance.",
     )
 
     @model_validator(mode="after")

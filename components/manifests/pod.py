@@ -17,6 +17,7 @@ from valkeyctl.kube.labels import (
     PASSWORD_VOLUME,
     REVISION_ANNOTATION,
     SERVER_CONTAINER,
+    SYSTEM_VOLUME,
     pod_host,
 )
 from valkeyctl.providers.agent_bundle import BUNDLE_FILE
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
 #: Mount paths, which are the same in every container.
 CONFIG_DIR = "/etc/valkey"
 SECRET_DIR = "/etc/valkey-secret"  # noqa: S105 - a directory, not a secret
+SYSTEM_DIR = "/etc/valkey-system"
 RUN_DIR = "/run/valkey"
 #: The agent derives this path from `RUN_DIR`.
 SAVED_CONFIG_DIR = f"{RUN_DIR}-kept"
@@ -189,6 +191,7 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
         "volume_mounts": [
             {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
             {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},
+            {"name": SYSTEM_VOLUME, "mount_path": SYSTEM_DIR, "read_only": True},
             {"name": "run", "mount_path": RUN_DIR},
             {"name": SAVED_CONFIG_VOLUME, "mount_path": SAVED_CONFIG_DIR},
             # The agent reads the replication offset from the files of a stopped server.
@@ -390,7 +393,8 @@ def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
                 "default_mode": 0o440,
             },
         },
-        # In memory, because it holds the configuration file with the password.
+        {"name": SYSTEM_VOLUME, "secret": {"secret_name": pod.names.system_secret, "default_mode": 0o440}},
+        # In memory, because it holds the passwords.
         {"name": "run", "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}},
         # On disk, to keep the Pod's last settings across a reboot of its Kubernetes node. By then the ConfigMap may
         # hold settings for a newer server version.

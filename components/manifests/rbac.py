@@ -15,6 +15,7 @@ from valkeyctl.kube.labels import (
     primary_service_name,
     replicas_service_name,
     status_name,
+    system_secret_name,
 )
 
 from ..names import Names
@@ -41,7 +42,7 @@ def rules(
 ) -> tuple[Rule, ...]:
     """Return the agent's RBAC rules as Kubernetes PolicyRule maps, in a stable order.
 
-    `config_map` names the ConfigMap with the server settings, and `secret` the Secret with the password.
+    `config_map` names the ConfigMap with the server settings, and `secret` the Secret with the `default` password.
 
     `resourceNames` also works for `watch`, because the agent watches with a field selector on the name, and for
     `create`, because it creates objects by PUT or server-side apply (ADR 0004). Only Events are not restricted by name.
@@ -54,7 +55,7 @@ def rules(
     return (
         _rule("", "configmaps", "get watch", desired_state_name(instance), config_map),
         _rule("", "configmaps", "get patch watch", status_name(instance)),
-        _rule("", "secrets", "get watch", secret),
+        _rule("", "secrets", "get watch", secret, system_secret_name(instance)),
         _rule("", "pods", "get list") if kind is WorkloadKind.DEPLOYMENT else _rule("", "pods", "get patch", *pods),
         _rule("apps", kind.plural, "get", *workloads),
         _rule("coordination.k8s.io", "leases", "get create patch update", instance),

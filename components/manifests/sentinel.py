@@ -10,9 +10,8 @@ from typing import TYPE_CHECKING
 
 import pulumi
 
-from valkeyctl.dataplane.acl import CLIENT_RULES_ON_SENTINELS, OPERATOR, SENTINEL_COMMANDS, SENTINEL_RULES_ON_SENTINELS
-from valkeyctl.dataplane.acl import SENTINEL as SENTINEL_USER
-from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, OPERATOR_KEY, SENTINEL_PORT
+from valkeyctl.dataplane.acl import DEFAULT, RULES_ON_SENTINELS, User, render_users
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
     DATA_VOLUME,
@@ -22,6 +21,7 @@ from valkeyctl.kube.labels import (
     NO_MESH_ANNOTATIONS,
     NO_MESH_LABELS,
     OWNER_ANNOTATION,
+    PASSWORD_KEY,
     REVISION_ANNOTATION,
     SENTINEL,
     SENTINEL_CONTAINER,
@@ -70,11 +70,11 @@ START_WITH_TLS = "sentinel_tls.sh"
 SCRIPTS = (START, "sentinel_names.sh", "sentinel_probe.sh")
 
 
-def config_data(*, tls: bool = False, client_auth: ClientAuth = "none") -> dict[str, str]:
+def config_data(*, tls: bool = False, client_auth: ClientAuth = "none", anonymous: bool = False) -> dict[str, str]:
     """Return the data of the Sentinels' ConfigMap, as a map from file name to contents."""
     script_dir, scripts = Path(__file__).parents[1] / "scripts", {*SCRIPTS, start_script(tls=tls)}
     texts = {name: (script_dir / name).read_text() for name in sorted(scripts)}
-    return {CONFIG: config_file(tls=tls, client_auth=client_auth), USERS: users_file(), **texts}
+    return {CONFIG: config_file(tls=tls, client_auth=client_auth), USERS: users_file(anonymous=anonymous), **texts}
 
 
 def start_script(*, tls: bool) -> str:
@@ -111,18 +111,15 @@ def config_file(*, tls: bool = False, client_auth: ClientAuth = "none") -> str:
     return "\n".join(lines)
 
 
-def users_file() -> str:
-    """Render the Sentinel's ACL users. The start script replaces the placeholders with password hashes."""
-    operator_rules = tuple(f"+{command}" for command in SENTINEL_COMMANDS)
-    users = (
-        ("default", "#CLIENTS", CLIENT_RULES_ON_SENTINELS),
-        (OPERATOR, "#OPERATOR", operator_rules),
-        (SENTINEL_USER, "#OPERATOR", SENTINEL_RULES_ON_SENTINELS),
-    )
-    return "".join(
-        f"user {name} on sanitize-payload {password_placeholder} {' '.join(acl_rules)}\n"
-        for name, password_placeholder, acl_rules in users
-    )
+def users_file(*, anonymous: bool = False) -> str:
+    """Render the Sentinel's ACL users. The start script replaces each `#<user>` with that user's password hashes.
+
+    With `anonymous`, the read-only `default` user needs no password.
+    """
+    users = {name: User(name, (name,), rules) for name, rules in RULES_ON_SENTINELS.items()}
+    if anonymous:
+        users[DEFAULT] = User(DEFAULT, (), ("nopass", *RULES_ON_SENTINELS[DEFAULT]))
+    return render_users(users.values())
 
 
 def sentinel_id(pod: str, namespace: str) -> str:
@@ -299,9 +296,12 @@ def _volumes(pods: SentinelPods) -> list[VolumeArgsDict]:
         {"name": _NAMES, "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}},
         {
             "name": "secret",
-            "secret": {
-                "secret_name": pods.names.set_name,
-                "items": [{"key": key, "path": key} for key in (CLIENTS_KEY, OPERATOR_KEY)],
+            # One file per user, named after it.
+            "projected": {
+                "sources": [
+                    {"secret": {"name": pods.names.set_name, "items": [{"key": PASSWORD_KEY, "path": DEFAULT}]}},
+                    {"secret": {"name": pods.names.system_secret}},
+                ],
                 "default_mode": 0o440,
             },
         },

@@ -10,14 +10,14 @@ set -eu
 run="${VALKEY_RUN:-/run/valkey}"
 
 # Valkey 8.1 reads only the REDISCLI_* variables. The x preserves trailing newlines in the password.
-password="$(cat "$run/password" && printf x)"
+password="$(cat "$run/_operator.password" && printf x)"
 password="${password%x}"
 export VALKEYCLI_AUTH="$password" REDISCLI_AUTH="$password"
 
 run_cli() {
   # With TLS, use the Unix socket, so that an expired certificate does not fail the probe.
   if [ -n "${VALKEY_TLS:-}" ]; then set -- -s "$run/server.sock"; else set -- -p "${VALKEY_PORT:-6379}"; fi
-  "${VALKEY_CLI:-valkey-cli}" "$@" 2>&1
+  "${VALKEY_CLI:-valkey-cli}" --user _operator "$@" 2>&1
 }
 
 fail() {

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Starts this Pod's Sentinel. POSIX sh; requires sed, mv, sha1sum and sha256sum, which every Valkey image has.
+# Starts this Pod's Sentinel. POSIX sh; requires date, sed, mv, sha1sum and sha256sum, as in every Valkey image.
 #
 # A Sentinel saves its state in sentinel.conf: the monitored primaries, the epochs, and the known replicas and peers.
 # This script regenerates the file at each start from the ConfigMap, the Pod's stable ID, and the valid lines of the
@@ -13,20 +13,26 @@ secrets="${VALKEY_SENTINEL_SECRETS:-/etc/valkey-sentinel}"
 state_file="${VALKEY_DATA:-/data}/sentinel.conf"
 domain=".${POD_HOST#*.}"
 
-# ACL users get password hashes, and outgoing connections get the quoted password. The x preserves trailing newlines.
-hash_of() {
-  sha256sum <"$secrets/$1" | { read -r hash _ && echo "$hash"; }
+# Prints the ACL rules for the passwords of user $1: the current one, and during a rotation the next and the previous.
+hashes_of() {
+  { read -r expires <"$secrets/previous-expires" || :; } 2>/dev/null
+  files="$1 $1.next"
+  if [ -z "${expires:-}" ] || [ "$(date +%s)" -lt "$expires" ]; then files="$files $1.previous"; fi
+  for file in $files; do
+    if [ -s "$secrets/$file" ]; then sha256sum <"$secrets/$file" | { read -r hash _ && printf '#%s ' "$hash"; }; fi
+  done
 }
-operator="$(cat "$secrets/operator" && printf x)"
-operator="${operator%x}"
-case "$operator" in
+# Outgoing connections need the password itself, quoted. The x preserves trailing newlines.
+password="$(cat "$secrets/_sentinel" && printf x)"
+password="${password%x}"
+case "$password" in
 "" | *"
 "*)
-  echo "sentinel.sh: the Sentinels' password is empty or contains a line break" >&2
+  echo "sentinel.sh: the password of _sentinel is empty or contains a line break" >&2
   exit 1
   ;;
 esac
-quoted=$(printf '%s' "$operator" | sed -e 's/\\/\\\\/g' -e 's/"/\\"/g')
+quoted=$(printf '%s' "$password" | sed -e 's/\\/\\\\/g' -e 's/"/\\"/g')
 id=$(printf '%s' "$POD_NAMESPACE/$POD_NAME" | sha1sum | { read -r hash _ && echo "$hash"; })
 
 # Succeeds if $1 is a DNS name, and not an IP address.
@@ -114,7 +120,8 @@ saved_state() {
 
 {
   cat "$config/sentinel.conf"
-  sed -e "s/#CLIENTS/#$(hash_of password)/" -e "s/#OPERATOR/#$(hash_of operator)/" "$config/sentinel-users.conf"
+  sed -e "s/#default /$(hashes_of default)/" -e "s/#_operator /$(hashes_of _operator)/" \
+    -e "s/#_sentinel /$(hashes_of _sentinel)/" "$config/sentinel-users.conf"
   echo "dir ${state_file%/*}"
   echo "sentinel myid $id"
   echo "sentinel announce-ip $POD_HOST"

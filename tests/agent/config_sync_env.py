@@ -18,21 +18,24 @@ import valkey
 from components import ClusterArgs
 from components.config.render import config_data
 from tests.dataplane.servers import PORT, binary, new_address
+from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.config import render
-from valkeyctl.agent.config.acl import RotationTimeouts
 from valkeyctl.agent.config.live import read_directives
+from valkeyctl.agent.config.passwords import RotationTimeouts
 from valkeyctl.agent.config.sync import ConfigSync
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.runtime import Runtime
+from valkeyctl.dataplane.acl import ADMIN, DEFAULT, OPERATOR
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import connect
 
 NAMESPACE, INSTANCE = "valkey", "sessions"
 CONFIG_MAPS = f"/api/v1/namespaces/{NAMESPACE}/configmaps"
 SECRET = f"/api/v1/namespaces/{NAMESPACE}/secrets/sessions-auth"
+SYSTEM_SECRET = f"/api/v1/namespaces/{NAMESPACE}/secrets/sessions-system"
 ROTATION = RotationTimeouts(grace_s=2.0, switch_s=20.0, deadline_s=60.0)
 WAIT_TIMEOUT_S = 30.0
 
@@ -81,6 +84,7 @@ class SyncPod:
             client_port=PORT,
             config=self.folder / "config",
             secret=self.folder / "password",
+            system_secret=self.folder / "system",
             data=self.folder / "data",
             run=self.folder / "run",
         )
@@ -105,7 +109,7 @@ class SyncPod:
 
     def is_serving(self) -> bool:
         try:
-            current_password = (self.folder / "run" / "password").read_bytes()
+            current_password = (self.folder / "run" / f"{OPERATOR}.password").read_bytes()
             connect_authenticated(self.address, PORT, (current_password,), 1.0).close()
         except OSError:
             return False
@@ -149,7 +153,7 @@ class SyncPod:
     def state(self) -> ServerState:
         """A stub for the server monitor's state. The phase is always SERVING, even if the server is down."""
         try:
-            current_password = (self.folder / "run" / "password").read_bytes()
+            current_password = (self.folder / "run" / f"{OPERATOR}.password").read_bytes()
             with connect_authenticated(self.address, PORT, (current_password,), 1.0) as connection:
                 info = connection.execute(("INFO", "replication"))[0]
         except OSError:
@@ -157,8 +161,13 @@ class SyncPod:
         assert isinstance(info, bytes)
         return ServerState(0, ServerPhase.SERVING, 0.0, 0.0, info=info)
 
-    def client(self, password: bytes) -> valkey.Valkey:
+    def admin(self) -> valkey.Valkey:
+        """Return a client of the unrestricted user."""
+        return self.client((self.folder / "run" / f"{ADMIN}.password").read_bytes(), ADMIN)
+
+    def client(self, password: bytes, user: str = DEFAULT) -> valkey.Valkey:
         return valkey.Valkey(
+            username=user,
             host=self.address,
             port=PORT,
             password=cast("str", password),
@@ -170,7 +179,7 @@ class SyncPod:
 
     def config_get_bytes(self, name: str) -> bytes:
         """Return the server's current value of a setting (`CONFIG GET`) as bytes."""
-        current_password = (self.folder / "run" / "password").read_bytes()
+        current_password = (self.folder / "run" / f"{OPERATOR}.password").read_bytes()
         with connect_authenticated(self.address, PORT, (current_password,), 5.0) as connection:
             reply = connection.execute(("CONFIG", "GET", name))[0]
         assert isinstance(reply, list)
@@ -204,11 +213,13 @@ class SyncEnv:
         """Start the servers with these settings, and their sync threads."""
         self.write_config_map(config)
         self.write_secret(self.password)
+        self.write_system_secret(SYSTEM_PASSWORDS)
         for pod in self.pods:
             self.fake.put(f"/api/v1/namespaces/{NAMESPACE}/pods/{pod.environment.pod}", {"metadata": {}})
             for name, text in self.data.items():
                 (pod.folder / "config" / name).write_text(text)
             (pod.folder / "password").write_bytes(self.password)
+            mount_secret(pod.folder / "system")
             replacements = {
                 'dir "/data"': f'dir "{pod.folder / "data"}"',
                 'port "6379"': f'port "{PORT}"',
@@ -245,6 +256,10 @@ class SyncEnv:
         """Write the password to the Secret."""
         self.password = password
         self.fake.put(SECRET, {"metadata": {}, "data": {"password": base64.b64encode(password).decode()}})
+
+    def write_system_secret(self, passwords: Mapping[str, str | bytes]) -> None:
+        """Write the passwords of the system users to their Secret."""
+        self.fake.put(SYSTEM_SECRET, secret_object(passwords))
 
     def events(self) -> list[dict[str, Any]]:
         return [o for path, o in self.fake.objects.items() if "/events/" in path]

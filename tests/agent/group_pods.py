@@ -23,6 +23,7 @@ from tests.dataplane.servers import PORT, new_address
 from tests.desired_states import group_state
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.client import ServerConnection, connect_authenticated
+from valkeyctl.dataplane.acl import DEFAULT
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
@@ -215,7 +216,7 @@ class GroupPods(Pods):
 
     def open_connection(self, member: Member) -> ServerConnection:
         """Open a connection to a server that does not reconnect, so that a test can detect a disconnect."""
-        return connect_authenticated(self.pods[member].address, PORT, (PASSWORD,), 5.0)
+        return connect_authenticated(self.pods[member].address, PORT, (PASSWORD,), 5.0, user=DEFAULT)
 
     def rw(self) -> tuple[str, ...]:
         """Return the Pods in the EndpointSlice of the `-rw` Service."""

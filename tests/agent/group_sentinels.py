@@ -17,11 +17,12 @@ from tests.agent.pods import DIE_WITH_PARENT, NAMESPACE
 from tests.dataplane.sentinels import TMPFS
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.desired_states import group_state
+from tests.passwords import SYSTEM_PASSWORDS, mount_secret
 from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.sentinel_client import SentinelAddresses
 from valkeyctl.agent.reconcile.replication import SentinelReconciler
-from valkeyctl.dataplane.acl import OPERATOR
+from valkeyctl.dataplane.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.desired_state import SentinelConfig
@@ -34,7 +35,7 @@ NAME = monitored_name(INSTANCE, NAMESPACE)
 
 @dataclass
 class Sentinels:
-    """The Sentinels of a replication group. `key` is the password of their operator user."""
+    """The Sentinels of a replication group. `key` is the password of both of their system users."""
 
     pods: GroupPods
     addresses: list[str]
@@ -76,12 +77,12 @@ class Sentinels:
         return sentinel_client.query_all(at, NAME, (self.key.encode(),), SentinelAddresses(), size=len(at))
 
     def restart_with_password(self, key: str) -> None:
-        """Restart all Sentinels with a new operator password."""
+        """Restart all Sentinels with a new password."""
         self.kill()
         for ordinal in range(len(self.addresses)):
             conf = self.pods.root / f"sentinel-{ordinal}" / "sentinel.conf"
-            users = [line for line in conf.read_text().splitlines() if not line.startswith(f"user {OPERATOR} ")]
-            conf.write_text("\n".join([*users, self._operator(key)]) + "\n")
+            users = [line for line in conf.read_text().splitlines() if not line.startswith("user _")]
+            conf.write_text("\n".join([*users, *self._users(key)]) + "\n")
         self.key = key
         self.start()
 
@@ -114,8 +115,8 @@ class Sentinels:
                 timeouts.add(int(sentinel.sentinel_master(NAME)["failover-timeout"]))
         return timeouts
 
-    def _operator(self, key: str) -> str:
-        return f'user {OPERATOR} on ">{key}" +@all allchannels'
+    def _users(self, key: str) -> list[str]:
+        return [f'user {user} on ">{key}" +@all allchannels' for user in (OPERATOR, SENTINEL)]
 
     def _lines(self, ordinal: int, folder: Path) -> list[str]:
         address = self.addresses[ordinal]
@@ -126,12 +127,17 @@ class Sentinels:
             "protected-mode no",
             f"dir {folder}",
             f"logfile {folder / 'log'}",
-            self._operator(self.key),
+            *self._users(self.key),
             f"sentinel myid {sha1(str(ordinal).encode(), usedforsecurity=False).hexdigest()}",
             "sentinel resolve-hostnames yes",
             "sentinel announce-hostnames yes",
             f"sentinel announce-ip {address}",
         ]
+
+
+def mount_sentinel_secret(pods: GroupPods, key: str) -> None:
+    """Give both system users the password `key` in the agents' mount of the Sentinels' system Secret."""
+    mount_secret(pods.root / "sentinel-secret", {OPERATOR: key, SENTINEL: key})
 
 
 @contextmanager
@@ -166,11 +172,11 @@ def sentinel_group(
     server_settings = {name.replace("_", "-"): value for name, value in settings.items()}
     root = Path(mkdtemp(prefix="valkey-pods-", dir=TMPFS))
     with GroupPods(ReplicationSpec(INSTANCE, replicas), line, server_settings, root=root, desired=desired) as pods:
-        (pods.root / "sentinel.key").write_text(KEY)
+        mount_sentinel_secret(pods, KEY)
         pods.extra_env = {
             "VALKEY_SENTINELS": ",".join(map(str, at)),
             "VALKEY_SENTINEL_NAME": NAME,
-            "VALKEY_SENTINEL_SECRET": str(pods.root / "sentinel.key"),
+            "VALKEY_SENTINEL_SECRET": str(pods.root / "sentinel-secret"),
         }
         pods.prepare()
         sentinels = Sentinels(pods, addresses)
@@ -188,7 +194,7 @@ def sentinel_group(
 def _monitor(pods: GroupPods) -> Callable[[Member], None]:
     def monitor(primary: Member) -> None:
         environment = read_environment(pods.pods[primary].environment)
-        reconciler = SentinelReconciler(environment, pods.password.encode, lambda: primary)
+        reconciler = SentinelReconciler(environment, SYSTEM_PASSWORDS[OPERATOR].encode, lambda: primary)
         reconciler.reconcile(
             pods.desired, pods.directory, deadline_s=60, progress=lambda _now: None, check_interrupted=lambda: None
         )

@@ -26,6 +26,7 @@ import valkey
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.env import AGENT_PORT
+from valkeyctl.dataplane.acl import OPERATOR, server_rules
 from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.primary_lease import assign_holder, ensure_primary_lease, primary_lease_path
@@ -134,7 +135,8 @@ class Pod:
             **self.settings,
         }
         text = "".join(f'{name} "{value}"\n' for name, value in lines.items())
-        (self.folder / "config" / "valkey.conf").write_text(f'{text}save ""\n')
+        operator = f'user {OPERATOR} on ">{PASSWORD.decode()}" {" ".join(server_rules(cluster=False)[OPERATOR])}'
+        (self.folder / "config" / "valkey.conf").write_text(f'{text}save ""\n{operator}\n')
 
     @property
     def environment(self) -> dict[str, str]:

@@ -26,7 +26,10 @@ from typing import Any, Self
 import valkey
 
 from tests.dataplane.servers import BUS_PORT, PORT, binary, new_address
+from tests.passwords import SYSTEM_PASSWORDS, mount_secret
+from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.env import AGENT_PORT
+from valkeyctl.dataplane.acl import ADMIN, OPERATOR
 from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -60,6 +63,7 @@ class Pod:
         for name in ("config", "run", "run-kept", "data"):
             (self.folder / name).mkdir(exist_ok=True)
         (self.folder / "password").write_bytes(PASSWORD)
+        mount_secret(self.folder / "system")
         self.configure(self.settings)
 
     def configure(self, settings: Mapping[str, str]) -> None:
@@ -126,6 +130,7 @@ class Pod:
             "VALKEY_BUS_PORT": str(BUS_PORT),
             "VALKEY_CONFIG_DIR": str(self.folder / "config"),
             "VALKEY_SECRET": str(self.folder / "password"),
+            "VALKEY_SYSTEM_SECRET": str(self.folder / "system"),
             "VALKEY_DATA": str(self.folder / "data"),
             # This path exists, so the agent's API-dependent components start without waiting for a mount.
             "VALKEY_DECLARED": str(self.folder),
@@ -225,10 +230,29 @@ class Pod:
         return (self.folder / "agent.log").read_text()
 
     def client(self) -> valkey.Valkey:
-        """Return a client for the server."""
+        """Return a client for the server, as the unrestricted user."""
         return valkey.Valkey(
-            host=self.address, port=PORT, password=PASSWORD.decode(), decode_responses=True, socket_timeout=5
+            host=self.address,
+            port=PORT,
+            username=ADMIN,
+            password=SYSTEM_PASSWORDS[ADMIN],
+            decode_responses=True,
+            socket_timeout=5,
         )
+
+    def denied_commands(self) -> list[object]:
+        """Return the `ACL LOG` entries of commands that a system user was denied, or none if the server is down."""
+        try:
+            with connect_authenticated(
+                self.address, PORT, (SYSTEM_PASSWORDS[ADMIN].encode(),), 0.5, user=ADMIN
+            ) as link:
+                reply: Any = link.execute(("ACL", "LOG", "128"))[0]
+        except OSError:
+            return []
+        entries = (
+            (dict(zip(entry[::2], entry[1::2], strict=True)) for entry in reply) if isinstance(reply, list) else ()
+        )
+        return [entry for entry in entries if entry[b"username"].startswith(b"_") and entry[b"reason"] != b"auth"]
 
     def is_listening(self) -> bool:
         """Return whether the server's port accepts connections."""
@@ -248,7 +272,10 @@ class Pod:
 
 @dataclass
 class Pods:
-    """All simulated Pods of an instance. Leaving the context kills them and deletes their files."""
+    """All simulated Pods of an instance.
+
+    Leaving the context kills them, deletes their files, and asserts that no system user lacked a permission.
+    """
 
     spec: Any
     line: str
@@ -259,8 +286,8 @@ class Pods:
 
     @property
     def dialer(self) -> DirectDialer:
-        """A dialer that connects directly to the servers."""
-        return DirectDialer(Credentials(password=self.password))
+        """A dialer that connects directly to the servers, as the user of `pulumi up`."""
+        return DirectDialer(Credentials(OPERATOR, SYSTEM_PASSWORDS[OPERATOR]))
 
     def directory(self) -> Mapping[Member, Endpoint]:
         """Return the endpoints of the running Pods, by member."""
@@ -308,11 +335,13 @@ class Pods:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        denied = [entry for pod in self.pods.values() if not pod.stopped for entry in pod.denied_commands()]
         for pod in self.pods.values():
             if pod.agent is not None and pod.agent.poll() is None:
                 pod.agent.send_signal(signal.SIGCONT)
             pod.stop()
         shutil.rmtree(self.root, ignore_errors=True)
+        assert denied == []
 
 
 def eventually(condition: Callable[[], object], pods: Pods, timeout_s: float = 60.0) -> None:

@@ -14,10 +14,12 @@ from components.config.versions import image_of
 from tests.agent.config_sync_env import NAMESPACE, ROTATION, SyncEnv, SyncPod, eventually
 from tests.core import core_on
 from tests.dataplane.servers import PORT, VERSIONS
+from tests.passwords import SYSTEM_PASSWORDS
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.live import MIN_REPLICAS
 from valkeyctl.agent.env import Environment
+from valkeyctl.dataplane.acl import REPLICATION
 
 POLICY = "maxmemory-policy"
 
@@ -91,7 +93,7 @@ def test_rejected_change_is_reported_and_not_partly_applied(env: SyncEnv) -> Non
 def test_manual_change_to_managed_setting_is_reverted(env: SyncEnv) -> None:
     env.start({POLICY: "allkeys-lru"})
     eventually(lambda: "settings are up to date" in env.logs)
-    with env.pod.client(env.password) as client:
+    with env.pod.admin() as client:
         client.config_set(POLICY, "noeviction")
         client.config_set("cluster-allow-replica-migration", "yes")
         client.config_set("slowlog-max-len", "5")
@@ -99,9 +101,9 @@ def test_manual_change_to_managed_setting_is_reverted(env: SyncEnv) -> None:
     eventually(lambda: env.pod.config_get(POLICY) == "allkeys-lru", lambda: env.logs)
     assert env.pod.config_get("cluster-allow-replica-migration") == "no"
     assert env.pod.config_get("slowlog-max-len") == "5", "unmanaged settings must be left alone"
-    eventually(lambda: env.pod.config_get("primaryauth") == env.password.decode(), lambda: env.logs)
+    eventually(lambda: env.pod.config_get("primaryauth") == SYSTEM_PASSWORDS[REPLICATION], lambda: env.logs)
     assert "reverted a manual change" in env.logs
-    assert env.password.decode() not in env.logs
+    assert SYSTEM_PASSWORDS[REPLICATION] not in env.logs
 
 
 def test_maxmemory_above_pod_limit_is_postponed(env: SyncEnv) -> None:
@@ -127,7 +129,7 @@ def test_min_replicas_to_write_is_postponed_until_replicas_exist(fake: FakeApi, 
         primary.restart()
         with primary.client(env.password) as client:
             assert client.set("key", "value"), "the setting must stay postponed after a container restart"
-            with other.client(env.password) as replica:
+            with other.admin() as replica:
                 replica.execute_command("REPLICAOF", primary.address, PORT)
             eventually(lambda: {item.config_get(MIN_REPLICAS) for item in env.pods} == {"1"}, lambda: env.logs)
             assert client.set("key", "another")
@@ -213,7 +215,7 @@ def test_password_rotation_under_load_causes_no_errors(
         env.start({})
         primary, replica = env.pods
         first = env.password
-        with replica.client(first) as client:
+        with replica.admin() as client:
             client.execute_command("REPLICAOF", primary.address, primary.environment.client_port)
         with replica.client(first) as client:
             eventually(lambda: client.info("replication")["master_link_status"] == "up")
@@ -237,10 +239,11 @@ def test_password_rotation_under_load_causes_no_errors(
         loader.start()
         changed_at = time.monotonic()
         env.write_secret(second)
+        env.write_system_secret({user: user.encode() + second for user in SYSTEM_PASSWORDS})
         eventually(lambda: accepts(primary, second) and accepts(replica, second), lambda: env.logs)
         # The old password stays valid for at least `grace_s`. Later clients are expected to have reread the Secret.
         until[0] = changed_at + ROTATION.grace_s / 2
-        eventually(lambda: replica.config_get_bytes("primaryauth") == second, lambda: env.logs)
+        eventually(lambda: replica.config_get_bytes("primaryauth") == REPLICATION.encode() + second, lambda: env.logs)
         eventually(lambda: not accepts(primary, first) and not accepts(replica, first), lambda: env.logs)
         assert time.monotonic() - changed_at >= ROTATION.grace_s
         stop.set()
@@ -253,6 +256,7 @@ def test_password_rotation_under_load_causes_no_errors(
             assert int(reported["master_sync_in_progress"]) == 0
         with primary.client(second) as client:
             count = client.get("staying")
+        with primary.admin() as client:
             assert client.execute_command("CLIENT", "KILL", "TYPE", "replica") == 1
             assert client.info("stats")["sync_full"] == 1, "the rotation must not cause a full sync"
         # The replica must reconnect with the new password, because the old one is gone.
@@ -279,10 +283,11 @@ def test_old_password_stays_valid_until_all_members_have_new_one(fake: FakeApi, 
         assert stale.thread is not None
         stale.thread.join(10)
         env.write_secret(b"second")
+        env.write_system_secret({**SYSTEM_PASSWORDS, REPLICATION: b"second"})
         eventually(lambda: accepts(updated, b"second"), lambda: env.logs)
         time.sleep(ROTATION.grace_s + 1)
         assert accepts(updated, first)
-        assert updated.config_get_bytes("primaryauth") == b"first", "the stale member would reject the new password"
+        assert updated.config_get("primaryauth") == SYSTEM_PASSWORDS[REPLICATION], "the stale member lacks the new one"
         stale.stopping.clear()
         stale.start_sync(fake, env.variables)
         eventually(lambda: not accepts(updated, first) and not accepts(stale, first), lambda: env.logs)

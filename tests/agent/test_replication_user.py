@@ -1,4 +1,4 @@
-"""The per-instance replication ACL user, which prevents syncing from another instance with the same password."""
+"""The replication user, whose generated password prevents syncing from another instance's server."""
 
 from __future__ import annotations
 
@@ -7,11 +7,10 @@ from collections.abc import Iterator
 import pytest
 
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, GroupPods, eventually, group_pods
-from tests.agent.pods import NAMESPACE, PASSWORD
+from tests.agent.pods import PASSWORD
 from tests.dataplane.servers import Server, new_address
 from tests.desired_states import group_state
-
-USER = f"_replica.{INSTANCE}.{NAMESPACE}"
+from valkeyctl.dataplane.acl import REPLICATION
 
 
 @pytest.fixture
@@ -34,9 +33,10 @@ def test_replica_does_not_sync_from_server_of_another_instance(pods: GroupPods) 
         foreign.await_ping()
         with foreign.client() as client:
             client.set("foreign", "key")
+            client.execute_command("ACL", "SETUSER", REPLICATION, "on", ">its own", "+@all")
             hosts.write_text(original.replace(f"{pods.pods[FIRST].address} ", f"{address} "))
             pods.execute(FIRST, "CLIENT", "KILL", "TYPE", "replica")
-            eventually(lambda: USER in [item["username"] for item in client.acl_log()], pods)
+            eventually(lambda: REPLICATION in [item["username"] for item in client.acl_log()], pods)
             assert pods.has_keys(SECOND, keys)
         hosts.write_text(original)
         eventually(lambda: pods.settled(FIRST), pods)
@@ -46,6 +46,6 @@ def test_replica_does_not_sync_from_server_of_another_instance(pods: GroupPods) 
 
 
 def test_deleted_replication_user_is_recreated_on_primary(pods: GroupPods) -> None:
-    pods.execute(FIRST, "ACL", "DELUSER", USER)
-    eventually(lambda: f"recreated the replication user {USER}" in pods.pods[SECOND].log(), pods)
+    pods.execute(FIRST, "ACL", "DELUSER", REPLICATION)
+    eventually(lambda: f"recreated the replication user {REPLICATION}" in pods.pods[SECOND].log(), pods)
     eventually(lambda: pods.settled(FIRST), pods)

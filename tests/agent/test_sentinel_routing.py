@@ -6,7 +6,7 @@ import signal
 import time
 
 from tests.agent.group_pods import FIRST, INSTANCE, SECOND, GroupPods, eventually, seconds_until
-from tests.agent.group_sentinels import sentinel_group
+from tests.agent.group_sentinels import mount_sentinel_secret, sentinel_group
 from tests.agent.pods import NAMESPACE
 from tests.dataplane.servers import PORT
 from tests.timeouts import TIMEOUT_S
@@ -36,7 +36,7 @@ def test_routing_follows_failover_while_sentinels_use_old_password() -> None:
     """The Secret has changed, but no `pulumi up` has restarted the Sentinels with the new password yet."""
     with sentinel_group("9.1", down_after_ms=1000) as (pods, sentinels):
         keys = pods.fill()
-        (pods.root / "sentinel.key").write_text("changed")
+        mount_sentinel_secret(pods, "changed")
         eventually(lambda: "added the new Sentinel password" in pods.pods[SECOND].log(), pods, 30)
         pods.kill_pod(FIRST)
         eventually(lambda: sentinels.agreed_primary() not in (FIRST, None), pods, TIMEOUT_S)

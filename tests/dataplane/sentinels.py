@@ -17,7 +17,11 @@ import valkey
 
 from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.servers import PORT, READY_S, VERSIONS, Server, binary, new_address
-from valkeyctl.dataplane.acl import MONITORING_COMMANDS, SENTINEL_COMMANDS, SENTINEL_RULES_ON_SERVERS
+from valkeyctl.dataplane.acl import (
+    MONITORING_COMMANDS,
+    RULES_ON_SENTINELS,
+    SENTINEL_RULES_ON_SERVERS,
+)
 from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.plan import Steps
@@ -73,7 +77,7 @@ class SentinelServer(Server):
         return _client(self.address, SENTINEL_PORT)
 
     def _config_lines(self) -> list[str]:
-        acl_rules = " ".join(f"+{command}" for command in SENTINEL_COMMANDS)
+        acl_rules = " ".join(RULES_ON_SENTINELS["_operator"])
         return [
             f"port {SENTINEL_PORT}",
             f"bind {self.address}",

@@ -98,7 +98,7 @@ class Server:
             **(self._cluster_options if self.cluster_mode else {}),
             **self.options,
         }
-        arguments = [word for name, value in options.items() for word in (f"--{name}", value)]
+        arguments = [word for name, value in options.items() for word in (f"--{name}", *_words(name, value))]
         # Make the kernel kill the server when the test process dies.
         wrapper = ["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []
         self.process = subprocess.Popen([*wrapper, str(binary(self.version)), *arguments], stdout=subprocess.DEVNULL)
@@ -157,6 +157,11 @@ class Server:
                 time.sleep(0.01)
             else:
                 return
+
+
+def _words(name: str, value: str) -> list[str]:
+    """Return the command-line arguments of a directive's value."""
+    return value.split() if name == "user" else [value]
 
 
 def kill_at_once(servers: Sequence[Server]) -> None:

@@ -21,6 +21,7 @@ from typing import Any, cast
 from valkey import exceptions
 from valkey._parsers import _RESP2Parser  # pyright: ignore[reportPrivateUsage]  # valkey-py is pinned exactly
 
+from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.client import SocketConnection, open_tcp
 from valkeyctl.dataplane.info import parse_info
 
@@ -132,10 +133,10 @@ def connect_authenticated(
     passwords: Iterable[bytes],
     timeout_s: float,
     *,
-    user: str = "",
+    user: str = OPERATOR,
     tls: TlsHandshake | None = None,
 ) -> ServerConnection:
-    """Return a connection that is authenticated with the first password that the server accepts.
+    """Return a connection that is authenticated as `user`, with the first password that the server accepts.
 
     Raises PermissionError if the server accepts none, and otherwise as `ServerConnection` and
     `ServerConnection.execute`.

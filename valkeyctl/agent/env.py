@@ -44,7 +44,8 @@ class Environment:
         address: The Pod's IP address.
         host: The DNS name that the server announces.
         config: The directory of the mounted ConfigMap.
-        secret: The mounted password file.
+        secret: The mounted file with the password of the `default` user.
+        system_secret: The directory of the mounted system Secret.
         data: The server's data directory.
         desired_state_file: The mounted desired state. It exists from the start if it was published before the Pod was
             created.
@@ -54,7 +55,7 @@ class Environment:
         automatic_failover_s: The duration of the primary Lease in seconds, or None without Lease failover.
         sentinels: The addresses of the Sentinels, in the `failover` topology.
         sentinel_name: The name under which the Sentinels monitor the replication group.
-        sentinel_secret: The file with the Sentinels' password.
+        sentinel_secret: The directory of the Sentinel set's mounted system Secret.
     """
 
     pod: str
@@ -70,6 +71,7 @@ class Environment:
     metrics_port: int = METRICS_PORT
     config: Path = Path("/etc/valkey")
     secret: Path = Path("/etc/valkey-secret/password")
+    system_secret: Path = Path("/etc/valkey-system")
     data: Path = Path("/data")
     desired_state_file: Path = Path("/etc/valkey-declared/declared.json")
     run: Path = Path("/run/valkey")
@@ -78,7 +80,7 @@ class Environment:
     automatic_failover_s: float | None = None
     sentinels: tuple[Address, ...] = ()
     sentinel_name: str = ""
-    sentinel_secret: Path = Path("/etc/valkey-sentinel/password")
+    sentinel_secret: Path = Path("/etc/valkey-sentinel")
 
     @property
     def local_server(self) -> tuple[str, int]:
@@ -167,6 +169,7 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         agent_port=port("AGENT_PORT", AGENT_PORT),
         config=Path(variables.get("VALKEY_CONFIG_DIR", "/etc/valkey")),
         secret=Path(variables.get("VALKEY_SECRET", "/etc/valkey-secret/password")),
+        system_secret=Path(variables.get("VALKEY_SYSTEM_SECRET", "/etc/valkey-system")),
         data=Path(variables.get("VALKEY_DATA", "/data")),
         desired_state_file=Path(variables.get("VALKEY_DECLARED", "/etc/valkey-declared/declared.json")),
         run=Path(variables.get("VALKEY_RUN", "/run/valkey")),
@@ -175,7 +178,7 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         automatic_failover_s=_seconds("VALKEY_AUTOMATIC_FAILOVER", variables),
         sentinels=_addresses("VALKEY_SENTINELS", variables),
         sentinel_name=required("VALKEY_SENTINEL_NAME") if architecture == FAILOVER else "",
-        sentinel_secret=Path(variables.get("VALKEY_SENTINEL_SECRET", "/etc/valkey-sentinel/password")),
+        sentinel_secret=Path(variables.get("VALKEY_SENTINEL_SECRET", "/etc/valkey-sentinel")),
     )
 
 

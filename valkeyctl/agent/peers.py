@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from valkeyctl.dataplane.tls import Certificates
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Message signatures. Agents authenticate with a key derived from the instance's password, which is never sent.
+# Message signatures. Agents authenticate with a key derived from the password of the `_operator` user, which
+# applications do not have. The key is never sent.
 #
 # The signature rejects a Pod of another instance that has reused a member's IP address. A response is signed with the
 # request's nonce, so it cannot be replayed. A request can be replayed, so it is answered but never suffices to trigger
@@ -73,8 +74,9 @@ class PeerApi:
     """The signer and verifier of one agent's peer API messages.
 
     Attributes:
-        passwords: Returns all passwords known to this Pod. A message is signed with each, because during a rotation
-            some agents have the new password while others, such as those whose server is down, have only the old.
+        passwords: Returns all `_operator` passwords known to this Pod. A message is signed with each, because during a
+            rotation some agents have the new password while others, such as those whose server is down, have only the
+            old.
         path: The HTTP path of the requests.
         topic: A prefix that is included in the signature, so that a message is valid for one endpoint only.
     """

@@ -164,7 +164,7 @@ class Runtime:
 
     Attributes:
         stopping: Set when the process should exit. A part must then return from `run` within two seconds.
-        password: Returns the password that the server currently accepts. Never log it.
+        password: Returns the `_operator` password for the instance's servers. Never log it.
         beat: Records a heartbeat by thread name. A part must call it at least every 60 seconds.
     """
 

@@ -25,6 +25,7 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Timeouts
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.monitor import ReplicaOffsets, ReplicationServerState, ServerPhase, ServerPoller, ServerState
+from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.info import directive
@@ -95,17 +96,17 @@ class ServerFiles:
             return b""
 
     def passwords(self) -> tuple[bytes, ...]:
-        """Return all current passwords of the instance, the local server's first. Empty until the Secret is mounted.
+        """Return the passwords of `OPERATOR`, in the order in which to try them. Empty until the Secret is mounted.
 
         The Secret's password is appended if the server does not have it yet. A stopped server cannot be updated, and
         after a rotation the peers accept no other password.
         """
         try:
-            mounted = (self._environment.secret.read_bytes(),)
+            mounted = ((self._environment.system_secret / OPERATOR).read_bytes(),)
         except OSError:
             mounted = ()
         try:
-            accepted = self._applied.passwords.accepted
+            accepted = self._applied.passwords(OPERATOR).accepted
         except OSError:  # No configuration has been rendered in this Pod yet.
             return mounted
         return tuple(dict.fromkeys((*accepted, *mounted)))

@@ -75,7 +75,7 @@ class LocalMember:
         self.monitor = ServerPoller(*environment.local_server, self.files.passwords, log, query)
 
     def password(self) -> bytes:
-        """Return the password that the local server currently accepts."""
+        """Return the password with which to authenticate to the servers as `_operator`."""
         return self.files.passwords()[0]
 
     def connect(self) -> client.ServerConnection:
@@ -301,7 +301,7 @@ class ReplicationAgentTopology:
         }
         if self._sentinel_mode is not None:
             loops["sentinel-user"] = SentinelUserSync(
-                env, local.connect, self._sentinel_mode.all_accept_password, self._log
+                env, local.connect, self._sentinel_mode.finish_rotation, self._log
             ).run
         for name, loop in loops.items():
             threads.start_loop(name, 30.0, loop)

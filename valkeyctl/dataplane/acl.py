@@ -264,8 +264,8 @@ SENTINEL_COMMANDS = (
     "sentinel|set",
 )
 """The commands with which `OPERATOR` reconciles the Sentinels."""
-SENTINEL_ROTATION_COMMANDS = ("acl|setuser", "sentinel|config")
-"""The commands with which `OPERATOR` changes the passwords of a running Sentinel."""
+SENTINEL_ROTATION_COMMANDS = ("acl|list", "acl|setuser", "sentinel|config")
+"""The commands with which `OPERATOR` checks and changes the passwords of a running Sentinel."""
 
 SENTINEL_RULES_ON_SENTINELS: Rules = (
     "resetchannels",
@@ -290,7 +290,7 @@ CLIENT_RULES_ON_SENTINELS: Rules = (
 
 RULES_ON_SENTINELS: Mapping[str, Rules] = {
     DEFAULT: CLIENT_RULES_ON_SENTINELS,
-    OPERATOR: _allow(*SENTINEL_COMMANDS, *SENTINEL_ROTATION_COMMANDS),
+    OPERATOR: _allow(*SENTINEL_COMMANDS, *SENTINEL_ROTATION_COMMANDS, "acl|log"),
     SENTINEL: SENTINEL_RULES_ON_SENTINELS,
 }
-"""The rules of each user on a Sentinel."""
+"""The rules of each user on a Sentinel. Sentinels have no `ADMIN`, so `OPERATOR` may read `ACL LOG`."""

@@ -38,11 +38,18 @@ NO_MESH_ANNOTATIONS = {"linkerd.io/inject": "disabled"}
 #: is known before the template is applied.
 REVISION_ANNOTATION = "valkeyctl/revision"
 
+#: On a system Secret: the last `auth.rotate` token that was applied.
+ROTATED_ANNOTATION = "valkeyctl/rotated"
+#: On a Pod: the `resourceVersion` of a changed Secret. Any update of a Pod makes the kubelet refresh its mounts.
+SECRET_VERSION_ANNOTATION = "valkeyctl/secret-version"  # noqa: S105 - an annotation name
+
 #: The container that runs the server.
 SERVER_CONTAINER = "server"
 #: The volume that mounts the password Secret in a server Pod.
 PASSWORD_VOLUME = "secret"  # noqa: S105 - a volume name
-#: The volume that mounts the system Secret in a server Pod or a Sentinel Pod.
+#: The key of the password in a generated Secret for applications.
+PASSWORD_KEY = "password"  # noqa: S105 - a key in a Secret
+#: The volume that mounts the system Secret in a server Pod.
 SYSTEM_VOLUME = "system"
 #: The volume that mounts the certificate Secret, if TLS is enabled.
 TLS_VOLUME = "tls"

@@ -34,7 +34,13 @@ from valkeyctl.kube.endpointslices import (
     write_endpoints,
 )
 from valkeyctl.kube.errors import ApiConflictError, KubeError, SecretMissingError, UntrustedStatusError
-from valkeyctl.kube.labels import monitored_name, primary_service_name, replicas_service_name, status_name
+from valkeyctl.kube.labels import (
+    monitored_name,
+    primary_service_name,
+    replicas_service_name,
+    status_name,
+    system_secret_name,
+)
 from valkeyctl.kube.portforward import DIRECT, dialer_for
 from valkeyctl.kube.primary_lease import read_primary_lease
 from valkeyctl.kube.secrets import read_credentials
@@ -48,7 +54,7 @@ def trusted_sentinel_config(config: SentinelConfig | None, namespace: str, insta
 
     Agents can write the status. A compromised agent could name any Secret in the namespace and a host that the attacker
     controls, and a user with wider permissions would then read that Secret and send it there. So only the Sentinel
-    set's own Secret is accepted.
+    set's own system Secret is accepted.
 
     Raises:
         UntrustedStatusError: The master name, the namespace or a Secret is not the expected one.
@@ -59,7 +65,7 @@ def trusted_sentinel_config(config: SentinelConfig | None, namespace: str, insta
         reference.get("secretName") for reference in (config.credentials, config.monitor_as) if reference is not None
     }
     is_own = (config.name, config.namespace) == (monitored_name(instance, namespace), namespace)
-    if not is_own or secrets - {config.set_name}:
+    if not is_own or secrets - {config.set_name and system_secret_name(config.set_name)}:
         raise UntrustedStatusError(
             f"ConfigMap {status_name(instance)} references Sentinels or a Secret that do not belong to the instance",
             where=instance,

@@ -1,4 +1,4 @@
-"""Passwords and TLS certificates in Kubernetes Secrets: reading them, and generating a missing password."""
+"""Passwords and TLS certificates in Kubernetes Secrets: reading them, and generating missing passwords."""
 
 from __future__ import annotations
 
@@ -7,12 +7,22 @@ import binascii
 import secrets
 import string
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 
+from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError, OwnershipError, SecretMissingError
-from valkeyctl.kube.labels import OWNER_ANNOTATION, PASSWORD_VOLUME, SERVER_CONTAINER, TLS_VOLUME, secret_name, selector
+from valkeyctl.kube.labels import (
+    OWNER_ANNOTATION,
+    PASSWORD_VOLUME,
+    SERVER_CONTAINER,
+    TLS_VOLUME,
+    secret_name,
+    selector,
+    system_secret_name,
+)
 
 LENGTH = 32
 #: Letters and digits give 190 bits at this length, and need no escaping in a shell, a URL or a config file.
@@ -21,6 +31,15 @@ _ATTEMPTS = 5
 _GENERATED_REMEDY = (
     "Run `pulumi up` to generate a new password. If servers still use the lost one, it prints how to restore it."
 )
+_SYSTEM_REMEDY = "Run `pulumi up` without other changes. It generates new passwords, and running servers adopt them."
+
+
+def system_credentials(name: str, user: str = OPERATOR, *, tls: str = "") -> dict[str, str | None]:
+    """Return a reference for `read_credentials` to a system user of the instance or Sentinel set `name`.
+
+    `tls` names the certificate Secret, if the servers use TLS.
+    """
+    return {"user": user, "secretName": system_secret_name(name), "key": user, **({"tls": tls} if tls else {})}
 
 
 def read_credentials(
@@ -37,8 +56,8 @@ def read_credentials(
         reference: `{"user": …, "secretName": …, "key": …, "tls": …}`, or None for empty credentials. `tls` names the
             certificate Secret if the servers use TLS.
         setting: The setting that refers to the Secret, for error messages.
-        instance: If the Secret is this instance's generated one, errors advise running `pulumi up` instead of creating
-            the Secret by hand.
+        instance: If the Secret is one that this instance generates, errors advise running `pulumi up` instead of
+            creating the Secret by hand.
 
     Raises:
         SecretMissingError: A Secret or key is missing, or its value is empty or not UTF-8.
@@ -47,15 +66,15 @@ def read_credentials(
     if reference is None:
         return Credentials()
     name, key = str(reference.get("secretName") or ""), str(reference.get("key") or "password")
-    generated = bool(instance) and name == secret_name(instance)
+    remedies = {secret_name(instance): _GENERATED_REMEDY, system_secret_name(instance): _SYSTEM_REMEDY}
     certificates = read_certificates(api, namespace, str(reference["tls"])) if reference.get("tls") else None
     try:
         (password,) = _read_keys(api, namespace, name, (key,), setting)
         return Credentials(reference.get("user"), password, certificates)
     except SecretMissingError as error:
-        if not generated:
+        if not instance or name not in remedies:
             raise
-        raise SecretMissingError(error.problem, where="the generated password", remedy=_GENERATED_REMEDY) from error
+        raise SecretMissingError(error.problem, where="the generated password", remedy=remedies[name]) from error
 
 
 def read_certificates(api: Api, namespace: str, name: str, setting: str = "networking.tls.certificate") -> Certificates:
@@ -96,14 +115,13 @@ def has_key(secret: Object | None, key: str) -> bool:
     return bool(secret is not None and (secret.get("data") or {}).get(key))
 
 
-def mounted_password(workloads: Iterable[Object]) -> dict[str, str | None] | None:
-    """Return the password Secret that these workloads mount, as a reference for `read_credentials`, or None."""
-    templates = ((workload.get("spec") or {}).get("template") or {} for workload in workloads)
-    return next(_password_references(templates), None)
+def operator_credentials(pod: Object, instance: str) -> dict[str, str | None]:
+    """Return the reference with which to connect as `OPERATOR` to a Pod, or Pod template, of an instance or set."""
+    return system_credentials(instance, tls=mounted_certificates(pod))
 
 
 def password_in_use(pods: Iterable[Object]) -> dict[str, str | None] | None:
-    """Return the password Secret that most of these Pods mount, as a reference for `read_credentials`, or None.
+    """Return the `default` password Secret that most of these Pods mount, as `{"secretName", "key"}`, or None.
 
     After a failed `pulumi up`, some Pods may mount a different Secret.
     """
@@ -137,7 +155,7 @@ def password_restore_commands(namespace: str, pods: Iterable[Object], name: str,
     # Use `apply` because the Secret may exist without this key. Client-side apply would copy the password into an
     # annotation, so it must be server-side.
     lines = (
-        f"  kubectl -n {namespace} exec {pod} -c {SERVER_CONTAINER} -- cat /run/valkey/password |\n"
+        f"  kubectl -n {namespace} exec {pod} -c {SERVER_CONTAINER} -- cat /run/valkey/default.password |\n"
         f"    kubectl -n {namespace} create secret generic {name} --from-file={key}=/dev/stdin --dry-run=client "
         "-o yaml |\n"
         f"    kubectl -n {namespace} apply --server-side -f -"
@@ -146,49 +164,55 @@ def password_restore_commands(namespace: str, pods: Iterable[Object], name: str,
     return f"{lines}{annotate}" if owner else lines
 
 
-def ensure_password(
+def ensure_passwords(
     api: Api,
     namespace: str,
     name: str,
     *,
-    key: str,
+    keys: Sequence[str],
     owners: Sequence[str],
     labels: Mapping[str, str],
     instance: str = "",
-) -> None:
-    """Generate a password under `key` in the Secret `name`, unless there is one. Idempotent.
+    initial_annotations: Mapping[str, str] | None = None,
+) -> bool:
+    """Generate a password for each of `keys` that the Secret `name` lacks, and return whether any was. Idempotent.
 
-    The password is deliberately not returned. `owners` is the current owner followed by its former names.
+    The passwords are deliberately not returned. `owners` is the current owner followed by its former names.
+    `initial_annotations` are set only if the Secret is created.
 
     Raises:
         OwnershipError: The Secret exists with another owner, or none.
         ApiConflictError: Concurrent writes caused every attempt to fail.
-        SecretMissingError: The password is missing while servers of `instance` are running. A new one would lock out
-            all clients.
+        SecretMissingError: The applications' password is missing while servers of `instance` are running. A new one
+            would lock out all clients.
     """
     collection = path_of("v1", "secrets", namespace)
-    patch: Object = {"metadata": {"labels": dict(labels), "annotations": {OWNER_ANNOTATION: owners[0]}}}
-    for attempt in range(_ATTEMPTS):
-        try:
-            existing = api.find(f"{collection}/{name}")
-            if existing is None:
-                _refuse_if_servers_run(api, namespace, name, key=key, owner=owners[0], instance=instance)
-                api.create(collection, _new_secret(namespace, name, patch["metadata"], key))
-                return
+
+    def attempt() -> bool:
+        existing = api.find(f"{collection}/{name}")
+        if existing is not None:
             check_secret_owner(existing, *owners)
-            if has_key(existing, key):
-                api.merge(f"{collection}/{name}", patch)
-                return
-            _refuse_if_servers_run(api, namespace, name, key=key, owner=owners[0], instance=instance)
-            # With the resourceVersion, only one of two concurrent writers succeeds, and both use its password.
-            version = {"resourceVersion": existing["metadata"]["resourceVersion"]}
-            metadata = {**patch["metadata"], **version}
-            api.merge(f"{collection}/{name}", {"metadata": metadata, "stringData": {key: generate_password()}})
-        except (ApiConflictError, ApiNotFoundError):
-            if attempt == _ATTEMPTS - 1:
-                raise
+        generated = {key: generate_password() for key in keys if not has_key(existing, key)}
+        if generated:
+            _refuse_if_servers_run(api, namespace, name, key=keys[0], owner=owners[0], instance=instance)
+        metadata: Object = {"labels": dict(labels), "annotations": {OWNER_ANNOTATION: owners[0]}}
+        if existing is None:
+            metadata["annotations"] |= initial_annotations or {}
+            metadata |= {"name": name, "namespace": namespace}
+            secret = {"apiVersion": "v1", "kind": "Secret", "type": "Opaque", "metadata": metadata}
+            api.create(collection, {**secret, "stringData": generated})
+        elif generated:
+            # With the resourceVersion, only one of two concurrent writers succeeds, and both use its passwords.
+            metadata["resourceVersion"] = existing["metadata"]["resourceVersion"]
+            api.merge(f"{collection}/{name}", {"metadata": metadata, "stringData": generated})
         else:
-            return
+            api.merge(f"{collection}/{name}", {"metadata": metadata})
+        return bool(generated)
+
+    for _ in range(_ATTEMPTS - 1):
+        with suppress(ApiConflictError, ApiNotFoundError):
+            return attempt()
+    return attempt()
 
 
 def check_secret_owner(secret: Object, *owners: str) -> None:
@@ -206,16 +230,6 @@ def generate_password() -> str:
     return "".join(secrets.choice(ALPHABET) for _ in range(LENGTH))
 
 
-def _new_secret(namespace: str, name: str, metadata: Object, key: str) -> Object:
-    return {
-        "apiVersion": "v1",
-        "kind": "Secret",
-        "type": "Opaque",
-        "metadata": {**metadata, "name": name, "namespace": namespace},
-        "stringData": {key: generate_password()},
-    }
-
-
 def mounted_certificates(pod: Object) -> str:
     """Return the name of the TLS Secret that a server or Sentinel Pod mounts, or "" if it does not use TLS."""
     return next((str(secret["secretName"]) for secret in _mounted_secrets(pod, TLS_VOLUME)), "")
@@ -228,10 +242,9 @@ def mounts_password_secret(pod: Object, name: str | None) -> bool:
 
 def _password_references(pods: Iterable[Object]) -> Iterator[dict[str, str | None]]:
     for pod in pods:
-        tls = {"tls": certificates} if (certificates := mounted_certificates(pod)) else {}
         for secret in _mounted_secrets(pod):
             keys = [str(item["key"]) for item in secret.get("items") or []]
-            yield {"user": None, "secretName": str(secret["secretName"]), "key": (*keys, "password")[0], **tls}
+            yield {"secretName": str(secret["secretName"]), "key": (*keys, "password")[0]}
 
 
 def _mounted_secrets(pod: Object, volume: str = PASSWORD_VOLUME) -> list[Object]:
@@ -242,7 +255,7 @@ def _mounted_secrets(pod: Object, volume: str = PASSWORD_VOLUME) -> list[Object]
 
 
 def _refuse_if_servers_run(api: Api, namespace: str, name: str, *, key: str, owner: str, instance: str) -> None:
-    if name != secret_name(instance):  # The Sentinels' Secret, which holds no server's password.
+    if name != secret_name(instance):  # Any other Secret can change without locking out the servers' clients.
         return
     # Refuse even if the servers mount another Secret: they would reject new Pods that use the new password.
     running = running_servers(api, namespace, instance)

@@ -232,7 +232,7 @@ def settings_of(settings: Mapping[str, Mapping[str, str]] | None) -> dict[str, s
 
 
 def endpoint_outputs(desired: AssignmentInputs) -> dict[str, Any]:
-    """Return the outputs that do not depend on running Pods: the endpoints and the Secret name.
+    """Return the outputs that do not depend on running Pods: the endpoints.
 
     A replication group also has `primary`, the URI for writes, and `replicas`, the one for reads. `sentinels` and
     `primaryName` are for Sentinel-aware clients.
@@ -254,4 +254,4 @@ def endpoint_outputs(desired: AssignmentInputs) -> dict[str, Any]:
             "sentinels": list(desired.sentinel_config.hosts),
             "primaryName": desired.sentinel_config.name,
         }
-    return {"endpoints": endpoints, "secret_name": str(credentials.get("secretName") or "")}
+    return {"endpoints": endpoints}

@@ -4,26 +4,26 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import ExitStack, suppress
-from dataclasses import dataclass, field, replace
-from typing import Any, Self
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Self
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.acl import SENTINEL
-from valkeyctl.dataplane.client import Client, Credentials, Dialer
+from valkeyctl.dataplane.acl import DEFAULT, SENTINEL, listed_hashes, password_hash
+from valkeyctl.dataplane.client import Client
 from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
-from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, describe_endpoint
+from valkeyctl.dataplane.model import Member, describe_endpoint
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.sentinel import observe
-from valkeyctl.dataplane.sentinel.model import CLIENTS_KEY, OPERATOR_KEY, SENTINEL_PORT, Sentinel, majority, sentinel
-from valkeyctl.kube.client import Object, path_of, terminating
-from valkeyctl.kube.discovery import SentinelDiscovery, endpoint_of, is_server_running
-from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, majority, sentinel
+from valkeyctl.kube.discovery import SentinelDiscovery
+from valkeyctl.kube.labels import PASSWORD_KEY
 from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes, with_pod_problems
 from valkeyctl.kube.pods import PodState, read_pod_states
 from valkeyctl.kube.portforward import dialer_for
-from valkeyctl.kube.secrets import read_credentials
+from valkeyctl.kube.secrets import read_credentials, system_credentials
 from valkeyctl.kube.workloads import is_observed
+from valkeyctl.operations.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.pod_wait import PodStartDeadline, SidecarWatch, has_failing_sidecar, restore_selector_labels
 from valkeyctl.operations.progress import TIMEOUT_REMEDY, Engine
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
@@ -86,101 +86,72 @@ def _query_monitored(session: Client) -> Monitored:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Checks of the passwords in a Sentinel set's Secret, against both the Sentinels and the servers.
+# Checks of the passwords in a Sentinel set's Secrets, against both the Sentinels and the servers.
 #
-# A Sentinel reads its passwords only at startup. After a change, it must not restart until the servers accept the new
-# password. Otherwise it would consider them down and fail over a healthy primary.
+# A Sentinel reads its passwords only at startup. After a manual change, it must not restart until the servers accept
+# the new password. Otherwise it would consider them down and fail over a healthy primary.
 
-PING = ("PING",)
 Reference = Mapping[str, str | None]
 
 
 class SentinelAuthCheck:
-    """A context manager with connections to a Sentinel set, authenticated both as the operator and as a client."""
+    """A context manager with connections to a Sentinel set, which compares its passwords with those in the Secrets."""
 
     def __init__(self, discovery: SentinelDiscovery, transport: str, reference: Reference | None) -> None:
         """Read the credentials. Raises SecretMissingError or another KubeError.
 
         `reference` locates the operator's credentials, as `{"user": ..., "secretName": ..., "key": ...}`.
         """
-        self._discovery, self._transport, self._reference = discovery, transport, reference
-        self._exit_stack = ExitStack()
-        self._operator_pool, self._client_pool = (
-            self._new_pool(reference),
-            self._new_pool(self._reference_for("default", CLIENTS_KEY)),
-        )
+        api, namespace, name = discovery.api, discovery.namespace, discovery.set_name
+        self._discovery, self._transport = discovery, transport
+        others = {DEFAULT: {"secretName": name, "key": PASSWORD_KEY}, SENTINEL: system_credentials(name, SENTINEL)}
+        self._hashes = {
+            user: password_hash((read_credentials(api, namespace, other, "sentinel").password or "").encode())
+            for user, other in (others.items() if reference is not None else ())
+        }
+        dialer = dialer_for(transport, api, namespace, read_credentials(api, namespace, reference, "sentinel"))
+        self._pool = ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL)
 
     def query(self) -> tuple[Mapping[Member, Monitored], frozenset[Member]]:
-        """Return the primaries that each reachable Sentinel monitors, and the Sentinels that reject a password.
+        """Return the primaries that each reachable Sentinel monitors, and the Sentinels that lack a password.
 
         Raises KubeError.
         """
-        endpoints = self._discovery()
-        replies = self._operator_pool.each(endpoints, _query_monitored)
-        pings = self._client_pool.each(endpoints, lambda session: session.execute([PING])[0])
-        rejecting = frozenset(
-            pod_member
-            for results in (replies, pings)
-            for pod_member, result in results.items()
-            if isinstance(result, AuthFailedError)
+        results = self._pool.each(
+            self._discovery(), lambda session: (_query_monitored(session), self._lacks_password(session))
         )
-        reports = {member: reply for member, reply in replies.items() if not isinstance(reply, ValkeyctlError)}
-        return reports, rejecting
+        replies = {member: result for member, result in results.items() if not isinstance(result, ValkeyctlError)}
+        rejecting = {member for member, result in results.items() if isinstance(result, AuthFailedError)}
+        rejecting |= {member for member, (_, lacks_password) in replies.items() if lacks_password}
+        return {member: monitored for member, (monitored, _) in replies.items()}, frozenset(rejecting)
 
     def servers_rejecting_password(self) -> list[str]:
         """Return the Pods whose servers reject the password that a newly started Sentinel would use.
 
-        A set serves instances in its own namespace, whose Pods mount its Secret. Raises SecretMissingError or another
-        KubeError.
+        Raises KubeError.
         """
+        if SENTINEL not in self._hashes:
+            return []
         api, namespace = self._discovery.api, self._discovery.namespace
-        pods = api.items(path_of("v1", "pods", namespace), {"labelSelector": f"{NAME_LABEL}=valkey"})
-        endpoints = monitored_servers(self._discovery.set_name, pods)
-        with self._new_pool(self._reference_for(SENTINEL, OPERATOR_KEY), keep=False) as pool:
-            pings = pool.each(endpoints, lambda session: session.execute([PING])[0])
-        return sorted(endpoints[member].pod for member, result in pings.items() if isinstance(result, AuthFailedError))
+        servers = servers_using(api, namespace, self._discovery.set_name)
+        wanted = (SENTINEL, self._hashes[SENTINEL])
+        return sorted(
+            pod
+            for pod, listed in list_hashes(api, self._transport, servers).items()
+            if (isinstance(listed, AuthFailedError) if isinstance(listed, ValkeyctlError) else wanted not in listed)
+        )
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._exit_stack.close()
+        self._pool.close()
 
-    def _reference_for(self, user: str, key: str) -> Reference | None:
-        return None if self._reference is None else {**self._reference, "user": user, "key": key}
-
-    def _new_pool(self, reference: Reference | None, *, keep: bool = True) -> ConnectionPool:
-        api, namespace = self._discovery.api, self._discovery.namespace
-        credentials: Credentials = read_credentials(api, namespace, reference, "sentinel")
-        dialer: Dialer = dialer_for(self._transport, api, namespace, credentials)
-        pool = ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL)
-        return self._exit_stack.enter_context(pool) if keep else pool
-
-
-def monitored_servers(set_name: str, pods: Iterable[Object]) -> Mapping[Member, Endpoint]:
-    """Return the endpoints of the running servers among `pods` that mount the Sentinel set's Secret. Pure.
-
-    The servers may belong to several instances, so the keys are placeholder members, which the connection pool needs.
-    """
-    running = [
-        pod
-        for pod in pods
-        if _mounts_secret(pod, set_name) and is_server_running(pod["status"]) and not terminating(pod)
-    ]
-    endpoints = [endpoint for pod in running if (endpoint := _endpoint(pod)) is not None]
-    return {Member(0, number): replace(endpoint, member=Member(0, number)) for number, endpoint in enumerate(endpoints)}
-
-
-def _mounts_secret(pod: Object, secret: str) -> bool:
-    volumes: list[Any] = (pod.get("spec") or {}).get("volumes") or []
-    return any((volume.get("secret") or {}).get("secretName") == secret for volume in volumes)
-
-
-def _endpoint(pod: Object) -> Endpoint | None:
-    ports = [port for item in pod["spec"].get("containers") or [] for port in item.get("ports") or []]
-    port = next((int(item["containerPort"]) for item in ports if item.get("name") == "valkey"), CLIENT_PORT)
-    metadata = pod["metadata"]
-    return endpoint_of(pod, str(metadata["namespace"]), str(metadata["labels"][INSTANCE_LABEL]), port)
+    def _lacks_password(self, session: Client) -> bool:
+        listed = listed_hashes(session.execute([("ACL", "LIST")])[0])
+        # With `anonymousDiscovery`, the `default` user has no password.
+        protected = {user for user, _ in listed}
+        return any(user in protected and (user, digest) not in listed for user, digest in self._hashes.items())
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -5,7 +5,7 @@ from valkeyctl.providers.assignment import PrimaryAssignment, ShardGuard, SlotAs
 from valkeyctl.providers.base import Connection
 from valkeyctl.providers.certificate import IssuedCertificate
 from valkeyctl.providers.namespace import Namespace
-from valkeyctl.providers.password import Password
+from valkeyctl.providers.password import Password, SystemPasswords
 from valkeyctl.providers.preflight import Preflight
 from valkeyctl.providers.sentinels import SentinelMonitor
 
@@ -20,4 +20,5 @@ __all__ = [
     "SentinelMonitor",
     "ShardGuard",
     "SlotAssignment",
+    "SystemPasswords",
 ]

@@ -212,7 +212,6 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
     layout: pulumi.Output[dict[str, str]]
     primaries: pulumi.Output[dict[str, str]]
     server_version: pulumi.Output[str]
-    secret_name: pulumi.Output[str]
 
     def __init__(
         self, name: str, *, connection: Connection, opts: pulumi.ResourceOptions | None = None, **inputs: Any
@@ -228,7 +227,6 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
             "endpoints": None,
             "primaries": None,
             "server_version": None,
-            "secret_name": None,
         }
         super().__init__(SlotAssignmentProvider(), name, props, with_secret_outputs(opts))
 
@@ -265,7 +263,6 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
     endpoints: pulumi.Output[dict[str, Any]]
     primary: pulumi.Output[str]
     server_version: pulumi.Output[str]
-    secret_name: pulumi.Output[str]
 
     def __init__(
         self, name: str, *, connection: Connection, opts: pulumi.ResourceOptions | None = None, **inputs: Any
@@ -281,7 +278,6 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
             "endpoints": None,
             "primary": None,
             "server_version": None,
-            "secret_name": None,
         }
         super().__init__(PrimaryAssignmentProvider(), name, props, with_secret_outputs(opts))
 

@@ -1,17 +1,27 @@
-"""The dynamic resource that generates a password and stores it only in a Secret."""
+"""The dynamic resources that generate and rotate passwords, and store them only in Secrets."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pulumi
 from pulumi import dynamic
 
+from valkeyctl.dataplane.acl import DEFAULT, INSTANCE_USERS, SENTINEL_SET_USERS
+from valkeyctl.kube.labels import INSTANCE_LABEL, PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
 from valkeyctl.operations.preflight.immutable import owners
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import engine
+
+if TYPE_CHECKING:
+    from valkeyctl.operations.auth.rotation import PasswordRotation
+
+_UPDATE_KEYS = ("keys", "owner", "labels", "client_secret", "rotate", *CONNECTION_KEYS)
+
+# ----------------------------------------------------------------------------------------------------------------------
+# A Secret with the password for applications.
 
 
 class PasswordProvider(Provider):
@@ -28,18 +38,23 @@ class PasswordProvider(Provider):
         return news
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Report a change if an input changed or the Secret lacks the key. Only warns if the API request fails."""
+        """Report a change if an input changed or the Secret is not up to date. Only warns if the API request fails."""
         from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-        from valkeyctl.kube.secrets import has_key  # noqa: PLC0415
 
         replaces = changed(olds, news, ("namespace", "secret_name"))
-        differs = bool(changed(olds, news, ("key", "owner", "labels", *CONNECTION_KEYS)))
-        if not replaces and not differs:
+        differs = bool(changed(olds, news, _UPDATE_KEYS))
+        if not replaces and not is_unknown(news):
             try:
-                differs = not has_key(_read_secret(news), str(news["key"]))
+                differs |= self.is_outdated(_read_secret(news), news)
             except ValkeyctlError as error:
                 engine().warn(str(error))
         return dynamic.DiffResult(changes=bool(replaces) or differs, replaces=replaces)
+
+    def is_outdated(self, secret: dict[str, Any] | None, props: Props) -> bool:
+        """Return whether the Secret lacks a password."""
+        from valkeyctl.kube.secrets import has_key  # noqa: PLC0415
+
+        return not all(has_key(secret, key) for key in props["keys"])
 
     def on_create(self, props: Props) -> dynamic.CreateResult:
         """Generate the password unless it exists; see `on_update`."""
@@ -62,20 +77,7 @@ class PasswordProvider(Provider):
         Raises OwnershipError if the Secret has another owner, and SecretMissingError if running servers use a password
         that the Secret no longer contains.
         """
-        from valkeyctl.kube.labels import INSTANCE_LABEL  # noqa: PLC0415
-        from valkeyctl.kube.secrets import ensure_password  # noqa: PLC0415
-        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
-        ref = instance_ref_of(news)
-        ensure_password(
-            kube_client(ref, retry_s=WRITE_RETRY_S),
-            ref.namespace,
-            str(news["secret_name"]),
-            key=str(news["key"]),
-            owners=owners(olds, news),
-            instance=str((news.get("labels") or {}).get(INSTANCE_LABEL) or ""),
-            labels={str(key): str(value) for key, value in (news.get("labels") or {}).items()},
-        )
+        _generate_missing(olds, news)
         return dict(news)
 
     def on_delete(self, props: Props) -> None:
@@ -99,14 +101,33 @@ def _read_secret(props: Props) -> dict[str, Any] | None:
     return kube_client(ref).find(path_of("v1", "secrets", ref.namespace, str(props["secret_name"])))
 
 
-class Password(dynamic.Resource, module="valkey", name="Password"):
-    """A generated password, stored under `key` in the Secret `secret_name`. An existing password is kept.
+def _generate_missing(olds: Props, news: Props) -> bool:
+    """Generate the passwords that the Secret lacks, and return whether there were any."""
+    from valkeyctl.kube.secrets import ensure_passwords  # noqa: PLC0415
+    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
-    The password never enters Pulumi's state. The outputs identify only the Secret and the key.
+    ref = instance_ref_of(news)
+    labels = {str(key): str(value) for key, value in (news.get("labels") or {}).items()}
+    return ensure_passwords(
+        kube_client(ref, retry_s=WRITE_RETRY_S),
+        ref.namespace,
+        str(news["secret_name"]),
+        keys=news["keys"],
+        owners=owners(olds, news),
+        instance=labels.get(INSTANCE_LABEL, ""),
+        labels=labels,
+        # New passwords need no rotation.
+        initial_annotations={ROTATED_ANNOTATION: news["rotate"]} if news.get("rotate") else None,
+    )
+
+
+class Password(dynamic.Resource, module="valkey", name="Password"):
+    """A generated password, stored under the key `password` in the Secret `secret_name`. An existing one is kept.
+
+    The password never enters Pulumi's state.
     """
 
     secret_name: pulumi.Output[str]
-    key: pulumi.Output[str]
 
     def __init__(
         self,
@@ -116,7 +137,6 @@ class Password(dynamic.Resource, module="valkey", name="Password"):
         namespace: pulumi.Input[str],
         secret_name: pulumi.Input[str],
         owner: pulumi.Input[str],
-        key: pulumi.Input[str] = "password",
         labels: Mapping[str, pulumi.Input[str]] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
@@ -124,8 +144,98 @@ class Password(dynamic.Resource, module="valkey", name="Password"):
             **connection.props(),
             "namespace": namespace,
             "secret_name": secret_name,
-            "key": key,
+            "keys": [PASSWORD_KEY],
             "owner": owner,
             "labels": dict(labels or {}),
         }
         super().__init__(PasswordProvider(), name, props, with_secret_outputs(opts))
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# A Secret with the passwords of the system users, which also rotates the password for applications.
+
+
+class SystemPasswordsProvider(PasswordProvider):
+    """The provider of SystemPasswords. Pulumi pickles it by reference, so its import path must not change."""
+
+    def is_outdated(self, secret: dict[str, Any] | None, props: Props) -> bool:
+        """Return whether the Secret lacks a password or a rotation is due, and log the planned change."""
+        from valkeyctl.operations.auth.rotation import is_rotation_due  # noqa: PLC0415
+
+        if super().is_outdated(secret, props):
+            engine().log_planned(f"generate the missing passwords of Secret {props['secret_name']}")
+            return True
+        if due := is_rotation_due(secret, props.get("rotate")):
+            users = [*([DEFAULT] if props.get("client_secret") else []), *props["keys"]]
+            engine().log_planned(f"rotate the passwords of {', '.join(users)}")
+        return due
+
+    def on_update(self, olds: Props, news: Props) -> Props:
+        """Generate missing passwords, and rotate all of them if the token is new. Idempotent and resumable.
+
+        Raises OwnershipError if the Secret has another owner, and otherwise as `PasswordRotation.rotate`.
+        """
+        rotation = _rotation_of(news)
+        if _generate_missing(olds, news):
+            rotation.adopt_regenerated()
+        rotation.rotate(news.get("rotate"))
+        return dict(news)
+
+
+def _rotation_of(props: Props) -> PasswordRotation:
+    from valkeyctl.operations.auth.rotation import PasswordRotation  # noqa: PLC0415
+    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
+
+    ref = instance_ref_of(props)
+    return PasswordRotation(
+        kube_client(ref, retry_s=WRITE_RETRY_S),
+        ref.transport,
+        ref.namespace,
+        target=str(props["target"]),
+        sentinels=bool(props.get("sentinels")),
+        client_secret=props.get("client_secret") or None,
+        engine=engine(),
+    )
+
+
+class SystemPasswords(dynamic.Resource, module="valkey", name="SystemPasswords"):
+    """The generated passwords of the system users of an instance or a Sentinel set, in the Secret `<target>-system`.
+
+    The passwords never enter Pulumi's state.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        connection: Connection,
+        namespace: pulumi.Input[str],
+        target: str,
+        owner: pulumi.Input[str],
+        sentinels: bool = False,
+        client_secret: str | None = None,
+        rotate: str | None = None,
+        labels: Mapping[str, pulumi.Input[str]] | None = None,
+        opts: pulumi.ResourceOptions | None = None,
+    ) -> None:
+        """Declare the Secret.
+
+        Args:
+            target: Name of the instance, or of the Sentinel set's StatefulSet.
+            sentinels: Whether `target` is a Sentinel set.
+            client_secret: Name of the `Password` Secret to rotate as well. This resource must depend on it.
+            rotate: A token. Each new value causes one rotation.
+        """
+        props: dict[str, Any] = {
+            **connection.props(),
+            "namespace": namespace,
+            "secret_name": system_secret_name(target),
+            "keys": list(SENTINEL_SET_USERS if sentinels else INSTANCE_USERS),
+            "owner": owner,
+            "labels": dict(labels or {}),
+            "target": target,
+            "sentinels": sentinels,
+            "client_secret": client_secret,
+            "rotate": rotate,
+        }
+        super().__init__(SystemPasswordsProvider(), name, props, with_secret_outputs(opts))

@@ -195,6 +195,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         allow_data_loss: bool = False,
         port: int = 6379,
         credentials: Mapping[str, pulumi.Input[str] | None] | None = None,
+        client_secret: Mapping[str, str] | None = None,
         tls: Mapping[str, Any] | None = None,
         cluster_domain: str | None = None,
         paused: bool = False,
@@ -221,6 +222,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
                 server tests all settings.
             dry_run_placement: Scheduling fields of the Pod of that temporary server.
             replicas: Number of replicas per primary.
+            client_secret: `{"secretName", "key"}` of the applications' password.
             tls: The argument of `check_certificates`, or None without TLS.
             architecture: "replica" or "failover". None or "cluster" means a cluster. "sentinel" means a standalone set
                 of Sentinels, which skips the checks and steps for servers.
@@ -251,6 +253,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "allow_data_loss": allow_data_loss,
             "port": port,
             "credentials": dict(credentials) if credentials is not None else None,
+            "client_secret": dict(client_secret) if client_secret is not None else None,
             "tls": dict(tls) if tls is not None else None,
             "cluster_domain": cluster_domain,
             "paused": paused,

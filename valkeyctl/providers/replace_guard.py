@@ -183,8 +183,7 @@ class KnownUrns:
 def _names(props: Props) -> tuple[str, ...]:
     """Return the names that identify the resource's objects within one Kubernetes cluster."""
     name = next((props[key] for key in _NAME_KEYS if props.get(key)), None)
-    # One Secret can hold two passwords under different keys.
-    return tuple(str(part) for part in (props.get("namespace"), props.get("shard"), props.get("key"), name))
+    return tuple(str(part) for part in (props.get("namespace"), props.get("shard"), name))
 
 
 def _identity(kind: str, urn: str, props: Props) -> _Identity:

@@ -6,7 +6,7 @@ import pytest
 import valkey
 
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, eventually, run_prestop
-from tests.agent.group_sentinels import KEY, NAME, sentinel_group
+from tests.agent.group_sentinels import KEY, NAME, mount_sentinel_secret, sentinel_group
 from tests.agent.pods import NAMESPACE
 from tests.core import core_on
 from tests.dataplane.replication_group import Writer
@@ -159,7 +159,7 @@ def test_old_sentinel_password_stays_valid_until_sentinels_restart() -> None:
             with ServerConnection(pods.pods[member].address, PORT, 5.0) as connection:
                 return not isinstance(connection.execute(("AUTH", SENTINEL, key))[0], RawErrorReply)
 
-        (pods.root / "sentinel.key").write_text("changed")
+        mount_sentinel_secret(pods, "changed")
         eventually(lambda: all(accepts(member, "changed") for member in ALL), pods)
         assert all(accepts(member, KEY) for member in ALL), "the running Sentinels still use the old password"
         sentinels.restart_with_password("changed")

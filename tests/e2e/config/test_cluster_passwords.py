@@ -82,4 +82,4 @@ def all_accept(kube: Kube, namespace: str, password: str) -> Callable[[], bool]:
 
 
 def current_password(kube: Kube, namespace: str) -> str:
-    return kube.execute(namespace, f"{INSTANCE}-s0-0", ["cat", "/run/valkey/password"]).out
+    return kube.execute(namespace, f"{INSTANCE}-s0-0", ["cat", "/run/valkey/default.password"]).out

@@ -12,7 +12,7 @@ import ssl
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha256
 from pathlib import Path
 
@@ -53,8 +53,8 @@ class ProcessType:
     user: str = ""
 
 
-SERVER = ProcessType("valkey-server", 6379, "/run/valkey/password")
-SENTINEL = ProcessType("[sentinel]", 26379, "/etc/valkey-sentinel/operator", "_operator")
+SERVER = ProcessType("valkey-server", 6379, "/run/valkey/_admin.password", "_admin")
+SENTINEL = ProcessType("[sentinel]", 26379, "/etc/valkey-sentinel/_operator", "_operator")
 
 
 def processes(process_type: ProcessType) -> Mapping[str, int]:
@@ -97,14 +97,17 @@ def connect(
 ) -> Iterator[Session]:
     """Open an authenticated connection to the server or Sentinel in a Pod.
 
-    `pids` is a result of `processes`, which saves a scan of /proc per Pod. `password` overrides the mounted password.
+    `pids` is a result of `processes`, which saves a scan of /proc per Pod. `password` replaces the process type's user
+    with the application's, `default`.
     Raises UnreachableError if the process is gone, or if connecting or authenticating fails.
     """
     name, uid = pod["metadata"]["name"], pod["metadata"]["uid"]
     pid = (processes(process_type) if pids is None else pids).get(uid)
     if pid is None:
         raise UnreachableError(f"{name} runs no {process_type.pattern}")
-    if password is None:
+    if password is not None:
+        process_type = replace(process_type, user="")
+    else:
         try:
             password = Path(f"/proc/{pid}/root{process_type.secret}").read_bytes().decode()
         except OSError as error:

@@ -10,12 +10,27 @@ from tests.e2e.harness.program import Stack
 
 _PROCESSES = "for f in /proc/[0-9]*/cmdline /proc/[0-9]*/environ; do tr '\\0' ' ' < $f; echo; done 2>/dev/null"
 
+SYSTEM_USERS = ("_operator", "_replication", "_exporter", "_admin")
+SENTINEL_USERS = ("_operator", "_sentinel")
+
 
 def secret_of(kube: Kube, namespace: str, name: str, key: str) -> str:
     """Return the decoded value of one key of a Secret."""
     secret = kube.get("secrets", namespace, name)
     assert secret is not None, f"no Secret {name}"
     return base64.b64decode(secret["data"][key]).decode()
+
+
+def passwords(kube: Kube, stack: Stack) -> list[str]:
+    """Return every password of the stack's instances and their Sentinels, including those of the system users."""
+    found: list[str] = []
+    for instance, output in stack.outputs().items():
+        found.append(secret_of(kube, stack.namespace, output["secretName"], output["secretKey"]))
+        found += [secret_of(kube, stack.namespace, f"{instance}-system", user) for user in SYSTEM_USERS]
+        if sentinels := output.get("sentinelSecretName"):
+            found.append(secret_of(kube, stack.namespace, sentinels, "password"))
+            found += [secret_of(kube, stack.namespace, f"{sentinels}-system", user) for user in SENTINEL_USERS]
+    return found
 
 
 def encodings(secret: str) -> list[str]:

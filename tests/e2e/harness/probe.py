@@ -15,9 +15,9 @@ from tests.e2e.harness.kube import Kube, Object, eventually
 
 SLOTS = 16384
 PORT = 6379
-# Read the password from the file that the start script writes, to keep it out of argument lists.
+# Read the password from the file that the agent writes, to keep it out of argument lists.
 _LOGIN = r"""
-password=$(cat /run/valkey/password; printf x)
+password=$(cat /run/valkey/_admin.password; printf x)
 password=${password%x}
 export REDISCLI_AUTH="$password" VALKEYCLI_AUTH="$password"
 """
@@ -98,7 +98,7 @@ def command(kube: Kube, namespace: str, pod: str, text: str, process_type: direc
 
 def cli(kube: Kube, namespace: str, pod: str, arguments: str, *, timeout_s: int) -> str:
     """Run `valkey-cli` in a Pod, for features that only the CLI has. Raises AssertionError if it fails."""
-    script = _LOGIN + f"timeout {timeout_s} valkey-cli -e {arguments}"
+    script = _LOGIN + f"timeout {timeout_s} valkey-cli -e --user _admin {arguments}"
     result = kube.execute(namespace, pod, ["sh", "-c", script], timeout_s=timeout_s + 20)
     assert result.code == 0, f"{pod}: {arguments}: {result.out}{result.err}"
     return result.out

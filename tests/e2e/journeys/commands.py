@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.leaks import passwords
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.rbac import DEPLOYER, write_deployer_kubeconfig
 from tests.e2e.journeys import steps
@@ -73,7 +74,7 @@ def connect_and_follow_logs(stack: Stack, instance: str, primary: str, folder: P
 
 def collect_report(kube: Kube, stack: Stack, instance: str, primary: str, folder: Path) -> None:
     """Check that a report has the objects, logs and statistics, but neither a key name nor a password."""
-    passwords, path = steps.passwords(kube, stack), folder / "report.tar.gz"
+    passwords, path = passwords(kube, stack), folder / "report.tar.gz"
     script = (
         "server.call('SET', KEYS[1], 1) server.call('DEL', KEYS[1]) server.log(server.LOG_WARNING, 'leak', ARGV[1])"
     )
@@ -87,7 +88,7 @@ def collect_report(kube: Kube, stack: Stack, instance: str, primary: str, folder
     assert {"status.json", "objects/pods.yaml", "objects/events.yaml", f"logs/{primary}/agent.log"} <= set(files)
     assert "role:master" in files[f"servers/{primary}/info-everything.txt"]
     assert "leak [redacted]" in files[f"logs/{primary}/server.log"]
-    assert [name for name, text in files.items() if any(word in text for word in ("private-key", *passwords))] == []
+    assert [name for name, text in files.items() if any(word in text for word in ("private-key", *secrets))] == []
 
 
 def run_doctor(kube: Kube, stack: Stack, folder: Path) -> None:

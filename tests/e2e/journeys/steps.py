@@ -7,7 +7,7 @@ from typing import Any
 from tests.e2e.harness import direct, probe
 from tests.e2e.harness.deployment import Deployment, Instance
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.leaks import secret_of
+from tests.e2e.harness.leaks import leaks, passwords, secret_of
 from tests.e2e.harness.program import Result, Stack
 
 #: For anything that Kubernetes or the agents do on their own while other journeys share the CPUs.
@@ -19,6 +19,15 @@ OWN_AGENT_USER = [{"name": "agent", "securityContext": {"runAsUser": 2002, "runA
 MISSING_IMAGE = "valkey/valkey:8.1.987"
 #: Contains characters that break careless quoting in a shell or in valkey.conf.
 NEW_PASSWORD = "another-Pässwört $(id) \\x"  # noqa: S105 - test data
+ADMINISTRATIVE_COMMANDS = (
+    "CONFIG GET primaryauth",
+    "ACL SETUSER extra on nopass ~* &* +@all",
+    "REPLICAOF NO ONE",
+    "SHUTDOWN ABORT",
+    "PSYNC ? -1",
+    "CLUSTER FORGET unknown",
+    "PUBLISH __sentinel__:hello forged",
+)
 
 
 def on_every_server(deployment: Deployment[Any], command: str) -> dict[str, str]:
@@ -51,16 +60,6 @@ def object_uids(kube: Kube, namespace: str, *kinds: str) -> dict[str, str]:
         for kind in kinds
         for item in kube.items(kind, namespace, "app.kubernetes.io/managed-by=pulumi")
     }
-
-
-def passwords(kube: Kube, stack: Stack) -> list[str]:
-    """Return every password of the stack's instances, including those of their Sentinels."""
-    found: list[str] = []
-    for output in stack.outputs().values():
-        found.append(secret_of(kube, stack.namespace, output["secretName"], output["secretKey"]))
-        if sentinels := output.get("sentinelSecretName"):
-            found += [secret_of(kube, stack.namespace, sentinels, key) for key in ("password", "operator")]
-    return found
 
 
 def accepts_password(instance: Instance, password: str) -> bool:
@@ -137,25 +136,73 @@ def change_settings(deployment: Deployment[Any]) -> None:
     assert process_ids(deployment) == before
 
 
+def reply_to_application(instance: Instance, password: str, *command: str) -> str:
+    """Return the error that the first server returns to the `default` user for a command, or "" if it succeeds."""
+    with direct.connect(next(iter(instance.pods().values())), password=password) as server:
+        try:
+            server.execute(*command)
+        except direct.CommandRejectedError as error:
+            return str(error)
+    return ""
+
+
+def assert_application_is_unprivileged(deployment: Deployment[Any]) -> None:
+    """Assert that the applications' password allows ordinary commands, and no administration."""
+    stack, outputs = deployment.stack, deployment.stack.outputs()
+    for instance in deployment.instances:
+        output = outputs[instance.name]
+        password = secret_of(instance.kube, stack.namespace, output["secretName"], output["secretKey"])
+        for command in ("INFO", "DBSIZE", "PUBLISH news hello", "EVAL return 0"):
+            assert reply_to_application(instance, password, *command.split()) == ""
+        for command in ADMINISTRATIVE_COMMANDS:
+            assert "permissions" in reply_to_application(instance, password, *command.split()), command
+
+
+def assert_system_users_were_never_denied(deployment: Deployment[Any]) -> None:
+    """Assert that no server or Sentinel has an `ACL LOG` entry for a system user: no failed AUTH and no NOPERM.
+
+    The log is lost with the process, so call this before each step that replaces Pods.
+    """
+    namespace, kube = deployment.stack.namespace, deployment.instances[0].kube
+    logs = on_every_server(deployment, "ACL LOG 128")
+    for pod in kube.items("pods", namespace, "app.kubernetes.io/name=valkey-sentinel"):
+        name = pod["metadata"]["name"]
+        logs[name] = probe.command(kube, namespace, name, "ACL LOG 128", direct.SENTINEL)
+    assert {pod: log for pod, log in logs.items() if "username\n_" in log} == {}
+
+
 def change_password(deployment: Deployment[Any]) -> None:
-    """Change the password Secrets. The servers must accept both passwords, with no restart or client error."""
+    """Rotate all passwords with `auth.rotate`, then set one by hand. No server may restart and no request may fail."""
     stack, before = deployment.stack, process_ids(deployment)
-    outputs, old_primaryauth = stack.outputs(), config_values(deployment, "primaryauth")
+    kube, outputs = deployment.instances[0].kube, stack.outputs()
+    old_passwords, old_primaryauth = passwords(kube, stack), config_values(deployment, "primaryauth")
+    pods = object_uids(kube, stack.namespace, "pods")
+
+    def password_of(instance: Instance) -> str:
+        output = outputs[instance.name]
+        return secret_of(kube, stack.namespace, output["secretName"], output["secretKey"])
+
+    original = {instance.name: password_of(instance) for instance in deployment.instances}
     with deployment.writing(wait=1, must_recover=True) as records:
+        assert "rotated the passwords of default, _operator" in deployment.apply(auth={"rotate": "first"}).output
+        rotated = passwords(kube, stack)
+        assert set(rotated).isdisjoint(old_passwords)
         for instance in deployment.instances:
-            secret, key = outputs[instance.name]["secretName"], outputs[instance.name]["secretKey"]
-            old_password = secret_of(instance.kube, stack.namespace, secret, key)
-            instance.kube.patch("secrets", stack.namespace, secret, {"stringData": {key: NEW_PASSWORD}})
+            assert accepts_password(instance, password_of(instance)), "the new password is valid when `up` returns"
+            output = outputs[instance.name]
+            kube.patch(
+                "secrets", stack.namespace, output["secretName"], {"stringData": {output["secretKey"]: NEW_PASSWORD}}
+            )
             eventually(
-                f"{instance.name} accepts the new password",
+                f"{instance.name} accepts the password that was set by hand",
                 lambda instance=instance: accepts_password(instance, NEW_PASSWORD),
                 timeout_s=TIMEOUT_S,
             )
-            assert accepts_password(instance, old_password), "the old password stays valid for a grace period"
+            assert accepts_password(instance, original[instance.name]), "an old password stays valid for a grace period"
             assert not accepts_password(instance, "a wrong password")
-        stack.up()
     assert not any(record.errors for record in records), records
     assert process_ids(deployment) == before
+    assert object_uids(kube, stack.namespace, "pods") == pods, "no Sentinel is replaced either"
     for instance in deployment.instances:
         instance.client.remove()
         instance.client.start()  # A new Pod reads the new password; a mounted Secret would lag behind.
@@ -166,6 +213,7 @@ def change_password(deployment: Deployment[Any]) -> None:
     )
     # Replicas have to authenticate again, with the new password. The caller checks that they do.
     on_every_server(deployment, "CLIENT KILL TYPE replica")
+    assert leaks(kube, stack, stack.namespace, [*old_passwords, *rotated, NEW_PASSWORD]) == []
 
 
 def deploy_missing_image(deployment: Deployment[Any], kube: Kube) -> None:
@@ -187,6 +235,7 @@ def deploy_missing_image(deployment: Deployment[Any], kube: Kube) -> None:
 def upgrade(deployment: Deployment[Any]) -> Result:
     """Upgrade from 8.1 to 9.1, which replaces every Pod. Return the result of `up`."""
     assert minor_versions(deployment) == {"8.1"}
+    assert_system_users_were_never_denied(deployment)
     before = deployment.pod_uids()
     with deployment.writing(must_recover=True):
         result = deployment.apply(version="9.1")
@@ -210,6 +259,7 @@ def pause_and_resume(deployment: Deployment[Any], kube: Kube) -> None:
     """Pause under a writer and resume. No Pod may be left in between, and no other object may be replaced."""
     stack, kinds = deployment.stack, ("persistentvolumeclaims", "statefulsets", "services", "secrets")
     before = object_uids(kube, stack.namespace, *kinds)
+    assert_system_users_were_never_denied(deployment)
     with deployment.writing(max_gap_ms=None):
         deployment.apply(paused=True)
     assert object_uids(kube, stack.namespace, "pods") == {}

@@ -10,7 +10,6 @@ from tests.e2e.harness import pod_processes, probe
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.leaks import leaks
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 from tests.e2e.journeys import commands, steps
 
@@ -77,13 +76,12 @@ def test_settings_change_without_a_restart(deployment: Deployment[Cluster]) -> N
     deployment.assert_nothing_lost()
 
 
-def test_password_changes_without_a_restart(deployment: Deployment[Cluster], cluster: Cluster, kube: Kube) -> None:
-    stack = deployment.stack
-    old_passwords = steps.passwords(kube, stack)
+def test_password_changes_without_a_restart(deployment: Deployment[Cluster], cluster: Cluster) -> None:
+    steps.assert_application_is_unprivileged(deployment)
     steps.change_password(deployment)
     cluster.healed()
     deployment.assert_nothing_lost()
-    assert leaks(kube, stack, stack.namespace, [*old_passwords, steps.NEW_PASSWORD]) == []
+    steps.assert_system_users_were_never_denied(deployment)
 
 
 def test_agents_revert_valkey_drift(deployment: Deployment[Cluster], cluster: Cluster, kube: Kube) -> None:
@@ -191,6 +189,7 @@ def test_switchover(deployment: Deployment[Cluster], cluster: Cluster) -> None:
 
 
 def test_all_pods_are_deleted(deployment: Deployment[Cluster], cluster: Cluster, kube: Kube) -> None:
+    steps.assert_system_users_were_never_denied(deployment)
     before = cluster.ready()
     # Every Pod IP changes, and valkey-py does not resolve the Service again, so the writer may never resume.
     with deployment.writing(max_gap_ms=None):
@@ -216,3 +215,7 @@ def test_destroy_retains_the_data(deployment: Deployment[Cluster], cluster: Clus
     steps.destroy_and_recreate(deployment, kube)
     assert node_ids(cluster.ready()) == node_ids(before)
     deployment.assert_nothing_lost()
+
+
+def test_acl_log_has_no_entry_for_a_system_user(deployment: Deployment[Cluster]) -> None:
+    steps.assert_system_users_were_never_denied(deployment)

@@ -12,7 +12,6 @@ from tests.e2e.harness import pod_processes, probe, replication_probe
 from tests.e2e.harness.client import service
 from tests.e2e.harness.group_pair import GroupPair, deploy_group_pair
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.leaks import leaks
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.journeys import commands, steps
 
@@ -72,13 +71,12 @@ def test_settings_change_without_a_restart(deployment: GroupPair) -> None:
     deployment.assert_nothing_lost()
 
 
-def test_password_changes_without_a_restart(deployment: GroupPair, kube: Kube) -> None:
-    stack = deployment.stack
-    old_passwords = steps.passwords(kube, stack)
+def test_password_changes_without_a_restart(deployment: GroupPair) -> None:
+    steps.assert_application_is_unprivileged(deployment)
     steps.change_password(deployment)
     deployment.healed()
     deployment.assert_nothing_lost()
-    assert leaks(kube, stack, stack.namespace, [*old_passwords, steps.NEW_PASSWORD]) == []
+    steps.assert_system_users_were_never_denied(deployment)
 
 
 def test_agents_revert_drift(deployment: GroupPair, kube: Kube) -> None:
@@ -161,6 +159,7 @@ def test_scale_in_removes_the_pod_of_the_primary(deployment: GroupPair) -> None:
 
 
 def test_all_pods_are_deleted(deployment: GroupPair, kube: Kube) -> None:
+    steps.assert_system_users_were_never_denied(deployment)
     pods = [pod for state in deployment.ready().values() for pod in (*state.servers, *state.sentinels)]
     with deployment.writing(max_gap_ms=None, must_recover=True):
         steps.delete_pods(kube, deployment.stack.namespace, pods)
@@ -178,3 +177,7 @@ def test_destroy_retains_the_data(deployment: GroupPair, kube: Kube) -> None:
     steps.destroy_and_recreate(deployment, kube)
     deployment.ready()
     deployment.assert_nothing_lost()
+
+
+def test_acl_log_has_no_entry_for_a_system_user(deployment: GroupPair) -> None:
+    steps.assert_system_users_were_never_denied(deployment)

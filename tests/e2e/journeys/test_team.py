@@ -18,7 +18,7 @@ from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
 from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.leaks import leaks
+from tests.e2e.harness.leaks import leaks, passwords
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.rbac import write_deployer_kubeconfig
 from tests.e2e.harness.sandbox import Sandbox, tiny
@@ -174,7 +174,7 @@ def test_no_password_is_readable_outside_its_secret(deployment: Deployment[Any],
     stack = deployment.stack
     # The most verbose log contains every message between the engine and the providers.
     stack.run("preview", "--diff", "-v=11", "--logtostderr")
-    assert leaks(kube, stack, stack.namespace, steps.passwords(kube, stack)) == []
+    assert leaks(kube, stack, stack.namespace, passwords(kube, stack)) == []
 
 
 def test_destroy_with_the_documented_role(deployment: Deployment[Any], kube: Kube) -> None:

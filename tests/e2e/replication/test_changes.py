@@ -114,8 +114,9 @@ def test_password_rotation_keeps_replication(groups: GroupPair) -> None:
 def test_sentinel_password_rotation_restarts_only_sentinels(group: ReplicationGroup) -> None:
     observed = group.ready()
     secret = group.stack.outputs()[group.name]["sentinelSecretName"]
-    changed = {"operator": "another for operators", "password": "another for clients"}
-    group.kube.patch("secrets", group.namespace, secret, {"stringData": changed})
+    changed = {"_operator": "another for operators", "_sentinel": "another for Sentinels"}
+    group.kube.patch("secrets", group.namespace, f"{secret}-system", {"stringData": changed})
+    group.kube.patch("secrets", group.namespace, secret, {"stringData": {"password": "another for clients"}})
     assert "restart Sentinels" in group.stack.run("preview").output
     with group.writing() as records:
         group.stack.up(timeout_s=360)

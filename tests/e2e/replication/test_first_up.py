@@ -10,7 +10,7 @@ import pytest
 from tests.e2e.harness.client import service
 from tests.e2e.harness.group_pair import NAMES
 from tests.e2e.harness.kube import eventually
-from tests.e2e.harness.leaks import leaks, secret_of
+from tests.e2e.harness.leaks import leaks, passwords
 from tests.e2e.harness.replication import ReplicationGroup, uids
 from tests.e2e.harness.steady_state import wait_for_steady_state
 from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
@@ -130,10 +130,7 @@ def test_every_object_has_owner_annotation(group: ReplicationGroup) -> None:
 
 def test_no_secret_is_readable_outside_its_secret(group: ReplicationGroup) -> None:
     stack, kube, namespace = group.stack, group.kube, group.namespace
-    output = stack.outputs()[group.name]
-    secrets = [secret_of(kube, namespace, output["secretName"], output["secretKey"])]
-    if group.sentinels:
-        secrets += [secret_of(kube, namespace, output["sentinelSecretName"], key) for key in ("password", "operator")]
+    secrets = passwords(kube, stack)
     assert all(len(secret) >= 16 for secret in secrets)
     # The most verbose log level includes all traffic between the engine and the providers.
     stack.run("preview", "-v=11", "--logtostderr")

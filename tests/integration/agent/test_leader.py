@@ -31,6 +31,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.agent.reconcile import heal
 from valkeyctl.agent.reconcile.leader import Outcome, ReconcileResult
+from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Done
@@ -47,7 +48,7 @@ LOCAL, REPLICA = Member(0, 0), Member(1, 1)
 
 @pytest.fixture
 def env(fake: FakeApi) -> Iterator[LeaderEnv]:
-    with PodFleet(SPEC, "9.1", password=PASSWORD) as fleet:
+    with PodFleet(SPEC, "9.1", {"user": f"{OPERATOR} on >{PASSWORD} ~* +@all"}, password=PASSWORD) as fleet:
         fleet.start()
         created = LeaderEnv(fake, fleet)
         created.publish_pods()

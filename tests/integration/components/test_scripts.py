@@ -17,6 +17,8 @@ from components import ClusterArgs
 from components.config.render import config_data, start_hash
 from tests.core import core_on
 from tests.dataplane.servers import VERSIONS, binary
+from tests.passwords import SYSTEM_PASSWORDS, mount_secret
+from valkeyctl.dataplane.acl import ADMIN, OPERATOR, REPLICATION
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 CLI = binary("8.1").parent / "valkey-cli"
@@ -52,6 +54,8 @@ class Pod:
             (folder / "config" / name).write_text(text)
         self.secret = folder / "password"
         self.secret.write_bytes(password)
+        # The system users get variants of the same unusual password.
+        self.system = mount_secret(folder / "system", {user: user + password.decode() for user in SYSTEM_PASSWORDS})
         # As the kubelet mounts it: readable, not writable.
         self.secret.chmod(0o440)
         self.process: subprocess.Popen[bytes] | None = None
@@ -70,6 +74,7 @@ class Pod:
             "POD_HOST": "sessions-s0-0.sessions-headless.data.svc",
             "VALKEY_CONFIG_DIR": str(self.folder / "config"),
             "VALKEY_DATA": str(self.folder / "data"),
+            "VALKEY_SYSTEM_SECRET": str(self.system),
             "VALKEY_SECRET": str(self.secret),
             "VALKEY_RUN": str(self.folder / "run"),
             "VALKEY_SERVER": str(binary(self.line)),
@@ -138,8 +143,9 @@ class Pod:
         )
 
     def client(self, password: bytes | None = None) -> valkey.Valkey:
-        secret = self.secret.read_bytes() if password is None else password
-        return valkey.Valkey(port=self.port, password=secret, decode_responses=True)  # type: ignore[arg-type]
+        """Return a client of `default` with `password`, or without one a client of the unrestricted user."""
+        user, secret = (ADMIN, (self.system / ADMIN).read_bytes()) if password is None else (None, password)
+        return valkey.Valkey(port=self.port, username=user, password=secret, decode_responses=True)  # type: ignore[arg-type]
 
 
 @pytest.fixture(params=VERSIONS)
@@ -166,7 +172,8 @@ def test_any_password_works_and_is_not_leaked(kind: str, version: str, tmp_path:
             with pytest.raises((valkey.AuthenticationError, valkey.ResponseError)):
                 pod.client(wrong).ping()
         # Replicas authenticate to their primary with the same bytes.
-        assert pod.client().config_get("primaryauth") == {"primaryauth": password.decode()}
+        assert pod.client().config_get("primaryauth") == {"primaryauth": REPLICATION + password.decode()}
+        assert pod.client(password).ping()
         assert pod.sh("probe.sh", "live").returncode == 0
         assert pod.sh("cli.sh", "ping").stdout == "PONG\n"
         assert pod.process is not None
@@ -186,7 +193,7 @@ def test_any_password_works_and_is_not_leaked(kind: str, version: str, tmp_path:
 def test_runtime_files_are_accessible_only_to_owner_and_group(pod: Pod) -> None:
     pod.start()
     paths = list((pod.folder / "run").rglob("*"))
-    assert {"password", "users.acl", "valkey.conf"} <= {path.name for path in paths}
+    assert {"default.password", "_operator.password", "users.acl", "valkey.conf"} <= {path.name for path in paths}
     for path in paths:
         # Containers with different UIDs share these files through the Pod's fsGroup.
         needed = 0o070 if path.is_dir() else 0o060 if path.is_fifo() else 0o040
@@ -264,14 +271,13 @@ def test_probes_use_server_password_after_secret_changes(pod: Pod) -> None:
     pod.start()
     pod.client().execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
     # A changed Secret updates the mounted file, but not the running server.
-    pod.secret.chmod(0o640)
-    pod.secret.write_bytes(b"another")
+    mount_secret(pod.system)
     _eventually(pod.ready)
 
 
 def test_server_rejecting_password_is_live_but_not_ready(pod: Pod) -> None:
     pod.start()
-    pod.client().config_set("requirepass", "another")
+    pod.client().execute_command("ACL", "SETUSER", OPERATOR, "resetpass", ">another")
     assert pod.sh("probe.sh", "live").returncode == 0
     assert pod.agent is not None
     pod.agent.kill()  # its connection is already authenticated, but a new agent must send AUTH

@@ -17,8 +17,8 @@ from tests.integration.components.test_sentinel_script import (
     DEADLINE_S,
     HOST,
     NAME,
-    OPERATOR_PASSWORD,
     PORT,
+    SENTINEL_PASSWORD,
     VERSIONS,
     SentinelPod,
     data_server,
@@ -216,7 +216,7 @@ def test_sentinels_fail_over_during_dns_outage(tmp_path: Path, version: str) -> 
             pod.execute("SENTINEL", "MONITOR", NAME, FIRST, PORT, 2)
             for setting in ("down-after-milliseconds", "failover-timeout"):
                 pod.execute("SENTINEL", "SET", NAME, setting, 1500)
-            pod.execute("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", OPERATOR_PASSWORD)
+            pod.execute("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", SENTINEL_PASSWORD)
         wait_until(lambda: all(has_quorum(pod) for pod in pods), logs)
         wait_until(lambda: all(_has_all(pod, [FIRST, SECOND, *(peer.host for peer in pods)]) for pod in pods), logs)
         dns.silent = True

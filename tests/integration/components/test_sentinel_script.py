@@ -14,10 +14,12 @@ import valkey
 
 from components.manifests.sentinel import config_data, sentinel_id
 from tests.dataplane.servers import VERSIONS, binary
-from valkeyctl.dataplane.acl import OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
+from tests.passwords import mount_secret
+from valkeyctl.dataplane.acl import DEFAULT, OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
 
 CLI = binary("8.1").parent / "valkey-cli"
-DEFAULT_PASSWORD, CLIENT_PASSWORD, OPERATOR_PASSWORD = "all", "asks", "op\"er\\ator $(id) 'x' %s"
+DEFAULT_PASSWORD, CLIENT_PASSWORD, OPERATOR_PASSWORD = "all", "asks", "manages"
+SENTINEL_PASSWORD = "op\"er\\ator $(id) 'x' %s"  # noqa: S105 - test data
 DEADLINE_S = 30.0
 NAME = "data.sessions"
 HOST = "sessions-s0-{}.sessions-headless.data.svc"
@@ -44,8 +46,9 @@ class SentinelPod:
             files["sentinel.conf"] = files["sentinel.conf"].replace(f"{text}\n", f"{replacement}\n")
         for name, text in files.items():
             (folder / "config" / name).write_text(text)
-        (folder / "secrets" / "password").write_text(CLIENT_PASSWORD)
-        (folder / "secrets" / "operator").write_text(OPERATOR_PASSWORD)
+        mount_secret(
+            folder / "secrets", {DEFAULT: CLIENT_PASSWORD, OPERATOR: OPERATOR_PASSWORD, SENTINEL: SENTINEL_PASSWORD}
+        )
         self.state_file = folder / "data" / "sentinel.conf"
         self.process: subprocess.Popen[bytes] | None = None
         self.command_prefix: tuple[str, ...] = ()
@@ -215,7 +218,7 @@ def test_first_of_duplicate_monitor_lines_wins(pod: SentinelPod) -> None:
 
 @pytest.mark.parametrize("password", ["", "two\nlines"])
 def test_script_fails_on_empty_or_multiline_password(pod: SentinelPod, password: str) -> None:
-    (pod.folder / "secrets" / "operator").write_text(password)
+    (pod.folder / "secrets" / SENTINEL).write_text(password)
     with pytest.raises(subprocess.CalledProcessError):
         pod.render_config()
     assert not pod.state_file.exists()
@@ -274,6 +277,7 @@ def test_client_user_has_read_only_access(tmp_path: Path, version: str) -> None:
             (None, OPERATOR_PASSWORD),
             (OPERATOR, CLIENT_PASSWORD),
             (SENTINEL, CLIENT_PASSWORD),
+            (SENTINEL, OPERATOR_PASSWORD),
             (OPERATOR, ""),
         ):
             with pytest.raises((valkey.exceptions.AuthenticationError, valkey.exceptions.ResponseError)):
@@ -299,7 +303,7 @@ def test_acl_rules_suffice_for_failover(tmp_path: Path, version: str) -> None:
             pod.execute("SENTINEL", "MONITOR", NAME, addresses[0], PORT, 2)
             for setting in ("down-after-milliseconds", "failover-timeout"):
                 pod.execute("SENTINEL", "SET", NAME, setting, 1500)
-            pod.execute("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", OPERATOR_PASSWORD)
+            pod.execute("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", SENTINEL_PASSWORD)
         wait_until(
             lambda: all(has_quorum(pod) for pod in pods), lambda: [(pod.folder / "log").read_text() for pod in pods]
         )
@@ -327,7 +331,7 @@ PORT = 7391
 
 def data_server(folder: Path, line: str, address: str, primary: str, host: str = "") -> subprocess.Popen[bytes]:
     folder.mkdir()
-    hashed = hashlib.sha256(OPERATOR_PASSWORD.encode()).hexdigest()
+    hashed = hashlib.sha256(SENTINEL_PASSWORD.encode()).hexdigest()
     (folder / "users").write_text(
         f"user default on >{DEFAULT_PASSWORD} ~* &* +@all\n"
         f"user {SENTINEL} on #{hashed} {' '.join(SENTINEL_RULES_ON_SERVERS)}\n"

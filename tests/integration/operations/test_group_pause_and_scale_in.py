@@ -132,7 +132,8 @@ def test_architecture_error_takes_precedence_over_storage_error(
     assert message in failure.reason
 
 
-USER_SECRET = {"user": None, "secretName": "mine", "key": "password"}
+USER_SECRET = {"secretName": "mine", "key": "password"}
+GENERATED_SECRET = {"secretName": "sessions-auth", "key": "password"}
 
 
 def put_password(fake: FakeApi, secret: str, password: str) -> None:
@@ -157,7 +158,7 @@ def test_secret_with_different_password_is_refused(
     env.create()
     if password:
         put_password(fake, "mine", password)
-    failures = PreflightProvider().check({}, preflight_inputs(env, credentials=USER_SECRET)).failures
+    failures = PreflightProvider().check({}, preflight_inputs(env, client_secret=USER_SECRET)).failures
     assert len(failures) == bool(refused)
     if refused:
         assert re.search(f"auth.passwordSecret: {refused}", failures[0].reason, re.DOTALL)
@@ -175,6 +176,7 @@ def test_missing_tls_secret_is_not_reported_as_auth_error(env: GroupEnv, fake: F
         preflight_inputs(
             env,
             credentials={"user": None, "secretName": "sessions-auth", "key": "password", "tls": "mistyped"},
+            client_secret=GENERATED_SECRET,
             tls={"secretName": "mistyped", "members": ["*.sessions-headless"], "services": []},
         ),
     ).failures or [None]
@@ -189,11 +191,11 @@ def test_password_is_not_generated_for_running_servers(env: GroupEnv, fake: Fake
         volumes = fake.objects[f"{NAMESPACE}/pods/sessions-{member}"]["spec"]["volumes"]
         volumes[:] = [{"name": "secret", "secret": {"secretName": "mine"}}]
     fake.remove(f"{NAMESPACE}/secrets/sessions-auth")
-    (failure,) = PreflightProvider().check({}, preflight_inputs(env)).failures
+    (failure,) = PreflightProvider().check({}, preflight_inputs(env, client_secret=GENERATED_SECRET)).failures
     assert "create secret generic sessions-auth" in failure.reason
     # Declaring the Secret that the Pods mount is accepted even if the generated Secret exists.
     put_password(fake, "sessions-auth", "hunter2")
-    assert PreflightProvider().check({}, preflight_inputs(env, credentials=USER_SECRET)).failures == []
+    assert PreflightProvider().check({}, preflight_inputs(env, client_secret=USER_SECRET)).failures == []
 
 
 def test_change_from_replica_to_failover_is_allowed(env: GroupEnv) -> None:

@@ -200,7 +200,7 @@ def test_pause_and_resume_keep_node_ids_and_primaries(formed: tuple[ClusterEnv, 
     assert paused is not None
     assert paused["phase"] == "Paused"
     assert paused["conditions"] == [{"type": "Paused", "status": "True", "reason": "NoPods"}]
-    for key in ("layout", "primaries", "endpoints", "secret_name", "server_version"):
+    for key in ("layout", "primaries", "endpoints", "server_version"):
         assert paused[key] == outs[key]
     # Neither a refresh nor another update finds changes.
     assert SlotAssignmentProvider().read("id", paused).outs == paused

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import tempfile
 import time
@@ -19,6 +18,7 @@ from tests.dataplane.sentinels import OPERATOR, SENTINEL_PORT, SHORTEN_PERIODS, 
 from tests.dataplane.servers import PORT, READY_S, new_address
 from tests.integration.operations.test_group_pause_and_scale_in import preflight_inputs
 from tests.integration.providers.replication_env import FIRST, SECOND, STATUS, THIRD, GroupEnv, group_env
+from tests.passwords import secret_object
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS
 from valkeyctl.dataplane.errors import DeadlineExceededError
@@ -33,7 +33,7 @@ from valkeyctl.providers.sentinels import SentinelMonitorProvider
 NAME = "valkey.sessions"
 TO_REPLICA: dict[str, Any] = {"architecture": "replica", "sentinel": None}
 LABELS = {"app.kubernetes.io/name": "valkey-sentinel", "app.kubernetes.io/instance": "sessions"}
-CREDENTIALS = {"user": OPERATOR.user, "secretName": "sessions-sentinel", "key": "operator"}
+CREDENTIALS = {"user": OPERATOR.user, "secretName": "sessions-sentinel-system", "key": "_operator"}
 
 
 @dataclass
@@ -131,10 +131,10 @@ def sentinel(replicas: int = 3) -> dict[str, Any]:
 
 
 def put_passwords(fake: FakeApi, operator: str) -> None:
-    """Write the Sentinels' Secret."""
-    passwords = {"operator": operator, "password": "for clients"}
-    data = {key: base64.b64encode(password.encode()).decode() for key, password in passwords.items()}
-    fake.put("/api/v1/namespaces/valkey/secrets/sessions-sentinel", {"data": data})
+    """Write the Sentinels' Secrets, with the password `operator` for both system users."""
+    secret = "/api/v1/namespaces/valkey/secrets/sessions-sentinel"  # noqa: S105 - a path
+    fake.put(secret, secret_object({"password": "for clients"}))
+    fake.put(f"{secret}-system", secret_object({"_operator": operator, "_sentinel": operator}))
 
 
 @contextmanager
@@ -411,10 +411,12 @@ def test_sentinel_set_diff_reports_template_label_and_password_changes(
     line = "restart Sentinels to load the changed password: sentinel-2, then sentinel-1, then sentinel-0"
     assert line in capsys.readouterr().err
     # No Sentinel restarts until all servers accept the new password.
-    monitored_servers = {"volumes": [{"name": "sentinel", "secret": {"secretName": "sessions-sentinel"}}]}
+    monitored_servers = {"volumes": [{"name": "sentinel", "secret": {"secretName": "sessions-sentinel-system"}}]}
     ports = {"containers": [{"name": "server", "ports": [{"name": "valkey", "containerPort": PORT}]}]}
     for member in (FIRST, SECOND, THIRD):
         env.fake.objects[f"{PODS}/sessions-{member}"]["spec"] |= {**monitored_servers, **ports}
+        env.group.execute(member, "ACL", "SETUSER", "_operator", "on", ">manages", "+acl|list")
+    env.fake.put("/api/v1/namespaces/valkey/secrets/sessions-system", secret_object({"_operator": "manages"}))
     env.group.execute(FIRST, "ACL", "SETUSER", "_sentinel", "on", ">changed by hand", "+ping")
     with sentinel_set_of(current).connect() as connections:
         assert connections.servers_rejecting_password() == ["sessions-s0-1", "sessions-s0-2"]

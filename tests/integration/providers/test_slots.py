@@ -133,7 +133,6 @@ def test_create_forms_cluster_and_second_diff_is_empty(env: ClusterEnv, capsys: 
         "uri": f"valkey://sessions.valkey.svc:{PORT}",
     }
     assert outs["server_version"].startswith("9.1")
-    assert outs["secret_name"] == "sessions-auth"  # noqa: S105 - a name
     # Conditions have no volatile fields that a refresh would report as drift.
     assert all(set(condition) == {"type", "status", "reason"} for condition in outs["conditions"])
     assert SlotAssignmentProvider().read("valkey/sessions", outs).outs == outs

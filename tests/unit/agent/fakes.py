@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from tests.passwords import mount_secret
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.agent.monitor import ServerPhase, ServerState
@@ -38,6 +39,7 @@ def make_environment(folder: Path, member: Member = ONE) -> Environment:
         member=member,
         config=folder / "config",
         secret=folder / "password",
+        system_secret=mount_secret(folder / "system"),
         data=folder / "data",
         run=folder / "run",
     )

@@ -15,7 +15,7 @@ from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import ClusterSection, DesiredState
 from valkeyctl.kube.errors import ApiBusyError, ApiConflictError, ApiError, OwnershipError, SecretMissingError
 from valkeyctl.kube.ownership import ForeignObject, ObjectRef, check_ownership, delete_owned, foreign_objects, plural_of
-from valkeyctl.kube.secrets import ALPHABET, ensure_password, generate_password, read_credentials
+from valkeyctl.kube.secrets import ALPHABET, ensure_passwords, generate_password, read_credentials
 from valkeyctl.kube.status import (
     EventRecorder,
     InstanceStatus,
@@ -178,7 +178,7 @@ def put_secret(fake: FakeApi, owner: str | None, **data: bytes) -> None:
 
 
 def ensure_secret(api: Api, *owners: str) -> None:
-    ensure_password(api, "valkey", "sessions-auth", key="password", owners=owners or (OWNER,), labels={"a": "b"})
+    ensure_passwords(api, "valkey", "sessions-auth", keys=["password"], owners=owners or (OWNER,), labels={"a": "b"})
 
 
 def read(api: Api, **reference: Any) -> Credentials:
@@ -211,14 +211,14 @@ def put_server_pod(fake: FakeApi, phase: str, secret: str) -> None:
 @pytest.mark.parametrize("secret", ["sessions-auth", "mine"])
 def test_lost_password_is_not_regenerated_while_servers_run(api: Api, fake: FakeApi, secret: str) -> None:
     def ensure() -> None:
-        ensure_password(
-            api, "valkey", "sessions-auth", key="password", owners=(OWNER,), labels={"a": "b"}, instance="sessions"
+        ensure_passwords(
+            api, "valkey", "sessions-auth", keys=["password"], owners=(OWNER,), labels={"a": "b"}, instance="sessions"
         )
 
     put_server_pod(fake, "Running", secret)
     with pytest.raises(SecretMissingError, match="a new one would lock out all clients") as refused:
         ensure()
-    assert "exec sessions-s0-0 -c server -- cat /run/valkey/password" in str(refused.value)
+    assert "exec sessions-s0-0 -c server -- cat /run/valkey/default.password" in str(refused.value)
     assert SECRET not in fake.objects
     put_secret(fake, OWNER)
     with pytest.raises(SecretMissingError, match="a new one would lock out all clients") as refused:
@@ -233,7 +233,9 @@ def test_lost_password_is_not_regenerated_while_servers_run(api: Api, fake: Fake
 def test_running_servers_do_not_block_sentinel_password(api: Api, fake: FakeApi) -> None:
     """Sentinels with their own Secret are added to running servers."""
     put_server_pod(fake, "Running", "sessions-auth")
-    ensure_password(api, "valkey", "sessions-sentinel", key="password", owners=(OWNER,), labels={}, instance="sessions")
+    ensure_passwords(
+        api, "valkey", "sessions-sentinel", keys=["password"], owners=(OWNER,), labels={}, instance="sessions"
+    )
     assert read(api, secretName="sessions-sentinel").password
 
 
@@ -243,8 +245,8 @@ def test_terminating_servers_do_not_block_new_password(api: Api, fake: FakeApi) 
     metadata = {"name": "sessions-s0-0", "labels": labels, "deletionTimestamp": "2026-12-01T12:33:39Z"}
     pod = {"metadata": metadata, "status": {"phase": "Running"}}
     fake.put("/api/v1/namespaces/valkey/pods/sessions-s0-0", pod)
-    ensure_password(
-        api, "valkey", "sessions-auth", key="password", owners=(OWNER,), labels={"a": "b"}, instance="sessions"
+    ensure_passwords(
+        api, "valkey", "sessions-auth", keys=["password"], owners=(OWNER,), labels={"a": "b"}, instance="sessions"
     )
     assert read(api).password
 

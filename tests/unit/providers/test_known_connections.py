@@ -17,7 +17,7 @@ def test_delete_uses_connection_of_remaining_resources(fake: FakeApi, monkeypatc
     """The kubeconfig context in the deleted resource's state was renamed after the last update."""
     monkeypatch.setattr(base, "connections", KnownConnections())
     fake.put(SECRET, owned(OWNER))
-    kept, deleted = props(fake), props(fake, secret_name="sessions-auth", key="password", context="renamed")  # noqa: S106
+    kept, deleted = props(fake), props(fake, secret_name="sessions-auth", keys=["password"], context="renamed")  # noqa: S106
     ShardGuardProvider().check({**kept, "context": "renamed"}, kept)
     PasswordProvider().delete("id", deleted)
     assert SECRET not in fake.objects

@@ -29,6 +29,7 @@ PROVIDERS = {
     "pulumi-python:dynamic/valkey:SentinelMonitor": "valkeyctl.providers.sentinels.SentinelMonitorProvider",
     "pulumi-python:dynamic/valkey:ShardGuard": "valkeyctl.providers.assignment.ShardGuardProvider",
     "pulumi-python:dynamic/valkey:SlotAssignment": "valkeyctl.providers.assignment.SlotAssignmentProvider",
+    "pulumi-python:dynamic/valkey:SystemPasswords": "valkeyctl.providers.password.SystemPasswordsProvider",
 }
 #: Base classes, which are never stored in state.
 BASE_CLASSES = {"valkeyctl.providers.base.Provider", "valkeyctl.providers.assignment.AssignmentProvider"}

@@ -201,7 +201,7 @@ def test_unknown_kubeconfig_does_not_fail_preview(fake: FakeApi) -> None:
     """The kubeconfig of a cluster that the same program creates reaches the provider as an `Unknown` object."""
     sent = Struct()
     sent.update(
-        props(fake, objects=OBJECTS, kubeconfig=rpc.UNKNOWN, shards=3, replicas=1, key="password", instances=[])
+        props(fake, objects=OBJECTS, kubeconfig=rpc.UNKNOWN, shards=3, replicas=1, keys=["password"], instances=[])
     )
     news = rpc.deserialize_properties(sent, keep_unknowns=True)
     assert not isinstance(news["kubeconfig"], str)
@@ -450,7 +450,7 @@ def test_namespace_and_password_are_created_and_deleted(fake: FakeApi) -> None:
     created = NamespaceProvider().create(props(fake, owner="acme/valkey/prod"))
     assert created.id == "valkey"
     assert NAMESPACE in fake.objects
-    secret = props(fake, secret_name="sessions-auth", key="password", labels={"a": "b"})  # noqa: S106 - a name
+    secret = props(fake, secret_name="sessions-auth", keys=["password"], labels={"a": "b"})  # noqa: S106 - a name
     secret_result = PasswordProvider().create(secret)
     assert secret_result.outs is not None
     password = base64.b64decode(fake.objects[SECRET]["data"]["password"]).decode()
@@ -524,7 +524,7 @@ def test_reference_to_removed_or_missing_sentinels_is_refused(fake: FakeApi) -> 
 
 
 def test_password_with_missing_key_is_recreated_only_in_owned_secret(fake: FakeApi) -> None:
-    secret = props(fake, secret_name="sessions-auth", key="password", labels={})  # noqa: S106 - a name
+    secret = props(fake, secret_name="sessions-auth", keys=["password"], labels={})  # noqa: S106 - a name
     fake.put(SECRET, owned(OWNER))
     assert PasswordProvider().diff("id", secret, secret).changes is True
     fake.put(SECRET, {})
@@ -535,7 +535,7 @@ def test_password_with_missing_key_is_recreated_only_in_owned_secret(fake: FakeA
 
 @pytest.mark.parametrize("provider", [NamespaceProvider, PasswordProvider])
 def test_read_drops_resource_only_on_not_found(fake: FakeApi, provider: type[Provider]) -> None:
-    state = props(fake, secret_name="sessions-auth", key="password")  # noqa: S106 - a name
+    state = props(fake, secret_name="sessions-auth", keys=["password"])  # noqa: S106 - a name
     assert provider().read("id", state).id is None
     fake.fault = lambda _method, _path: 503
     kept = provider().read("id", state)

@@ -94,22 +94,11 @@ def test_a_replacement_at_another_api_server_address_refuses_the_delete(
 
 def test_a_replacement_with_other_names_deletes_the_old_objects(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
     as_urn(OLD_URN)
-    old = props(fake, secret_name="sessions-auth", key="password")  # noqa: S106 - a name
+    old = props(fake, secret_name="sessions-auth", keys=["password"])  # noqa: S106 - a name
     PasswordProvider().create(old)
     assert PasswordProvider().check(old, {**old, "namespace": "other"}).failures == []
     PasswordProvider().delete("valkey/sessions-auth", old)
     assert SECRET not in fake.objects
-
-
-def test_replacing_one_password_keeps_both_keys_of_secret(fake: FakeApi, as_urn: Callable[[str], None]) -> None:
-    clients, operators = (props(fake, secret_name="sessions-auth", key=key) for key in ("password", "operator"))  # noqa: S106 - a name
-    for urn, inputs in ((OLD_URN, clients), (NEW_URN, operators)):
-        as_urn(urn)
-        assert PasswordProvider().check({}, inputs).failures == []
-        PasswordProvider().create(inputs)
-    as_urn(OLD_URN)
-    PasswordProvider().delete("valkey/sessions-auth", clients)
-    assert set(fake.objects[SECRET]["data"]) == {"password", "operator"}
 
 
 def test_same_name_in_another_cluster_is_separate_instance(fake: FakeApi, as_urn: Callable[[str], None]) -> None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
-import secrets
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
+
+from valkeyctl.dataplane.acl import DEFAULT, INSTANCE_USERS, REPLICATION
+from valkeyctl.dataplane.system_secret import SystemSecret
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Consistent reads of several files from a mounted Secret or ConfigMap.
@@ -43,6 +45,14 @@ def read_consistent(paths: Iterable[Path], *, timeout_s: float = READ_TIMEOUT_S)
         time.sleep(RETRY_S)
 
 
+def read_system_secret(directory: Path) -> SystemSecret:
+    """Read a mounted system Secret as one consistent snapshot. Raises OSError."""
+    # The kubelet adds and removes the links of individual keys only after it has swapped this one.
+    snapshot = directory / "..data"
+    files = (snapshot.resolve() if snapshot.exists() else directory).iterdir()
+    return SystemSecret({path.name: content for path, content in read_consistent(files).items()})
+
+
 def _fingerprint(path: Path) -> tuple[int, ...]:
     """Return a value that changes when the file is replaced or modified."""
     stat = os.stat(path)  # noqa: PTH116 - one call returns all four fields
@@ -53,7 +63,7 @@ def _fingerprint(path: Path) -> tuple[int, ...]:
 # The configuration that is applied to the local server. Passwords are stored on the shared memory volume, and
 # directives on a volume that survives a restart of the Kubernetes node. Neither outlives the Pod.
 #
-# A new Pod copies both from the mounted ConfigMap and Secret. After that, only what the running server has accepted is
+# A new Pod copies both from the mounted ConfigMap and Secrets. After that, only what the running server has accepted is
 # stored. A restart within the Pod therefore never uses a stale mount, a rejected directive, or a directive that is
 # meant for a newer server version.
 
@@ -69,28 +79,33 @@ Attributes:
 """
 
 _BASE, _LIVE = "base.conf", LIVE
-_CURRENT, _FORMER, _PRIMARY = "password", "password.former", "password.primary"
-_ISOLATED = "password.apart"
+_ISOLATED = "isolated"
+SERVER_USERS = (DEFAULT, *INSTANCE_USERS)
+"""The users whose passwords `AppliedConfig` stores. `DEFAULT` is first, so it is up to date once the others are."""
+BLOCKED_USER = "replication-blocked"
+"""A user that no server has. It names the cause in the `ACL LOG` of the primary that rejects an isolated replica."""
 
 
 @dataclass(frozen=True)
 class Passwords:
-    """The server's passwords, which are excluded from `repr`.
+    """The passwords of one user on the local server, which are excluded from `repr`.
 
     Attributes:
         current: The password in the Secret.
         previous: Old passwords that are still accepted during a rotation.
-        primary: The password with which this server authenticates to its primary.
+        outgoing: The password with which this Pod authenticates to servers. It changes once all members accept it.
+        staged: A password that is accepted ahead of a rotation, or b"".
     """
 
     current: bytes = field(repr=False)
     previous: tuple[bytes, ...] = field(default=(), repr=False)
-    primary: bytes = field(default=b"", repr=False)
+    outgoing: bytes = field(default=b"", repr=False)
+    staged: bytes = field(default=b"", repr=False)
 
     @property
     def accepted(self) -> tuple[bytes, ...]:
-        """Return all passwords that the server accepts, the current one first."""
-        return (self.current, *self.previous)
+        """Return all passwords that the server accepts, in the order in which to try them."""
+        return tuple(filter(None, dict.fromkeys((self.outgoing, self.current, *self.previous, self.staged))))
 
 
 @dataclass(frozen=True)
@@ -99,17 +114,20 @@ class AppliedConfig:
 
     run: Path
 
-    def initialize(self, config: Path, secret: Path) -> None:
-        """Initialize the files from the mounted ConfigMap and password file. Existing files are left unchanged.
+    def initialize(self, config: Path, secret: Path, system_secret: Path) -> None:
+        """Initialize the files from the mounts: ConfigMap, password file and system Secret. Existing files are kept.
 
-        Raises OSError if a mount is missing, and ValueError if the password is empty, which would leave the server open
-        to everyone.
+        Raises OSError if a mount is missing, and ValueError if a password is missing or empty.
         """
-        if not (self.run / _CURRENT).exists():
-            password = secret.read_bytes()
-            if not password:
-                raise ValueError(f"the password is empty: {secret}")
-            self.write_passwords(Passwords(password, primary=password))
+        if missing := [user for user in SERVER_USERS if not self.password_file(user).exists()]:
+            system = read_system_secret(system_secret)
+            for user in missing:
+                password = secret.read_bytes() if user == DEFAULT else system.current(user)
+                if not password:
+                    raise ValueError(f"the password is empty: {secret if user == DEFAULT else system_secret / user}")
+                # A Pod that starts during a rotation must accept the same passwords as the others.
+                previous = tuple({system.previous(user)} - {password, b""})
+                self.write_passwords(user, Passwords(password, previous, password, system.staged(user)))
         if not (self._settings / _BASE).exists():
             settings = read_consistent((config / LIVE, config / BASE))
             self.write_live(settings[config / LIVE].decode())
@@ -135,20 +153,36 @@ class AppliedConfig:
         """Durably store the live directives that the server has accepted."""
         replace_file(self._settings / _LIVE, text.encode(), durable=True)
 
-    @property
-    def passwords(self) -> Passwords:
-        """Return the passwords that were last applied to the server."""
-        previous = read_shared(self.run / _FORMER).decode().split() if (self.run / _FORMER).exists() else []
-        return Passwords(
-            current=read_shared(self.run / _CURRENT),
-            previous=tuple(bytes.fromhex(line) for line in previous),
-            primary=read_shared(self.run / _PRIMARY),
-        )
+    def password_file(self, user: str) -> Path:
+        """Return the file with the user's current password. `cli.sh` and `probe.sh` use the same name."""
+        return self.run / f"{user}.password"
+
+    def passwords(self, user: str) -> Passwords:
+        """Return the user's passwords that were last applied to the server. Raises OSError."""
+        current = read_shared(self.password_file(user))
+        outgoing, staged, *previous = map(bytes.fromhex, read_shared(self._rotation_file(user)).decode().split("\n"))
+        return Passwords(current, tuple(previous), outgoing, staged)
+
+    def write_passwords(self, user: str, passwords: Passwords) -> None:
+        """Store the user's passwords. The current one goes last, so a concurrent reader always finds a valid one."""
+        others = (passwords.outgoing, passwords.staged, *passwords.previous)
+        replace_file(self._rotation_file(user), "\n".join(password.hex() for password in others).encode())
+        replace_file(self.password_file(user), passwords.current)
+
+    def _rotation_file(self, user: str) -> Path:
+        return self.run / f"{user}.rotation"
 
     @property
-    def primary_auth(self) -> bytes:
-        """Return the value for `primaryauth`. While `is_isolated`, it is a random one that no primary accepts."""
-        return read_shared(self.run / (_ISOLATED if self.is_isolated else _PRIMARY))
+    def replication_auth(self) -> dict[str, bytes]:
+        """Return the values of `primaryuser` and `primaryauth`. While `is_isolated`, no primary accepts them."""
+        if self.is_isolated:
+            return {"primaryuser": BLOCKED_USER.encode(), "primaryauth": b"none"}
+        return {"primaryuser": REPLICATION.encode(), "primaryauth": self.passwords(REPLICATION).outgoing}
+
+    @property
+    def replication_auth_command(self) -> tuple[str | bytes, ...]:
+        """Return the `CONFIG SET` command that applies `replication_auth`. It contains a password."""
+        return ("CONFIG", "SET", *(word for pair in self.replication_auth.items() for word in pair))
 
     @property
     def is_isolated(self) -> bool:
@@ -158,15 +192,9 @@ class AppliedConfig:
     def set_isolated(self, *, isolated: bool) -> None:
         """Store whether the server is isolated. See `is_isolated`."""
         if isolated:
-            replace_file(self.run / _ISOLATED, secrets.token_hex(16).encode())
+            replace_file(self.run / _ISOLATED, b"")
         else:
             (self.run / _ISOLATED).unlink(missing_ok=True)
-
-    def write_passwords(self, passwords: Passwords) -> None:
-        """Store the passwords. The previous ones go first, so a concurrent reader always finds an accepted one."""
-        replace_file(self.run / _FORMER, "\n".join(password.hex() for password in passwords.previous).encode())
-        replace_file(self.run / _PRIMARY, passwords.primary)
-        replace_file(self.run / _CURRENT, passwords.current)
 
 
 def read_shared(path: Path) -> bytes:

@@ -1,12 +1,13 @@
 """Rendering of the files that the local server starts with: valkey.conf and the ACL file.
 
-The password is written, hashed or hex-escaped, only to files with mode 0640 on a memory volume. It is never passed as
-an argument or an environment variable (ADR 0020).
+A password is written, hashed or hex-escaped, only to files with mode 0640 on a memory volume. It is never passed as an
+argument or an environment variable (ADR 0020).
 """
 
 from __future__ import annotations
 
 import threading
+from collections.abc import Mapping
 
 from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, replace_file
@@ -38,8 +39,8 @@ def write(environment: Environment) -> None:
     applied = AppliedConfig(environment.run)
     with _lock:
         try:
-            applied.initialize(environment.config, environment.secret)
-            text = applied.base + applied.live + _pod_lines(environment, applied.primary_auth)
+            applied.initialize(environment.config, environment.secret, environment.system_secret)
+            text = applied.base + applied.live + _pod_lines(environment, applied.replication_auth)
             text += _appendonly_override(environment, applied)
             acl.write_acl_file(environment)
             replace_file(environment.run / SERVER_FILE, text.encode())
@@ -92,20 +93,17 @@ def _topology_lines(environment: Environment) -> tuple[str, ...]:
     priority = ("replica-priority 0",) if replicaof and environment.architecture == FAILOVER else ()
     # Announce the host name, which survives a change of the Pod's IP address.
     announced = (f'replica-announce-ip "{environment.host}"', f"replica-announce-port {environment.client_port}")
-    # Another instance with the same password may reuse the primary's IP address. The instance-specific user keeps the
-    # replica from syncing with that server.
-    primary_user = f'primaryuser "{acl.replica_user(environment)}"'
-    return (*announced, primary_user, replicaof, *priority)
+    return (*announced, replicaof, *priority)
 
 
-def _pod_lines(environment: Environment, primary_password: bytes) -> str:
+def _pod_lines(environment: Environment, replication_auth: Mapping[str, bytes]) -> str:
     # Escape every byte as \xHH, so that no character of the password is interpreted.
-    escaped = "".join(f"\\x{byte:02x}" for byte in primary_password)
+    escaped = "".join(f"\\x{byte:02x}" for byte in replication_auth["primaryauth"])
     lines = (
         "",
         "# Settings specific to this Pod.",
         f'aclfile "{environment.run / acl.ACL_FILE}"',
-        # All members share the password.
+        f'primaryuser "{replication_auth["primaryuser"].decode()}"',
         f'primaryauth "{escaped}"',
         *_topology_lines(environment),
         "",

@@ -7,14 +7,11 @@ is reported, and takes effect neither in the server nor in its file.
 
 from __future__ import annotations
 
-import base64
-import binascii
 import json
 import os
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 from typing import Any
 
@@ -25,9 +22,8 @@ from valkeyctl.agent.client import (
     connect_authenticated,
     info_fields,
 )
-from valkeyctl.agent.config import acl, render
-from valkeyctl.agent.config.acl import Rotation, RotationTimeouts
-from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, AppliedConfig, Passwords
+from valkeyctl.agent.config import render
+from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, AppliedConfig
 from valkeyctl.agent.config.live import (
     CertificateReloader,
     ConfigSetError,
@@ -40,14 +36,16 @@ from valkeyctl.agent.config.live import (
     unsupported_directives,
     version_of,
 )
+from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
 from valkeyctl.agent.metrics import counters
-from valkeyctl.agent.peers import tls_handshake
 from valkeyctl.agent.runtime import Runtime
+from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.info import changed_settings
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.system_secret import SystemSecret, decode_data
 from valkeyctl.kube.client import Api, ObjectWatch, connect, path_of
 from valkeyctl.kube.errors import ApiForbiddenError, KubeError
-from valkeyctl.kube.labels import CLUSTER, REFUSED_REASON, config_name
+from valkeyctl.kube.labels import CLUSTER, REFUSED_REASON, config_name, system_secret_name
 from valkeyctl.kube.status import WARNING, record_event
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -90,13 +88,13 @@ RETRY_S = 60.0
 REPLY_TIMEOUT_S = 2.0
 RECONNECT_S = 30.0
 DEFAULT_TIMEOUTS = RotationTimeouts()
-CONFIRM_TIMEOUT_S = 1.0
+API_TIMEOUT_S = 1.0
 
 
 class ConfigSync:
     """The part of the agent that applies configuration changes.
 
-    `run` is its main thread. One more thread each watches the ConfigMap and the Secret.
+    `run` is its main thread. One more thread each watches the ConfigMap and the Secrets.
     """
 
     def __init__(
@@ -108,7 +106,7 @@ class ConfigSync:
         timeouts: RotationTimeouts = DEFAULT_TIMEOUTS,
         check_s: float = CHECK_S,
     ) -> None:
-        self._runtime, self._connect_api, self._timeouts, self._check_s = runtime, api, timeouts, check_s
+        self._runtime, self._connect_api, self._check_s = runtime, api, check_s
         self._api: Api | None = None
         self._environment = runtime.environment
         self._secret = variables.get("PASSWORD_SECRET", "")
@@ -118,9 +116,9 @@ class ConfigSync:
         self._applied = AppliedConfig(self._environment.run)
         self._changed = threading.Event()
         self._config_map: dict[str, str] | None = None  # The ConfigMap's data.
-        self._password: bytes | None = None
-        self._rotation: Rotation | None = None
-        self._confirmed: tuple[bytes, set[tuple[Member, str]]] = (b"", set())
+        self._password = b""
+        self._system_secret: SystemSecret | None = None
+        self._passwords = PasswordSync(runtime, self._link, self._is_removed, timeouts)
         self._certificates = CertificateReloader()
         self._tried: dict[str, str] | None = None
         self._tried_at = self._checked_at = float("-inf")
@@ -161,7 +159,8 @@ class ConfigSync:
     def _start_watches(self, api: Api) -> list[ObjectWatch]:
         namespace, instance = self._environment.namespace, self._environment.instance
         objects: list[tuple[str, str, Callable[[dict[str, Any] | None], None]]] = [
-            ("configmaps", config_name(instance), self._on_config_map)
+            ("configmaps", config_name(instance), self._on_config_map),
+            ("secrets", system_secret_name(instance), self._on_system_secret),
         ]
         if self._secret:
             objects.append(("secrets", self._secret, self._on_secret))
@@ -186,18 +185,18 @@ class ConfigSync:
             self._changed.set()
 
     def _on_secret(self, resource: dict[str, Any] | None) -> None:
-        text = ((resource or {}).get("data") or {}).get(self._key) or ""
-        try:
-            password = base64.b64decode(text, validate=True)
-        except binascii.Error:
-            password = b""
-        if password:
+        if password := decode_data(resource).get(self._key):
             self._password = password
             self._changed.set()
         else:
             self._log_once(
                 "password", f"keeping the current password: Secret {self._secret} has no key {self._key}", warning=True
             )
+
+    def _on_system_secret(self, resource: dict[str, Any] | None) -> None:
+        if resource is not None:  # Keep the passwords until `pulumi up` replaces a deleted Secret.
+            self._system_secret = SystemSecret.from_object(resource)
+            self._changed.set()
 
     # --- Directives and certificates -----------------------------------------------------------------------------
 
@@ -207,7 +206,7 @@ class ConfigSync:
         info = self._runtime.server.state.fields
         run_id, in_sync = info.get("run_id", ""), count_in_sync_replicas(info)
         try:
-            self._rotate_password()
+            self._passwords.sync(self._password, self._system_secret)
             started = run_id != self._run_id
             spec_changed = self._config_map is not None and self._config_map != self._tried
             refused = bool(self._last_logged.get(LIVE)) and now - self._tried_at >= RETRY_S
@@ -225,7 +224,7 @@ class ConfigSync:
                         self._resync_if_needed(link)
                     if check_due:
                         self._checked_at = now
-                        self._restore_primary_auth(link)
+                        self._passwords.revert_replication_auth(link)
                         self._reload_certificates(link)
         except (OSError, MalformedReplyError) as error:
             # The server has exited or is busy. The monitor reports which, and the next pass retries.
@@ -238,7 +237,9 @@ class ConfigSync:
                 self._last_logged.pop(topic, None)
 
     def _link(self) -> ServerConnection:
-        return connect_authenticated(*self._environment.local_server, self._applied.passwords.accepted, REPLY_TIMEOUT_S)
+        return connect_authenticated(
+            *self._environment.local_server, self._applied.passwords(OPERATOR).accepted, REPLY_TIMEOUT_S
+        )
 
     def _apply_directives(self, link: ServerConnection, in_sync: float) -> None:
         """Apply all directives of the ConfigMap that this Pod supports, or none if the server rejects one."""
@@ -324,82 +325,7 @@ class ConfigSync:
             text = f"{self._environment.member}: the server rejected the changed TLS certificates: {error}"
             self._report("certificates", text)
 
-    # --- Passwords -----------------------------------------------------------------------------------------------
-
-    def _rotate_password(self) -> None:
-        if self._rotation is None:
-            self._rotation = Rotation(
-                self._applied.passwords,
-                apply=self._apply_passwords,
-                members_without=self._members_without,
-                log=lambda line: self._runtime.log.info(SOURCE, line),
-                timeouts=self._timeouts,
-            )
-        if self._password is not None:
-            self._rotation.change(self._password)
-        self._rotation.advance()
-
-    def _apply_passwords(self, passwords: Passwords) -> bool:
-        """Apply the passwords, and return whether the server accepted them.
-
-        The files are written first, because `ACL LOAD` reads them, and are rolled back on failure.
-        """
-        before = self._applied.passwords
-        with self._link() as link:
-            self._write_passwords(passwords)
-            replies = link.execute(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._applied.primary_auth))
-            refused = next((reply for reply in replies if isinstance(reply, RawErrorReply)), None)
-            if refused is None:
-                try:
-                    connect_authenticated(
-                        *self._environment.local_server, (passwords.current,), REPLY_TIMEOUT_S
-                    ).close()
-                except PermissionError as error:
-                    refused = RawErrorReply(str(error))
-            if refused is None:
-                return True
-            self._write_passwords(before)
-            link.execute(("ACL", "LOAD"), ("CONFIG", "SET", "primaryauth", self._applied.primary_auth))
-        self._log_once("password", f"the server rejected the new password: {refused.text}", warning=True)
-        return False
-
-    def _restore_primary_auth(self, link: ServerConnection) -> None:
-        """Revert manual changes to `primaryauth` and `primaryuser`, without which a replica cannot reconnect."""
-        expected = {"primaryauth": self._applied.primary_auth}
-        if self._environment.architecture != CLUSTER:
-            expected["primaryuser"] = acl.replica_user(self._environment).encode()
-        for name, value in expected.items():
-            reply = link.execute(("CONFIG", "GET", name))[0]
-            if isinstance(reply, list) and value not in reply:
-                link.execute(("CONFIG", "SET", name, value))
-                self._runtime.log.warning(SOURCE, f"reverted a manual change: {name}")
-
-    def _write_passwords(self, passwords: Passwords) -> None:
-        self._applied.write_passwords(passwords)
-        render.write(self._environment)
-
-    def _members_without(self, password: bytes) -> Collection[str]:
-        """Return the members that do not accept the password. A success is cached per member and address."""
-        if self._confirmed[0] != password:
-            self._confirmed = (password, set())
-        confirmed = self._confirmed[1]
-        known = self._runtime.peers.addresses()
-        addresses = {member: where for member, where in known.items() if (member, where) not in confirmed}
-
-        def is_settled(member: Member, address: str) -> bool:
-            try:
-                target, handshake = (address, self._environment.client_port), tls_handshake(self._environment)
-                connect_authenticated(*target, (password,), CONFIRM_TIMEOUT_S, tls=handshake).close()
-            except (OSError, MalformedReplyError):
-                return self._is_removed(member)
-            return True
-
-        if not addresses:
-            return ()
-        with ThreadPoolExecutor(max_workers=8) as pool:
-            results = list(pool.map(is_settled, addresses, addresses.values()))
-        confirmed.update(pair for pair, accepted in zip(addresses.items(), results, strict=True) if accepted)
-        return [str(member) for member, accepted in zip(addresses, results, strict=True) if not accepted]
+    # --- Members -------------------------------------------------------------------------------------------------
 
     def _is_removed(self, member: Member) -> bool:
         """Return whether the member's Pod is gone, as after a scale-in. The agent still knows its last address.
@@ -409,7 +335,7 @@ class ConfigSync:
         if self._api is None:
             return False
         try:
-            return not self._environment.discovery(self._api.with_timeout(CONFIRM_TIMEOUT_S), [member]).pods()
+            return not self._environment.discovery(self._api.with_timeout(API_TIMEOUT_S), [member]).pods()
         except ApiForbiddenError as error:  # The agent's Role names only the Pods in the spec.
             return error.status == HTTPStatus.FORBIDDEN
         except KubeError:

@@ -407,8 +407,8 @@ class TakeoverLoop:
 # later with all the data, follows that replica and is erased too. This was measured to lose all keys of a shard without
 # the loss of any volume.
 #
-# So before a start, and after the primary is lost, the replica gets an invalid `primaryauth` unless `CLUSTER MYID` at
-# that address matches its primary. It gets the real password as soon as the ID matches. Its replication state is
+# So before a start, and after the primary is lost, the replica gets invalid credentials unless `CLUSTER MYID` at
+# that address matches its primary. It gets the real ones as soon as the ID matches. Its replication state is
 # untouched, so it can still resume with a partial sync or be elected.
 
 BLOCKED_INTERVAL_S = 0.2
@@ -417,7 +417,7 @@ BLOCKED_MESSAGE = "blocking replication: the node ID at the primary's address is
 
 
 class UpstreamVerifier:
-    """The loop that sets `primaryauth` to allow replication only from the expected node."""
+    """The loop that sets `primaryuser` and `primaryauth` to allow replication only from the expected node."""
 
     def __init__(
         self,
@@ -495,7 +495,7 @@ class UpstreamVerifier:
     def _set_blocked(self, *, isolated: bool) -> None:
         self._config.set_isolated(isolated=isolated)
         try:
-            self._own_link().execute(("CONFIG", "SET", "primaryauth", self._config.primary_auth))
+            self._own_link().execute(self._config.replication_auth_command)
         except (OSError, MalformedReplyError) as error:
             self._disconnect()
             self._config.set_isolated(isolated=not isolated)

@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 
 from valkeyctl.agent.client import Command, MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.config.acl import with_previous_passwords
+from valkeyctl.agent.config.files import read_system_secret
 from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover import sentinel_client
@@ -27,6 +28,7 @@ from valkeyctl.agent.monitor import ReplicationServerState, ServerPoller, in_syn
 from valkeyctl.agent.peers import Peers, RecentStatusCache, is_server_loading, tls_handshake
 from valkeyctl.agent.runtime import DesiredStateCache
 from valkeyctl.agent.self_report import ReplicationStatusReporter
+from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected
 from valkeyctl.kube.desired_state import SentinelConfig
@@ -135,27 +137,35 @@ class SentinelMode:
         quorum = self._quorum if time.monotonic() - self._queried_at < REPLY_FRESH_S else self.query()
         return not quorum.has_lost_state
 
-    def query(self, *, try_previous: bool = True) -> SentinelQuorum:
-        """Query the Sentinels now and cache their replies.
-
-        `try_previous` also tries previous passwords, because the Sentinels get a new one only from `pulumi up`.
-        """
+    def query(self) -> SentinelQuorum:
+        """Query the Sentinels now and cache their replies."""
         spec = self._sentinel_spec
         addresses = self._deps.environment.sentinels if spec is None else spec.addresses
         size = 0 if spec is None else len(spec.addresses)
         passwords = self._passwords()
         began_at = time.monotonic()
-        quorum = sentinel_client.query_all(
-            addresses, self._name, passwords if try_previous else passwords[:1], self._addresses, size=size
-        )
+        quorum = sentinel_client.query_all(addresses, self._name, passwords, self._addresses, size=size)
         with self._lock:
             self._quorum, self._queried_at, self._query_started_at = quorum, time.monotonic(), began_at
         return quorum
 
-    def all_accept_password(self) -> bool:
-        """Return whether every Sentinel in the spec answers and accepts the currently mounted password."""
-        quorum = self.query(try_previous=False)
-        return quorum.size > 0 and len(quorum.replies) == quorum.size
+    def finish_rotation(self) -> bool:
+        """Remove the expired passwords from the Sentinels, which have no agent to do so. Idempotent.
+
+        Returns whether every Sentinel in the spec responded and has the mounted password of `SENTINEL`.
+        """
+        spec = self._sentinel_spec
+        if spec is None:
+            return False
+        try:
+            secret = read_system_secret(self._deps.environment.sentinel_secret)
+            for address in spec.addresses:
+                with self._connect(address) as link:
+                    if not sentinel_client.remove_expired_passwords(link, secret):
+                        return False
+        except (OSError, MalformedReplyError):
+            return False
+        return True
 
     def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
         """Query the Sentinels, abort a stuck failover, and apply `sentinel_rules.start_as`."""
@@ -373,9 +383,9 @@ class SentinelMode:
         return self._deps.environment.sentinel_name if spec is None else spec.name
 
     def _passwords(self) -> tuple[bytes, ...]:
-        """Return the mounted password, followed by the previously mounted ones."""
+        """Return the mounted password, followed by earlier ones, which Sentinels keep until `pulumi up` runs."""
         with suppress(OSError):
-            mounted = self._deps.environment.sentinel_secret.read_bytes()
+            mounted = (self._deps.environment.sentinel_secret / OPERATOR).read_bytes()
             with self._lock:
                 self._mounted = with_previous_passwords(mounted, self._mounted)
         return self._mounted

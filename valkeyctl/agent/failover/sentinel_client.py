@@ -22,9 +22,10 @@ from valkeyctl.agent.client import (
     connect_authenticated,
 )
 from valkeyctl.agent.env import Log
-from valkeyctl.dataplane.acl import OPERATOR
+from valkeyctl.dataplane.acl import RULES_ON_SENTINELS, SENTINEL, listed_hashes, password_hash
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import is_rejected, majority, reported_primary_entry
+from valkeyctl.dataplane.system_secret import SystemSecret
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The Sentinels' addresses.
@@ -185,7 +186,22 @@ def connect(
 ) -> ServerConnection:
     """Connect to a Sentinel as `OPERATOR`. Raises MalformedReplyError or OSError (PermissionError if `AUTH` fails)."""
     where = (addresses.dns.address_of(at.host), at.port)
-    return connect_authenticated(*where, passwords, timeout_s, user=OPERATOR, tls=addresses.secure(at.host))
+    return connect_authenticated(*where, passwords, timeout_s, tls=addresses.secure(at.host))
+
+
+def remove_expired_passwords(link: ServerConnection, secret: SystemSecret) -> bool:
+    """Remove the expired passwords of `secret` from a Sentinel, and return True. Raises as `ServerConnection.execute`.
+
+    Returns False and changes nothing if the Sentinel lacks the current password of `SENTINEL`, so that it is not locked
+    out before `pulumi up` restarts it.
+    """
+    listed = listed_hashes(link.execute(("ACL", "LIST"))[0])
+    if (SENTINEL, password_hash(secret.current(SENTINEL))) not in listed:
+        return False
+    for user in RULES_ON_SENTINELS:
+        if (password := secret.expired(user)) and (user, password_hash(password)) in listed:
+            link.execute(("ACL", "SETUSER", user, f"!{password_hash(password)}"))
+    return True
 
 
 def _query_one(

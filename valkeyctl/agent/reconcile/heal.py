@@ -15,6 +15,7 @@ from typing import Protocol
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.peers import mounted_certificates
 from valkeyctl.agent.reconcile.leader import SOURCE, Outcome, ReconcileContext, ReconcileResult, skipped
+from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
@@ -218,7 +219,7 @@ def heal(
         return ReconcileResult(Outcome.OUTDATED)
     discovery = env.discovery(context.api, state.members, skip_forbidden=True)
     reporter = ReconcileReporter(context, discovery, state, status)
-    dialer = DirectDialer(Credentials(None, context.runtime.password().decode(), mounted_certificates(env)))
+    dialer = DirectDialer(Credentials(OPERATOR, context.runtime.password().decode(), mounted_certificates(env)))
     return _run(create(state, reporter, dialer), reporter)
 
 

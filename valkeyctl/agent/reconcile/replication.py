@@ -281,7 +281,7 @@ class SentinelReconciler:
     """An agent's client for the Sentinels of its replication group.
 
     Attributes:
-        password: Returns the password of the servers.
+        password: Returns the `_operator` password of the servers.
         primary: Returns the last known primary, or None.
     """
 
@@ -329,7 +329,7 @@ class SentinelReconciler:
             deadline_s=deadline_s,
             progress=progress,
             check_interrupted=check_interrupted,
-            monitor_as=Credentials(user=SENTINEL, password=self._sentinel_password()),
+            monitor_as=Credentials(user=SENTINEL, password=self._sentinel_password(SENTINEL)),
         )
         return report_sentinels(spec, view)
 
@@ -355,14 +355,15 @@ class SentinelReconciler:
             requested_primary=wanted,
         )
 
-    def _sentinel_password(self) -> str:
-        return self.environment.sentinel_secret.read_bytes().decode()
+    def _sentinel_password(self, user: str) -> str:
+        return (self.environment.sentinel_secret / user).read_bytes().decode()
 
     def _sentinel_dialer(self) -> DirectDialer:
-        return DirectDialer(Credentials(OPERATOR, self._sentinel_password(), mounted_certificates(self.environment)))
+        password = self._sentinel_password(OPERATOR)
+        return DirectDialer(Credentials(OPERATOR, password, mounted_certificates(self.environment)))
 
     def _server_dialer(self) -> DirectDialer:
-        return DirectDialer(Credentials(None, self.password().decode(), mounted_certificates(self.environment)))
+        return DirectDialer(Credentials(OPERATOR, self.password().decode(), mounted_certificates(self.environment)))
 
 
 def _desired_sentinels(state: DesiredState) -> SentinelConfig:

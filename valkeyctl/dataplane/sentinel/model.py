@@ -66,7 +66,6 @@ def is_misdirected(run_id: str, info_age_ms: int, own_run_id: str, uptime_s: int
 # The desired state of one monitored name on a set of Sentinels.
 
 SENTINEL_PORT = 26379
-OPERATOR_KEY, CLIENTS_KEY = "operator", "password"
 DEFAULT_PRIORITY = 100
 """Valkey's default `replica-priority`."""
 

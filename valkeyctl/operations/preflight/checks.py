@@ -298,7 +298,7 @@ def refuse_unsafe_changes(olds: Props, news: Props, running: Sequence[Object]) -
     api = kube_client(ref)
     status = read_status(api, ref.namespace, ref.instance)
     refuse_unsafe(olds, news, status, runs=bool(running))
-    _refuse_password_change(ref, news.get("credentials"), status, running)
+    _refuse_password_change(ref, news.get("client_secret"), status, running)
     shards = shards_of(news)
     last_status = status or parse_status(
         {"metadata": {}, "data": read_retained_state(api, ref.namespace, claims_of(news))}
@@ -533,7 +533,7 @@ def _refuse_password_change(
     """Refuse to switch a running instance to a Secret that holds a different password, or none.
 
     Rotation within one Secret is safe: servers reload the mounted password and accept the old one as well for a while.
-    A different Secret causes a rollout, in which old and new Pods could not authenticate to each other.
+    A different Secret causes a rollout, in which old and new Pods would accept different passwords.
 
     The current Secret is taken from `servers`, the running Pods. The status is not reliable for this, because an update
     that failed on this very change may have written the new spec there. Raises ChangeRefusedError or KubeError.
@@ -542,9 +542,7 @@ def _refuse_password_change(
         return
     api = kube_client(ref)
     old = password_in_use(servers)
-    # Certificates are checked separately.
-    credentials = {"user": None, **credentials, "tls": None}
-    if old is None or {**old, "tls": None} == credentials:
+    if old is None or old == credentials:
         return
     try:
         desired = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
@@ -560,7 +558,7 @@ def _refuse_password_change(
             + password_restore_commands(ref.namespace, matching_pods, name, key, owner=owner),
         ) from error
     with suppress(SecretMissingError):  # Without the old Secret, the passwords cannot be compared.
-        if read_credentials(api, ref.namespace, {**old, "tls": None}).password != desired.password:
+        if read_credentials(api, ref.namespace, old).password != desired.password:
             raise ChangeRefusedError(
                 f"cannot switch to Secret '{credentials['secretName']}'",
                 where="auth.passwordSecret",

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from valkeyctl.agent.config.acl import Rotation, RotationTimeouts, users_file
 from valkeyctl.agent.config.files import Passwords
+from valkeyctl.agent.config.passwords import Rotation, RotationTimeouts, users_file
 
 OLD, NEW, NEWER = b"old", b"new", b"newer"
 

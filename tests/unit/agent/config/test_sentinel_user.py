@@ -12,12 +12,14 @@ from typing import Any, cast
 
 import pytest
 
+from tests.passwords import mount_secret
 from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.config.acl import SentinelUserSync
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.sentinel import SentinelMode, SentinelModeDeps
+from valkeyctl.dataplane.acl import OPERATOR, SENTINEL
 
 
 class FakeServer:
@@ -35,9 +37,9 @@ class FakeServer:
 
 @pytest.fixture
 def env(tmp_path: Path) -> Environment:
-    (tmp_path / "sentinel").write_bytes(b"one")
+    mount_secret(tmp_path / "sentinel", {SENTINEL: "one"})
     environment = replace(make_environment(tmp_path), architecture="failover", sentinel_secret=tmp_path / "sentinel")
-    AppliedConfig(environment.run).initialize(environment.config, environment.secret)
+    AppliedConfig(environment.run).initialize(environment.config, environment.secret, environment.system_secret)
     return environment
 
 
@@ -66,7 +68,7 @@ def test_old_passwords_stay_valid_until_sentinels_restart(env: Environment) -> N
         ("three", ("three", "two", "one")),
         ("two", ("two", "three", "one")),
     ):
-        env.sentinel_secret.write_text(password)
+        mount_secret(env.sentinel_secret, {SENTINEL: password, OPERATOR: password})
         syncer.sync()
         assert accepted_hashes(env) == hashed(*accepted)
     renewed = True
@@ -77,7 +79,7 @@ def test_old_passwords_stay_valid_until_sentinels_restart(env: Environment) -> N
 def test_number_of_accepted_passwords_is_bounded(env: Environment) -> None:
     many = [str(number) for number in range(3 * acl.MAX_SENTINEL_PASSWORDS)]
     for password in ("one", *many):
-        env.sentinel_secret.write_text(password)
+        mount_secret(env.sentinel_secret, {SENTINEL: password, OPERATOR: password})
         render.write(env)
         acl.record_sentinel_hashes(env, acl.desired_sentinel_hashes(env))
     assert len(accepted_hashes(env)) == acl.MAX_SENTINEL_PASSWORDS
@@ -94,6 +96,6 @@ def test_agent_queries_sentinels_with_all_known_passwords(env: Environment, monk
     deps = SimpleNamespace(environment=env, desired=SimpleNamespace(current=None), log=Log(to=io.StringIO()))
     mode = SentinelMode(cast("SentinelModeDeps", deps), lambda _deadline: "")
     for password in ("one", "two", "three"):
-        env.sentinel_secret.write_text(password)
+        mount_secret(env.sentinel_secret, {SENTINEL: password, OPERATOR: password})
         mode.query()
     assert calls[-1] == (b"three", b"two", b"one")

@@ -118,7 +118,7 @@ class LeaseFailover:
             watch: The monitor of the local server.
             held: Returns whether no server is running and the startup gate is closed.
             connect: Returns an authenticated connection to the local server, or raises OSError or MalformedReplyError.
-            passwords: Returns the instance's passwords.
+            passwords: Returns the instance's `_operator` passwords.
             addresses: Returns the addresses of the other agents.
             endpoint_of: Returns a member's endpoint. `host` is the name for `REPLICAOF`; `address` is "" while unknown.
             spec: Returns the desired state, or None until it is known.

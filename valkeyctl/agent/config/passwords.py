@@ -1,0 +1,243 @@
+"""Rotation of the passwords of the local server's users, without locking anyone out (ADR 0020).
+
+First, the server accepts the new password in addition to the old one. Once all members do, this Pod authenticates with
+the new one. It drops the old one after a grace period for applications, which see a changed Secret about a minute late.
+The state is kept in `AppliedConfig`, so a restarted agent resumes the rotation. Every wait is bounded, because the old
+password may have leaked.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from functools import partial
+
+from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection, connect_authenticated
+from valkeyctl.agent.config import render
+from valkeyctl.agent.config.files import SERVER_USERS, AppliedConfig, Passwords
+from valkeyctl.agent.peers import tls_handshake
+from valkeyctl.agent.runtime import Runtime
+from valkeyctl.dataplane.acl import DEFAULT, OPERATOR, listed_hashes, password_hash
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.system_secret import GRACE_S, SystemSecret
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The rotation of one user's password.
+
+CHECK_INTERVAL_S = 1.0
+"""Seconds between checks of the members that do not accept the new password yet."""
+
+
+@dataclass(frozen=True)
+class RotationTimeouts:
+    """The time limits of a password rotation, in seconds.
+
+    Attributes:
+        grace_s: How long the old password stays valid after all members accept the new one.
+        switch_s: How long to wait for other members before using the new password anyway.
+        deadline_s: How long after the change the old password is dropped in any case.
+    """
+
+    grace_s: float = GRACE_S
+    switch_s: float = 30.0
+    deadline_s: float = 600.0
+
+
+class Rotation:
+    """The password rotation of one user on one server. Not thread-safe."""
+
+    def __init__(
+        self,
+        applied: Passwords,
+        *,
+        apply: Callable[[Passwords], bool],
+        members_without: Callable[[bytes], Collection[str]],
+        log: Callable[[str], None],
+        timeouts: RotationTimeouts = RotationTimeouts(),
+        now: Callable[[], float] = time.monotonic,
+    ) -> None:
+        """Resume from the passwords that were last applied.
+
+        Args:
+            applied: The passwords that were last applied to the server.
+            apply: Applies and stores passwords, and returns whether that succeeded.
+            members_without: Returns the names of the members that lack a password or are unreachable.
+            log: Logs a line.
+            timeouts: The time limits.
+            now: A monotonic clock in seconds.
+        """
+        self._applied, self._apply_to_server, self._missing, self._log = applied, apply, members_without, log
+        self._timeouts, self._now = timeouts, now
+        self._began_at = now()
+        self._agreed_at: float | None = None
+        self._pending: Collection[str] = ()
+        self._checked_at = float("-inf")
+
+    @property
+    def applied(self) -> Passwords:
+        """Return the passwords that were last applied to the server."""
+        return self._applied
+
+    @property
+    def in_progress(self) -> bool:
+        """Return whether a rotation is in progress."""
+        return bool(self._applied.previous) or self._applied.outgoing != self._applied.current
+
+    def change(self, password: bytes, staged: bytes = b"") -> None:
+        """Start a rotation to `password`, and also accept `staged`. Does nothing if neither has changed."""
+        applied = self._applied
+        if (password, staged) == (applied.current, applied.staged):
+            return
+        # A formerly staged password stays valid: the update of the Secret that makes it current may arrive later.
+        previous = tuple(old for old in applied.accepted if old not in (password, staged))
+        if not self._apply(Passwords(password, previous, applied.outgoing, staged)):
+            return
+        if password != applied.current or previous != applied.previous:
+            self._began_at, self._agreed_at, self._checked_at = self._now(), None, float("-inf")
+        if password != applied.current:
+            self._log("password rotation started: the server accepts the new and the previous password")
+
+    def advance(self) -> None:
+        """Take the next step of the rotation if it is due. Call it about once a second while `in_progress`."""
+        if not self.in_progress:
+            return
+        applied, now = self._applied, self._now()
+        waited_s = now - self._began_at
+        pending = self._pending_members(applied.current, now)
+        if applied.outgoing != applied.current:
+            if (not pending or waited_s >= self._timeouts.switch_s) and self._apply(
+                replace(applied, outgoing=applied.current)
+            ):
+                self._log("password rotation: outgoing connections use the new password")
+            return
+        agreed_s = None if self._agreed_at is None else now - self._agreed_at
+        if (agreed_s is not None and agreed_s >= self._timeouts.grace_s) or waited_s >= self._timeouts.deadline_s:
+            unconfirmed = f"; {', '.join(pending)} never confirmed the new one" if pending else ""
+            if self._apply(replace(applied, previous=())):
+                self._log(f"password rotation finished: removed the previous password{unconfirmed}")
+
+    def _pending_members(self, password: bytes, now: float) -> Collection[str]:
+        """Return the members that do not accept the password yet. Stops checking once all have accepted it."""
+        if self._agreed_at is None and now - self._checked_at >= CHECK_INTERVAL_S:
+            self._checked_at, self._pending = now, self._missing(password)
+            if not self._pending:
+                self._agreed_at = now
+        return self._pending
+
+    def _apply(self, passwords: Passwords) -> bool:
+        if not self._apply_to_server(passwords):
+            return False
+        self._applied = passwords
+        return True
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The rotations of all users, applied to the local server.
+
+SOURCE = "passwords"
+CONFIRM_TIMEOUT_S = 1.0
+
+
+class PasswordSync:
+    """The part of `ConfigSync` that applies the passwords in the Secrets to the local server. Not thread-safe."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        connect_local: Callable[[], ServerConnection],
+        is_removed: Callable[[Member], bool],
+        timeouts: RotationTimeouts,
+    ) -> None:
+        """Store the dependencies.
+
+        Args:
+            connect_local: Returns an authenticated connection, or raises OSError or MalformedReplyError.
+            is_removed: Returns whether a member's Pod is gone, in which case a rotation does not wait for it.
+        """
+        self._runtime, self._environment = runtime, runtime.environment
+        self._connect_local, self._is_removed, self._timeouts = connect_local, is_removed, timeouts
+        self._applied = AppliedConfig(self._environment.run)
+        self._rotations: dict[str, Rotation] = {}
+        self._listed: dict[tuple[Member, str], frozenset[tuple[str, str]]] = {}  # By member and address.
+
+    def sync(self, password: bytes, system: SystemSecret | None) -> None:
+        """Start a rotation for each changed password, and advance those in progress. Call it about once a second.
+
+        Args:
+            password: The password of `default`, or b"" if its Secret has not been read.
+            system: The system Secret, or None if it has not been read. A user that it lacks keeps its password.
+
+        Raises:
+            OSError, MalformedReplyError, render.RenderError: The server or its files could not be updated.
+        """
+        for user in SERVER_USERS:
+            rotation = self._rotation(user)
+            current = password if user == DEFAULT else system and system.current(user)
+            staged = rotation.applied.staged if system is None else system.staged(user)
+            rotation.change(current or rotation.applied.current, staged)
+        for rotation in self._rotations.values():
+            rotation.advance()
+
+    def revert_replication_auth(self, link: ServerConnection) -> None:
+        """Revert manual changes to `primaryuser` and `primaryauth`, without which a replica cannot reconnect."""
+        for name, value in self._applied.replication_auth.items():
+            reply = link.execute(("CONFIG", "GET", name))[0]
+            if isinstance(reply, list) and value not in reply:
+                link.execute(self._applied.replication_auth_command)
+                self._runtime.log.warning(SOURCE, f"reverted a manual change: {name}")
+
+    def _rotation(self, user: str) -> Rotation:
+        if user not in self._rotations:
+            self._rotations[user] = Rotation(
+                self._applied.passwords(user),
+                apply=partial(self._apply, user),
+                members_without=partial(self._members_without, user),
+                log=lambda line: self._runtime.log.info(SOURCE, line, user=user),
+                timeouts=self._timeouts,
+            )
+        return self._rotations[user]
+
+    def _apply(self, user: str, passwords: Passwords) -> bool:
+        """Apply a user's passwords, and return whether the server accepted them. Otherwise roll the files back."""
+        before = self._applied.passwords(user)
+        with self._connect_local() as link:
+            refusal = self._load(link, user, passwords)
+            if refusal is None:
+                return True
+            self._load(link, user, before)
+        self._runtime.log.warning(SOURCE, f"the server rejected a new password: {refusal.text}")
+        return False
+
+    def _load(self, link: ServerConnection, user: str, passwords: Passwords) -> RawErrorReply | None:
+        self._applied.write_passwords(user, passwords)
+        render.write(self._environment)
+        replies = link.execute(("ACL", "LOAD"), self._applied.replication_auth_command)
+        return next((reply for reply in replies if isinstance(reply, RawErrorReply)), None)
+
+    def _members_without(self, user: str, password: bytes) -> Collection[str]:
+        """Return the members that do not accept the user's password. Those that did before are not queried again."""
+        wanted = (user, password_hash(password))
+        peers = self._runtime.peers.addresses().items()
+        self._listed = {peer: self._listed.get(peer, frozenset()) for peer in peers}
+        unconfirmed = [peer for peer, listed in self._listed.items() if wanted not in listed]
+        with ThreadPoolExecutor(max_workers=8) as pool:
+            replies = pool.map(self._list_hashes, (address for _, address in unconfirmed))
+            self._listed |= zip(unconfirmed, replies, strict=True)
+        return [
+            str(member)
+            for (member, _), listed in self._listed.items()
+            if wanted not in listed and (listed or not self._is_removed(member))
+        ]
+
+    def _list_hashes(self, address: str) -> frozenset[tuple[str, str]]:
+        """Return the users and password hashes of the server at `address`, or none if it is unreachable."""
+        env, passwords = self._environment, self._applied.passwords(OPERATOR).accepted
+        try:
+            with connect_authenticated(
+                address, env.client_port, passwords, CONFIRM_TIMEOUT_S, tls=tls_handshake(env)
+            ) as link:
+                return listed_hashes(link.execute(("ACL", "LIST"))[0])
+        except (OSError, MalformedReplyError):
+            return frozenset()

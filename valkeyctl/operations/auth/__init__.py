@@ -1,0 +1,1 @@
+"""Changes to the generated passwords of running servers and Sentinels."""
