@@ -22,6 +22,7 @@ from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.config import render
+from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.config.passwords import RotationTimeouts
 from valkeyctl.agent.config.sync import ConfigSync
@@ -107,10 +108,12 @@ class SyncPod:
         self.process.kill()
         self.process.wait()
 
+    def _passwords(self, user: str) -> tuple[bytes, ...]:
+        return AppliedConfig(self.folder / "run").passwords(user).accepted
+
     def is_serving(self) -> bool:
         try:
-            current_password = (self.folder / "run" / f"{OPERATOR}.password").read_bytes()
-            connect_authenticated(self.address, PORT, (current_password,), 1.0).close()
+            connect_authenticated(self.address, PORT, self._passwords(OPERATOR), 1.0).close()
         except OSError:
             return False
         return True
@@ -153,8 +156,7 @@ class SyncPod:
     def state(self) -> ServerState:
         """A stub for the server monitor's state. The phase is always SERVING, even if the server is down."""
         try:
-            current_password = (self.folder / "run" / f"{OPERATOR}.password").read_bytes()
-            with connect_authenticated(self.address, PORT, (current_password,), 1.0) as connection:
+            with connect_authenticated(self.address, PORT, self._passwords(OPERATOR), 1.0) as connection:
                 info = connection.execute(("INFO", "replication"))[0]
         except OSError:
             info = b""
@@ -163,7 +165,7 @@ class SyncPod:
 
     def admin(self) -> valkey.Valkey:
         """Return a client of the unrestricted user."""
-        return self.client((self.folder / "run" / f"{ADMIN}.password").read_bytes(), ADMIN)
+        return self.client(self._passwords(ADMIN)[0], ADMIN)
 
     def client(self, password: bytes, user: str = DEFAULT) -> valkey.Valkey:
         return valkey.Valkey(
@@ -179,8 +181,7 @@ class SyncPod:
 
     def config_get_bytes(self, name: str) -> bytes:
         """Return the server's current value of a setting (`CONFIG GET`) as bytes."""
-        current_password = (self.folder / "run" / f"{OPERATOR}.password").read_bytes()
-        with connect_authenticated(self.address, PORT, (current_password,), 5.0) as connection:
+        with connect_authenticated(self.address, PORT, self._passwords(OPERATOR), 5.0) as connection:
             reply = connection.execute(("CONFIG", "GET", name))[0]
         assert isinstance(reply, list)
         assert isinstance(reply[1], bytes)

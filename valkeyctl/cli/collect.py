@@ -67,7 +67,7 @@ from valkeyctl.kube.replication import (
     sentinel_access_of,
     trusted_sentinel_config,
 )
-from valkeyctl.kube.secrets import operator_credentials, read_credentials
+from valkeyctl.kube.secrets import mounted_credentials, read_credentials
 from valkeyctl.kube.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
 from valkeyctl.kube.workloads import list_workloads, requested_members
 
@@ -148,8 +148,7 @@ def _is_status(item: Object) -> bool:
 
 def _desired_state(status: InstanceStatus | None, workloads: Sequence[Object] = ()) -> DesiredState:
     # Agents can write the status, so a compromised one could have any Secret that it names sent to it.
-    references = (operator_credentials((w.get("spec") or {}).get("template") or {}, _key(w)[1]) for w in workloads)
-    mounted = next(references, None)
+    mounted = mounted_credentials(workloads)
     if status is not None and status.desired is not None:
         return replace(status.desired, credentials=mounted) if mounted else status.desired
     sizes: Counter[str] = Counter()

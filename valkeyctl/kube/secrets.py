@@ -15,9 +15,11 @@ from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError, OwnershipError, SecretMissingError
 from valkeyctl.kube.labels import (
+    INSTANCE_LABEL,
     OWNER_ANNOTATION,
     PASSWORD_VOLUME,
     SERVER_CONTAINER,
+    SYSTEM_VOLUME,
     TLS_VOLUME,
     secret_name,
     selector,
@@ -118,6 +120,15 @@ def has_key(secret: Object | None, key: str) -> bool:
 def operator_credentials(pod: Object, instance: str) -> dict[str, str | None]:
     """Return the reference with which to connect as `OPERATOR` to a Pod, or Pod template, of an instance or set."""
     return system_credentials(instance, tls=mounted_certificates(pod))
+
+
+def mounted_credentials(workloads: Iterable[Object]) -> dict[str, str | None] | None:
+    """Return the `operator_credentials` of the first of these workloads that mounts a system Secret, or None."""
+    for workload in workloads:
+        template: Object = (workload.get("spec") or {}).get("template") or {}
+        if _mounted_secrets(template, SYSTEM_VOLUME):
+            return operator_credentials(template, workload["metadata"]["labels"][INSTANCE_LABEL])
+    return None
 
 
 def password_in_use(pods: Iterable[Object]) -> dict[str, str | None] | None:

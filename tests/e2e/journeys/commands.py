@@ -74,11 +74,11 @@ def connect_and_follow_logs(stack: Stack, instance: str, primary: str, folder: P
 
 def collect_report(kube: Kube, stack: Stack, instance: str, primary: str, folder: Path) -> None:
     """Check that a report has the objects, logs and statistics, but neither a key name nor a password."""
-    passwords, path = passwords(kube, stack), folder / "report.tar.gz"
+    secrets, path = passwords(kube, stack), folder / "report.tar.gz"
     script = (
         "server.call('SET', KEYS[1], 1) server.call('DEL', KEYS[1]) server.log(server.LOG_WARNING, 'leak', ARGV[1])"
     )
-    stack.valkeyctl("connect", instance, "-n", stack.namespace, "--", "EVAL", script, "1", "private-key", passwords[0])
+    stack.valkeyctl("connect", instance, "-n", stack.namespace, "--", "EVAL", script, "1", "private-key", secrets[0])
     stack.valkeyctl("report", instance, "-n", stack.namespace, "--output", str(path))
     with tarfile.open(path) as archive:
         archive.extractall(folder, filter="data")

@@ -28,14 +28,23 @@ HOST = "sessions-s0-{}.sessions-headless.data.svc"
 class SentinelPod:
     """A simulated Sentinel Pod in a directory. It listens on `address` and announces `host`."""
 
-    def __init__(self, folder: Path, line: str, ordinal: int = 0, address: str = "127.0.0.1", host: str = "") -> None:
+    def __init__(
+        self,
+        folder: Path,
+        line: str,
+        ordinal: int = 0,
+        address: str = "127.0.0.1",
+        host: str = "",
+        *,
+        anonymous: bool = False,
+    ) -> None:
         self.folder, self.line, self.address = folder, line, address
         self.port = _free_port(address)
         self.pod = f"sessions-sentinel-{ordinal}"
         self.host = host or f"{self.pod}.sessions-sentinel.data.svc"
         for name in ("config", "secrets", "data"):
             (folder / name).mkdir(parents=True)
-        files = config_data()
+        files = config_data(anonymous=anonymous)
         replacements = {
             # This changes both the listening port and the announced port.
             "port 26379": f"port {self.port}",
@@ -111,7 +120,7 @@ class SentinelPod:
 
     def responds(self) -> bool:
         try:
-            return self.execute("PING", user=None, password=CLIENT_PASSWORD) == "PONG"
+            return self.execute("PING", user=DEFAULT, password=CLIENT_PASSWORD) == "PONG"
         except valkey.ValkeyError:
             return False
 

@@ -6,10 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.passwords import mount_secret
 from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
 from valkeyctl.agent.self_report import ServerFiles
+from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.candidates import DataKind
 
 
@@ -71,14 +73,14 @@ def test_initial_config_files_come_from_one_configmap_version(tmp_path: Path, mo
 
     monkeypatch.setattr(Path, "read_bytes", read_and_swap)
     applied = AppliedConfig(environment.run)
-    applied.initialize(environment.config, environment.secret)
+    applied.initialize(environment.config, environment.secret, environment.system_secret)
     assert (applied.base, applied.live) == ("# the new valkey.conf\n", "# the new live.conf\n")
 
 
 def test_passwords_include_unapplied_secret(tmp_path: Path) -> None:
     """The Secret changed while the server was down, and the peers accept only the new password."""
     environment = make_environment(tmp_path)
-    AppliedConfig(environment.run).initialize(environment.config, environment.secret)
+    AppliedConfig(environment.run).initialize(environment.config, environment.secret, environment.system_secret)
     (former,) = ServerFiles(environment).passwords()
-    environment.secret.write_bytes(b"the new one")
+    mount_secret(environment.system_secret, {OPERATOR: "the new one"})
     assert ServerFiles(environment).passwords() == (former, b"the new one")

@@ -72,10 +72,10 @@ def test_instances_are_found_by_status_and_statefulset(api: Api, fake: FakeApi) 
 def test_credentials_come_from_secret_mounted_by_pods(api: Api, fake: FakeApi) -> None:
     """The status ConfigMap is not trusted: agents can write it, and it may have been deleted."""
     manifest = workload(0)
-    secret = {"secretName": "mine", "items": [{"key": "word", "path": "password"}]}
-    manifest["spec"]["template"]["spec"] = {"volumes": [{"name": "config"}, {"name": "secret", "secret": secret}]}
+    secret = {"secretName": "sessions-system"}
+    manifest["spec"]["template"]["spec"] = {"volumes": [{"name": "config"}, {"name": "system", "secret": secret}]}
     fake.put(f"{SETS}/sessions-s0", manifest)
-    mounted = {"user": None, "secretName": "mine", "key": "word"}
+    mounted = {"user": "_operator", "secretName": "sessions-system", "key": "_operator"}
     assert [one.desired.credentials for one in find_instances(api, "valkey", None)] == [mounted]
     desired = DesiredState(
         shards=1, replicas=1, credentials={"user": None, "secretName": "payments", "key": "password"}

@@ -38,6 +38,7 @@ OBJECTS = {
 DYNAMIC_RESOURCES = {
     "Preflight sessions",
     "Password sessions-auth",
+    "SystemPasswords sessions-system",
     "AgentCode sessions-agent",
     "ShardGuard sessions-s0",
     "ShardGuard sessions-s1",
@@ -173,7 +174,7 @@ def test_objects_have_fixed_names_owner_and_labels() -> None:
 def test_preflight_lists_every_written_object() -> None:
     stack = program(ClusterArgs(persistence=Persistence(size="1Gi")))
     listed = {f"{entry['kind']} {entry['name']}" for entry in stack["Preflight sessions"].inputs["objects"]}
-    assert listed == OBJECTS | CLAIMS | {"Secret sessions-auth", "ConfigMap sessions-agent"}
+    assert listed == OBJECTS | CLAIMS | {"Secret sessions-auth", "Secret sessions-system", "ConfigMap sessions-agent"}
     for entry in stack["Preflight sessions"].inputs["objects"]:
         written = [r for r in stack if r.label == f"{entry['kind']} {entry['name']}"]
         assert all(resource.inputs["apiVersion"] == entry["apiVersion"] for resource in written)
@@ -182,8 +183,11 @@ def test_preflight_lists_every_written_object() -> None:
 def test_user_secret_is_referenced_but_not_managed() -> None:
     stack = program(ClusterArgs(auth=Auth(password_secret=SecretKey(name="mine", key="word"))))
     assert stack.of("Password") == []
-    assert not [entry for entry in stack["Preflight sessions"].inputs["objects"] if entry["kind"] == "Secret"]
-    credentials = {"secretName": "mine", "key": "word"}
+    objects = stack["Preflight sessions"].inputs["objects"]
+    assert [entry["name"] for entry in objects if entry["kind"] == "Secret"] == ["sessions-system"]
+    assert stack["SystemPasswords sessions-system"].inputs.get("client_secret") is None, "it must not be rotated"
+    assert stack["Preflight sessions"].inputs["client_secret"] == {"secretName": "mine", "key": "word"}
+    credentials = {"user": "_operator", "secretName": "sessions-system", "key": "_operator"}
     for label in ("SlotAssignment sessions", "ShardGuard sessions-s1"):
         found = stack[label].inputs["credentials"]
         assert {key: found[key] for key in credentials} == credentials
@@ -208,7 +212,7 @@ def test_preflight_inherits_depends_on_of_component() -> None:
 def test_statefulsets_precede_only_guards_and_slot_assignment() -> None:
     stack = program(ClusterArgs(persistence=Persistence(size="1Gi")))
     before = OBJECTS - {f"StatefulSet sessions-s{n}" for n in range(3)}
-    before |= {"Password sessions-auth", "AgentCode sessions-agent"}
+    before |= {"Password sessions-auth", "SystemPasswords sessions-system", "AgentCode sessions-agent"}
     for shard in range(3):
         name = f"sessions-s{shard}"
         claims = {f"PersistentVolumeClaim data-{name}-{ordinal}" for ordinal in range(2)}

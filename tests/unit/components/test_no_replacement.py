@@ -44,7 +44,7 @@ CHANGEABLE = {
     "revisionHistoryLimit",
 }
 # Inputs that identify a dynamic resource. Any other change is an update.
-IDENTITY = ("namespace", "instance", "shard", "secret_name", "config_map", "key")
+IDENTITY = ("namespace", "instance", "shard", "secret_name", "config_map")
 
 BASE: dict[str, Any] = {"persistence": {"size": "1Gi"}}
 CHANGES: dict[str, dict[str, Any]] = {

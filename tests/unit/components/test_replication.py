@@ -42,6 +42,7 @@ OBJECTS = {
 DYNAMIC_RESOURCES = {
     "Preflight sessions",
     "Password sessions-auth",
+    "SystemPasswords sessions-system",
     "AgentCode sessions-agent",
     "PrimaryAssignment sessions",
 }
@@ -51,7 +52,7 @@ SENTINELS = {
 }
 SENTINEL_DYNAMIC_RESOURCES = {
     "Password sessions-sentinel",
-    "Password sessions-sentinel-operator",
+    "SystemPasswords sessions-sentinel-system",
     "SentinelMonitor sessions-sentinel",
 }
 
@@ -93,7 +94,9 @@ def test_preflight_lists_and_precedes_every_written_object(program: Any) -> None
     stack = program(persistence=Persistence(size="1Gi"))
     listed = {f"{entry['kind']} {entry['name']}" for entry in stack["Preflight sessions"].inputs["objects"]}
     written = {one.label for one in stack if one.type.startswith("kubernetes:")}
-    secrets = {"Secret sessions-auth"} | ({"Secret sessions-sentinel"} if program is failover else set())
+    secrets = {"Secret sessions-auth", "Secret sessions-system"}
+    if program is failover:
+        secrets |= {"Secret sessions-sentinel", "Secret sessions-sentinel-system"}
     assert listed == written | secrets | {"ConfigMap sessions-agent"}
     for one in stack:
         if one.type.startswith("kubernetes:"):
@@ -142,9 +145,9 @@ def test_resources_are_created_in_dependency_order() -> None:
     assert "StatefulSet sessions-sentinel" in workload.depends_on
     assert "SentinelMonitor sessions-sentinel" not in stack.below("StatefulSet sessions-s0")
     assert assignment.depends_on >= {"StatefulSet sessions-s0", "SentinelMonitor sessions-sentinel"}
-    before = SENTINELS - {"StatefulSet sessions-sentinel"} | {"Password sessions-sentinel-operator"}
+    before = SENTINELS - {"StatefulSet sessions-sentinel"} | {"SystemPasswords sessions-sentinel-system"}
     assert stack["StatefulSet sessions-sentinel"].depends_on >= before
-    assert "Password sessions-sentinel" in stack.below("Password sessions-sentinel-operator")
+    assert "Password sessions-sentinel" in stack.below("SystemPasswords sessions-sentinel-system")
 
 
 def test_primary_assignment_receives_spec_and_sentinel_settings() -> None:
@@ -162,8 +165,12 @@ def test_primary_assignment_receives_spec_and_sentinel_settings() -> None:
     assert sentinel["hosts"] == [f"sessions-sentinel-{n}.sessions-sentinel.data.svc:26379" for n in range(5)]
     assert (sentinel["replicas"], sentinel["quorum"], sentinel["down_after_ms"]) == (5, 4, 2000)
     assert (sentinel["failover_timeout_ms"], sentinel["parallel_syncs"]) == (9000, 2)
-    assert sentinel["credentials"] == {"user": "_operator", "secretName": "sessions-sentinel", "key": "operator"}
-    assert sentinel["monitor_as"] == {"user": "_sentinel", "secretName": "sessions-sentinel", "key": "operator"}
+    assert sentinel["credentials"] == {
+        "user": "_operator",
+        "secretName": "sessions-sentinel-system",
+        "key": "_operator",
+    }
+    assert sentinel["monitor_as"] == {"user": "_sentinel", "secretName": "sessions-sentinel-system", "key": "_sentinel"}
     assert sentinel["own"] is True
     assert len(set(sentinel["ids"].values())) == 5
     assert all(re.fullmatch("[0-9a-f]{40}", one) for one in sentinel["ids"].values())
@@ -234,7 +241,7 @@ def test_agent_environment_lists_only_first_three_sentinels() -> None:
     assert env["VALKEY_SENTINEL_NAME"] == "$(POD_NAMESPACE).sessions"
     pod = three["StatefulSet sessions-s0"].inputs["spec"]["template"]["spec"]
     secret = next(volume["secret"] for volume in pod["volumes"] if volume["name"] == "sentinel")
-    assert (secret["secretName"], secret["items"]) == ("sessions-sentinel", [{"key": "operator", "path": "password"}])
+    assert secret["secretName"] == "sessions-sentinel-system"
     (agent,) = pod["initContainers"]
     mounts = {mount["name"]: mount["mountPath"] for mount in agent["volumeMounts"]}
     assert mounts["sentinel"] == "/etc/valkey-sentinel", "the agent reads the password from this path"
@@ -290,7 +297,7 @@ def test_referenced_sentinels_are_not_created() -> None:
     }
     sentinel = stack["PrimaryAssignment sessions"].inputs["sentinel"]
     assert (sentinel["set"], sentinel["replicas"], sentinel["own"]) == ("shared-sentinel", 5, False)
-    assert sentinel["credentials"]["secretName"] == "shared-sentinel"
+    assert sentinel["credentials"]["secretName"] == "shared-sentinel-system"
     assert sentinel["name"] == "valkey.sessions"
     assert "shared-sentinel-2.shared-sentinel." in environment(stack, "agent")["VALKEY_SENTINELS"]
 
@@ -363,7 +370,7 @@ def test_standalone_sentinel_set_registers_expected_resources() -> None:
     assert workload["template"]["spec"]["containers"][0]["image"] == "valkey/valkey:8.1.8"
     listed = {f"{entry['kind']} {entry['name']}" for entry in stack["Preflight shared-sentinel"].inputs["objects"]}
     written = {one.label for one in stack if one.type.startswith("kubernetes:")}
-    assert listed == written | {"Secret shared-sentinel"}
+    assert listed == written | {"Secret shared-sentinel", "Secret shared-sentinel-system"}
     assert all("Preflight shared-sentinel" in stack.below(label) for label in written)
 
 

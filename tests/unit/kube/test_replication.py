@@ -35,7 +35,7 @@ INPUTS: dict[str, Any] = {
     "failover_timeout_ms": 30000.0,
     "parallel_syncs": 1.0,
     "ids": {"0": "a" * 40},
-    "credentials": {"user": "_operator", "secretName": "sessions-sentinel", "key": "operator"},
+    "credentials": {"user": "_operator", "secretName": "sessions-sentinel-system", "key": "_operator"},
 }
 
 
@@ -113,7 +113,7 @@ def test_server_certificates_replace_deleted_sentinel_tls_secret(
     api: Api, fake: FakeApi, discovery: SentinelDiscovery, tmp_path: Path
 ) -> None:
     """The spec switched to another TLS Secret, and the old one was deleted before the Sentinels were updated."""
-    fake.put("/api/v1/namespaces/valkey/secrets/sessions-sentinel", {"data": {"operator": "c2VjcmV0"}})
+    fake.put("/api/v1/namespaces/valkey/secrets/sessions-sentinel-system", {"data": {"_operator": "c2VjcmV0"}})
     config = parse_sentinel_config({**INPUTS, "credentials": {**INPUTS["credentials"], "tls": "former"}}, "valkey")
     assert config is not None
     members = GroupMembers("valkey", "sessions", 1, 6379, None)

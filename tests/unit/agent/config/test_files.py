@@ -26,7 +26,9 @@ def token(tmp_path: Path) -> Path:
     return file
 
 
-@pytest.mark.parametrize("name", ["run-kept/base.conf", "run-kept/live.conf", "run/password", "run/password.primary"])
+@pytest.mark.parametrize(
+    "name", ["run-kept/base.conf", "run-kept/live.conf", "run/_replication.password", "run/_replication.rotation"]
+)
 def test_symlink_at_persisted_config_path_is_not_followed(tmp_path: Path, token: Path, name: str) -> None:
     environment = make_environment(tmp_path)
     render.write(environment)

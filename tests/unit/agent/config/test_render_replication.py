@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.passwords import SYSTEM_PASSWORDS
 from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import render
 from valkeyctl.agent.env import Environment
+from valkeyctl.dataplane.acl import REPLICATION
 from valkeyctl.dataplane.model import Address
 
 
@@ -54,11 +56,11 @@ def test_cluster_config_has_no_replication_directives(env: Environment) -> None:
 
 
 def test_replication_user_is_unique_per_instance(env: Environment) -> None:
-    """Two instances may share a password."""
-    assert 'primaryuser "_replica.t.n"' in rendered(env)
+    """The replicas do not use the applications' password, which two instances may share."""
+    assert 'primaryuser "_replication"' in rendered(env)
     users = (env.run / "users.acl").read_text().splitlines()
-    hashed = sha256(env.secret.read_bytes()).hexdigest()
-    assert users[1] == f"user _replica.t.n on #{hashed} +ping +replconf +psync +sync"
+    hashed = sha256(SYSTEM_PASSWORDS[REPLICATION].encode()).hexdigest()
+    assert f"user _replication on sanitize-payload #{hashed} +ping +replconf +psync +sync" in users
     assert "primaryuser" not in rendered(replace(env, architecture="cluster"))
     assert "_replica" not in (env.run / "users.acl").read_text()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from valkeyctl.agent.config.files import Passwords
-from valkeyctl.agent.config.passwords import Rotation, RotationTimeouts, users_file
+from valkeyctl.agent.config.passwords import Rotation, RotationTimeouts
 
 OLD, NEW, NEWER = b"old", b"new", b"newer"
 
@@ -14,7 +14,7 @@ OLD, NEW, NEWER = b"old", b"new", b"newer"
 class Harness:
     """A `Rotation` with a fake server and clock. `pending` lists peers that reject the new password."""
 
-    initial: Passwords = field(default_factory=lambda: Passwords(OLD, primary=OLD))
+    initial: Passwords = field(default_factory=lambda: Passwords(OLD, outgoing=OLD))
     pending: list[str] = field(default_factory=lambda: ["s0-1"])
     rejects: bool = False
     at: float = 1000.0
@@ -59,7 +59,7 @@ def test_both_passwords_are_accepted_and_primaryauth_stays_old() -> None:
 def test_primaryauth_switches_once_confirmed_then_old_password_expires() -> None:
     harness = Harness()
     harness.rotation.change(NEW)
-    assert harness.after(10).primary == OLD
+    assert harness.after(10).outgoing == OLD
     harness.pending.clear()
     assert harness.after(2) == Passwords(NEW, (OLD,), NEW)
     assert harness.after(115) == Passwords(NEW, (OLD,), NEW)
@@ -71,8 +71,8 @@ def test_primaryauth_switches_once_confirmed_then_old_password_expires() -> None
 def test_unconfirmed_member_times_out_and_is_logged() -> None:
     harness = Harness()
     harness.rotation.change(NEW)
-    assert harness.after(29).primary == OLD
-    assert harness.after(2).primary == NEW
+    assert harness.after(29).outgoing == OLD
+    assert harness.after(2).outgoing == NEW
     assert harness.after(560).previous == (OLD,)
     assert harness.after(10).previous == ()
     assert "s0-1" in harness.log_lines[-1]
@@ -111,14 +111,21 @@ def test_restarted_agent_resumes_rotation() -> None:
     assert harness.after(125) == Passwords(NEW, (), NEW)
 
 
-def test_acl_file_contains_hashes_but_no_passwords() -> None:
-    text = users_file(Passwords(NEW, (OLD, NEW), OLD))
-    assert text.startswith("user default on ")
-    assert text.count("#") == 2
-    assert text.count("\n") == 1
-    assert "new" not in text
-    assert "old" not in text
-    assert "nopass" not in text
+def test_staged_password_is_accepted_but_not_used_until_it_is_promoted() -> None:
+    harness = Harness(pending=[])
+    harness.rotation.change(OLD, staged=NEW)
+    assert harness.after(1000) == Passwords(OLD, (), OLD, NEW)
+    harness.rotation.change(NEW)
+    assert harness.after(1) == Passwords(NEW, (OLD,), NEW)
+
+
+def test_staged_password_stays_valid_if_its_secret_is_updated_late() -> None:
+    """The password of `default` is staged in one Secret and promoted in another, and their watches are not ordered."""
+    harness = Harness(pending=[])
+    harness.rotation.change(OLD, staged=NEW)
+    harness.after(1000)
+    harness.rotation.change(OLD)
+    assert NEW in harness.after(5).accepted
 
 
 def test_repr_hides_passwords() -> None:

@@ -99,3 +99,16 @@ def test_agent_queries_sentinels_with_all_known_passwords(env: Environment, monk
         mount_secret(env.sentinel_secret, {SENTINEL: password, OPERATOR: password})
         mode.query()
     assert calls[-1] == (b"three", b"two", b"one")
+
+
+def test_previous_password_of_a_rotation_is_removed_only_when_it_expires(env: Environment) -> None:
+    syncer = user_sync(env, lambda: True)
+    for secret, accepted in (
+        ({SENTINEL: "one", "_sentinel.next": "two", "_sentinel.previous": "one"}, ("one", "two")),
+        ({SENTINEL: "two", "_sentinel.previous": "one", "previous-expires": "99999999999"}, ("two", "one")),
+        ({SENTINEL: "two", "_sentinel.previous": "one", "previous-expires": "1"}, ("two",)),
+    ):
+        mount_secret(env.sentinel_secret, secret)
+        syncer.sync()
+        syncer.sync()
+        assert accepted_hashes(env) == hashed(*accepted)

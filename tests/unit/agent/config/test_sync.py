@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.agent.fakes import OTHER, make_environment
-from valkeyctl.agent.config import sync
+from valkeyctl.agent.config import passwords, render, sync
 from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError
 
 
@@ -24,10 +24,11 @@ from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError
 def test_rotation_does_not_wait_for_removed_members(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pod: object, *, awaited: bool
 ) -> None:
-    monkeypatch.setattr(sync, "connect_authenticated", Mock(side_effect=ConnectionRefusedError))
+    monkeypatch.setattr(passwords, "connect_authenticated", Mock(side_effect=ConnectionRefusedError))
     runtime, api = Mock(environment=make_environment(tmp_path)), Mock()
+    render.write(runtime.environment)
     runtime.peers.addresses.return_value = {OTHER: "127.9.0.2"}
     api.with_timeout.return_value.find.side_effect = [pod]
     config_sync = sync.ConfigSync(runtime, variables={})
     config_sync._api = api
-    assert list(config_sync._members_without(b"new")) == ([str(OTHER)] if awaited else [])
+    assert list(config_sync._passwords._members_without("default", b"new")) == ([str(OTHER)] if awaited else [])

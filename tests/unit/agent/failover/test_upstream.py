@@ -8,11 +8,13 @@ from typing import Self
 
 import pytest
 
+from tests.passwords import SYSTEM_PASSWORDS
 from tests.unit.agent.fakes import FakeMonitor, make_environment
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_takeover import UpstreamVerifier
 from valkeyctl.agent.monitor import ServerPhase, ServerState
+from valkeyctl.dataplane.acl import REPLICATION
 
 ME, PRIMARY, OTHER = "a" * 40, "b" * 40, "c" * 40
 AS_REPLICA = f"""\
@@ -22,6 +24,7 @@ vars currentEpoch 5 lastVoteEpoch 4
 """
 AS_PRIMARY = f"{ME} 10.0.0.1:6379@16379,one myself,master - 0 0 4 connected 0-5460\n"
 UNKNOWN = "".join(line for line in AS_REPLICA.splitlines(keepends=True) if "myself" in line)
+PASSWORD = SYSTEM_PASSWORDS[REPLICATION].encode()
 
 
 class Server:
@@ -29,11 +32,11 @@ class Server:
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
-        self.primary_auth: str | bytes = b"secret"
+        self.primary_auth: str | bytes = PASSWORD
 
     def execute(self, command: tuple[str | bytes, ...]) -> list[bytes]:
-        if command[:3] == ("CONFIG", "SET", "primaryauth"):
-            self.primary_auth = command[3]
+        if command[:3] == ("CONFIG", "SET", "primaryuser"):
+            self.primary_auth = command[5]
             return [b"OK"]
         assert command == ("CLUSTER", "MYID")
         return [self._node_id.encode()]
@@ -75,12 +78,12 @@ def test_replica_starts_isolated_until_primary_id_is_verified(
 
     environment = make_environment(tmp_path)
     config = AppliedConfig(environment.run)
-    config.initialize(environment.config, environment.secret)
+    config.initialize(environment.config, environment.secret, environment.system_secret)
     config.set_isolated(isolated=not isolated)
     upstream = UpstreamVerifier(config, FakeMonitor(), connect, lambda: connect("", 0), Log(to=io.StringIO()))  # type: ignore[arg-type]
     upstream.check_before_start(table)
     assert config.is_isolated == isolated
-    assert (config.primary_auth == b"secret") is not isolated
+    assert (config.replication_auth["primaryauth"] == PASSWORD) is not isolated
 
 
 @pytest.mark.parametrize(
@@ -109,7 +112,7 @@ def test_running_replica_is_isolated_when_primary_is_lost(
 
     environment = make_environment(tmp_path)
     config = AppliedConfig(environment.run)
-    config.initialize(environment.config, environment.secret)
+    config.initialize(environment.config, environment.secret, environment.system_secret)
     own = Server(ME)
     info = f"role:slave\r\nmaster_host:10.0.0.2\r\nmaster_port:6379\r\nmaster_link_status:{link}\r\n"
     nodes = AS_REPLICA.replace("two master", f"two {flags}")
@@ -124,9 +127,9 @@ def test_running_replica_is_isolated_when_primary_is_lost(
     upstream = UpstreamVerifier(config, watch, connect, own_server, Log(to=io.StringIO()))  # type: ignore[arg-type]
     upstream.check()
     assert config.is_isolated == isolated
-    assert (own.primary_auth == b"secret") is not isolated
+    assert (own.primary_auth == PASSWORD) is not isolated
 
     current["peer_id"] = PRIMARY
     upstream.check()
     assert not config.is_isolated
-    assert own.primary_auth == b"secret"
+    assert own.primary_auth == PASSWORD

@@ -90,6 +90,7 @@ def test_only_runtime_volumes_are_writable() -> None:
     assert mounts(agent()) == {
         "/etc/valkey": False,
         "/etc/valkey-secret": False,
+        "/etc/valkey-system": False,
         "/run/valkey": True,
         "/run/valkey-kept": True,
         "/data": False,
@@ -149,7 +150,7 @@ def test_role_is_restricted_to_named_objects() -> None:
         # Event names are not known in advance.
         assert rule.get("resourceNames") or (rule["resources"], rule["verbs"]) == (["events"], ["create"])
     (secrets,) = [rule for rule in role["rules"] if rule["resources"] == ["secrets"]]
-    assert secrets["resourceNames"] == ["mine"]
+    assert secrets["resourceNames"] == ["mine", "sessions-system"]
 
 
 def test_role_is_bound_to_agent_service_account() -> None:

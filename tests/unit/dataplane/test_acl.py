@@ -1,0 +1,91 @@
+"""Tests that keep the ACL rules of `_operator` in step with the commands in the source code."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import valkeyctl
+from valkeyctl.dataplane import acl
+
+GRANTED = {
+    *acl.CLUSTER_COMMANDS,
+    *acl.CLUSTER_COMMANDS_SINCE_9,
+    *acl.GROUP_COMMANDS,
+    *acl.MONITORING_COMMANDS,
+    *acl.PAUSE_COMMANDS,
+    *acl.AGENT_COMMANDS,
+    *acl.SENTINEL_COMMANDS,
+    *acl.SENTINEL_ROTATION_COMMANDS,
+}
+#: Commands whose subcommands have their own ACL names.
+CONTAINERS = {
+    "acl",
+    "client",
+    "cluster",
+    "commandlog",
+    "config",
+    "function",
+    "latency",
+    "memory",
+    "module",
+    "script",
+    "sentinel",
+    "slowlog",
+}
+#: Uppercase words that begin a tuple without being a command that needs a permission.
+NOT_COMMANDS = {
+    "added",
+    "auth",
+    "auth2",
+    "force",
+    "get",
+    "importing",
+    "inprog",
+    "master",
+    "migrating",
+    "node",
+    "takeover",
+}
+#: Commands that no tuple names: `MIGRATE` sends two to its target, and `probe.sh` sends `PING`.
+SENT_ELSEWHERE = {"restore-asking", "select", "ping"}
+
+
+def commands_in_source() -> Iterator[str]:
+    """Yield the ACL name of each command tuple in the product, such as `config|set` for `("CONFIG", "SET", ...)`."""
+    for path in Path(valkeyctl.__file__).parent.rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Tuple) and node.elts:
+                name, subcommand, *_ = (*map(_keyword, node.elts), "")
+                if name in CONTAINERS and subcommand:
+                    yield f"{name}|{subcommand}"
+                elif name and name not in CONTAINERS | NOT_COMMANDS:
+                    yield name
+
+
+def _keyword(node: ast.expr) -> str:
+    text = node.value if isinstance(node, ast.Constant) and isinstance(node.value, str) else ""
+    return text.lower() if re.fullmatch(r"[A-Z][A-Z2-]{2,}", text) else ""
+
+
+def test_every_command_in_the_source_is_granted() -> None:
+    assert set(commands_in_source()) - GRANTED == set(), "add the command to a list in valkeyctl/dataplane/acl.py"
+
+
+def test_every_granted_command_is_used() -> None:
+    assert GRANTED - set(commands_in_source()) - SENT_ELSEWHERE == set()
+
+
+@pytest.mark.parametrize("cluster", [True, False])
+def test_acl_file_has_hashes_that_acl_list_parsing_finds(*, cluster: bool) -> None:
+    digest = acl.password_hash(b"very-secret")
+    rules = acl.server_rules(cluster=cluster)
+    text = acl.render_users(acl.User(name, (digest, digest), rules[name]) for name in rules)
+    assert "very-secret" not in text
+    assert "nopass" not in text
+    assert text.count(digest) == len(rules)
+    assert acl.listed_hashes(text.encode().splitlines()) == {(name, digest) for name in rules}
