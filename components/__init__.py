@@ -14,6 +14,7 @@ from pulumi import ResourceOptions
 
 from valkeyctl.providers import Connection, Namespace
 
+from .args.access import Access, Hostnames
 from .args.cluster import ClusterArgs, Migration, Rollout, Takeover
 from .args.instance import Agent, AgentResources, Amounts, Auth, Persistence, Resources, SecretKey
 from .args.modules import Module
@@ -37,6 +38,7 @@ from .replication import ValkeyFailover, ValkeyReplica, ValkeyReplicationGroup
 from .sentinel import ValkeySentinel
 
 __all__ = [
+    "Access",
     "Agent",
     "AgentResources",
     "Amounts",
@@ -48,6 +50,7 @@ __all__ = [
     "Connection",
     "FailoverArgs",
     "Handover",
+    "Hostnames",
     "ImagePullSecret",
     "IssuerReference",
     "ManagedProvider",

@@ -13,7 +13,7 @@ import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.model import CLIENT_PORT, Member
-from valkeyctl.kube.labels import CLUSTER_DOMAIN_VARIABLE, PASSWORD_KEY, WorkloadKind
+from valkeyctl.kube.labels import CLUSTER_DOMAIN_VARIABLE, PASSWORD_KEY, WorkloadKind, external_service_name
 from valkeyctl.kube.secrets import system_credentials
 from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignment, SlotAssignment, SystemPasswords
 from valkeyctl.providers.agent_bundle import agent_bundle
@@ -33,11 +33,12 @@ from .config.render import (
     start_input,
     start_script,
 )
-from .config.versions import version_label
+from .config.versions import is_9_or_newer, version_label
 from .manifests import admission, rbac, statefulset, tls
+from .manifests.access import access_input, service_annotations
 from .manifests.deployment import deployment_spec
 from .manifests.metadata import NO_WAIT, Identity, selector, template_labels
-from .manifests.network import headless_spec, service_spec
+from .manifests.network import headless_spec, member_service_spec, service_spec
 from .manifests.network_policy import server_policy_spec
 from .manifests.pod import PodAgent, ServerPod
 from .manifests.rbac import Rule
@@ -210,6 +211,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             tls=self._tls_input(),
             cluster_domain=args.networking.cluster_domain,
             paused=args.paused,
+            access=access_input(args.networking.access, args.exposed_services),
             **inputs,
             opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
         )
@@ -245,6 +247,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             "workload_revision": self._revision(),
             "version": version_label(args.server_image),
             "paused": args.paused,
+            "access": access_input(args.networking.access, args.exposed_services),
         }
 
     def _tls_input(self) -> dict[str, Any] | None:
@@ -273,7 +276,9 @@ class ValkeyInstance(pulumi.ComponentResource):
         names = self._names
         shards, ordinals = range(self._shards), range(self._spec.replicas + 1)
         pods = [f"{names.workload(shard)}-{ordinal}.{names.headless}" for shard in shards for ordinal in ordinals]
-        return tls.CertificateNames(pods, [names.service])
+        domain = self._spec.networking.access.domain
+        external = [f"{name}.{domain}" for name in self._exposed_names()] if domain else []
+        return tls.CertificateNames(pods, [names.service], external)
 
     def _objects(self) -> list[tuple[str, str, str]]:
         """Return the API version, kind and name of each Kubernetes object that the child resources create."""
@@ -291,6 +296,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             (f"{rbac.RBAC}/v1", "Role", names.agent),
             (f"{rbac.RBAC}/v1", "RoleBinding", names.agent),
         ]
+        objects += [("v1", "Service", name) for name in self._exposed_names()]
         if args.auth.password_secret is None:
             objects.append(("v1", "Secret", names.secret))
         kind = self._workload_kind
@@ -308,9 +314,13 @@ class ValkeyInstance(pulumi.ComponentResource):
             return {self._names.workload(shard): selector(self._instance, shard) for shard in range(self._shards)}
         return {} if mode == "Disabled" else {self._names.service: selector(self._instance)}
 
+    def _exposed_names(self) -> list[str]:
+        """Return the names of the Services for outside clients."""
+        return [external_service_name(self._instance, suffix) for suffix in self._spec.exposed_services]
+
     def _create_prerequisites(self, preflight: Preflight) -> list[pulumi.Resource]:
         """Create the resources that must exist before the first Pod."""
-        names, metadata = self._names, self._identity.metadata
+        names, metadata, access = self._names, self._identity.metadata, self._spec.networking.access
         opts = self._child_options(preflight, provider=self._access.objects)
         self._certificate = self._create_certificate(preflight)
         resources: list[pulumi.Resource] = [
@@ -328,7 +338,10 @@ class ValkeyInstance(pulumi.ComponentResource):
             ),
             kubernetes.core.v1.Service(
                 names.service,
-                metadata=metadata(names.service, annotations=NO_WAIT),
+                metadata=metadata(
+                    names.service,
+                    annotations=NO_WAIT if access.is_external else service_annotations(access, names.service),
+                ),
                 spec=service_spec(self._instance),
                 opts=opts,
             ),
@@ -340,6 +353,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             ),
             *self._create_network_policy(preflight),
             *self._certificate,
+            *self._create_member_services(opts),
             *self._create_agent_resources(preflight),
             *self._create_admission_policies(preflight),
         ]
@@ -353,9 +367,26 @@ class ValkeyInstance(pulumi.ComponentResource):
             kubernetes.networking.v1.NetworkPolicy(
                 name,
                 metadata=self._identity.metadata(name),
-                spec=server_policy_spec(self._instance, policy, cluster=self._spec.cluster_mode),
+                spec=server_policy_spec(self._instance, self._spec.networking, cluster=self._spec.cluster_mode),
                 opts=self._child_options(preflight, provider=self._access.objects),
             )
+        ]
+
+    def _create_member_services(self, opts: ResourceOptions) -> list[pulumi.Resource]:
+        """Create a Service for each member that outside clients are redirected to."""
+        args, access = self._spec, self._spec.networking.access
+        members = (member for shard in range(self._shards) for member in self._members(shard))
+        exposed = set(args.exposed_services)
+        names = {member: external_service_name(self._instance, str(member)) for member in members}
+        return [
+            kubernetes.core.v1.Service(
+                name,
+                metadata=self._identity.metadata(name, annotations=service_annotations(access, name)),
+                spec=member_service_spec(access, self._instance, member),
+                opts=opts,
+            )
+            for member, name in names.items()
+            if str(member) in exposed
         ]
 
     def _create_passwords(self, preflight: Preflight) -> list[pulumi.Resource]:
@@ -492,6 +523,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 agent_bundle().digest,
                 self._environment(),
                 self._agent_mounts(),
+                announces_node_ports=args.cluster_mode and is_9_or_newer(args.server_image),
             ),
             config_hash=start_hash(self._files),
             persistent=args.persistence is not None,

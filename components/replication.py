@@ -21,7 +21,7 @@ from .args.pod import inherit_pod_settings
 from .args.replication import FailoverArgs, ReplicaArgs
 from .args.sentinel import SentinelArgs, quorum_problems
 from .base import ValkeyInstance, component_type
-from .manifests.metadata import NO_WAIT
+from .manifests.access import service_annotations
 from .manifests.network import role_service_spec
 from .manifests.rbac import Rule, replication_rules
 from .manifests.scheduling import Labels
@@ -121,7 +121,7 @@ class ValkeyReplicationGroup(ValkeyInstance):
 
     def _objects(self) -> list[tuple[str, str, str]]:
         services = [("v1", "Service", name) for name in (self._names.primary, self._names.replicas)]
-        return [*super()._objects(), *services]
+        return list(dict.fromkeys([*super()._objects(), *services]))  # They may also be among the exposed Services.
 
     def _rbac_rules(self) -> Sequence[Rule]:
         return replication_rules(
@@ -133,14 +133,15 @@ class ValkeyReplicationGroup(ValkeyInstance):
 
     def _create_role_services(self, preflight: Preflight) -> list[pulumi.Resource]:
         """Create the Services of the primary and the replicas. `pulumi up` and the agents write the EndpointSlices."""
+        access = self._args.networking.access
         return [
             kubernetes.core.v1.Service(
                 name,
-                metadata=self._identity.metadata(name, annotations=NO_WAIT),
-                spec=role_service_spec(),
+                metadata=self._identity.metadata(name, annotations=service_annotations(access, name)),
+                spec=role_service_spec(access, suffix),
                 opts=self._child_options(preflight, provider=self._access.objects),
             )
-            for name in (self._names.primary, self._names.replicas)
+            for suffix, name in (("rw", self._names.primary), ("ro", self._names.replicas))
         ]
 
     def _create_primary_assignment(self, preflight: Preflight, *after: pulumi.Resource) -> PrimaryAssignment:

@@ -15,12 +15,14 @@ from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL
 from valkeyctl.kube.secrets import system_credentials
 from valkeyctl.providers import Password, Preflight, SentinelMonitor, SystemPasswords
 
+from .args.access import Access
 from .args.sentinel import SentinelArgs
 from .base import component_type, owner_of, revision_of
 from .certificate import certificate_objects, create_certificate
 from .config.render import CLIENT_PORT
 from .config.versions import version_label
 from .manifests import sentinel, statefulset
+from .manifests.access import service_annotations
 from .manifests.metadata import NO_WAIT, selector, template_labels
 from .manifests.network_policy import sentinel_policy_spec
 from .manifests.scheduling import selector_warnings
@@ -92,10 +94,15 @@ class ValkeySentinel(pulumi.ComponentResource):
             context: Internal. `ValkeyFailover` sets it for its own Sentinels.
 
         Raises:
-            pulumi.RunError: `name` is invalid, or the Kubernetes provider has an unsupported setting.
+            pulumi.RunError: `name` is invalid, `args.networking.access` is set, or the Kubernetes provider has an
+                unsupported setting.
         """
         if problem := sentinel_name_problem(name):
             raise pulumi.RunError(f"invalid Sentinel set name {name!r}: {problem}")
+        if context is None and args is not None and args.networking.access != Access():
+            raise pulumi.RunError(
+                f"Sentinel set {name}: networking.access is supported only for an instance with its own Sentinels"
+            )
         super().__init__(component_type(SENTINEL), name, {}, opts)
         self._name = name
         self._args = args or SentinelArgs()
@@ -195,7 +202,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             kubernetes.networking.v1.NetworkPolicy(
                 name,
                 metadata=self._pods.metadata(name),
-                spec=sentinel_policy_spec(self._pods.selector, policy),
+                spec=sentinel_policy_spec(self._pods.selector, self._args.networking),
                 opts=self._child_options(preflight, provider=self._access.objects),
             )
         ]
@@ -222,6 +229,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             *self._create_budgets(child_opts),
             *self._create_network_policy(preflight),
             *certificate,
+            *self._create_external_services(child_opts),
             *self._create_passwords(preflight),
             *self._create_claims(preflight),
         ]
@@ -240,6 +248,20 @@ class ValkeySentinel(pulumi.ComponentResource):
         name, spec = self._names.set_name, statefulset.budget_spec(self._pods.selector)
         return [
             kubernetes.policy.v1.PodDisruptionBudget(name, metadata=self._pods.metadata(name), spec=spec, opts=opts)
+        ]
+
+    def _create_external_services(self, opts: ResourceOptions) -> list[pulumi.Resource]:
+        """Create a Service for each Sentinel, if the instance that owns them serves outside Sentinel clients."""
+        access, pods = self._args.networking.access, self._pods
+        names = [f"{self._names.set_name}-{ordinal}" for ordinal in range(self._args.replicas)]
+        return [
+            kubernetes.core.v1.Service(
+                name,
+                metadata=pods.metadata(name, service_annotations(access, name)),
+                spec=sentinel.external_spec(pods, access, ordinal),
+                opts=opts,
+            )
+            for ordinal, name in enumerate(names if access.sentinels else ())
         ]
 
     def _create_passwords(self, preflight: Preflight) -> list[pulumi.Resource]:

@@ -24,6 +24,7 @@ _TEMPLATES: Mapping[str, tuple[str, ...]] = {
 REPLICATED = ("StatefulSet", "Deployment", "ReplicaSet", "ReplicationController")
 #: Workloads that do not run to completion.
 LONG_RUNNING = (*REPLICATED, "DaemonSet", "Pod")
+_POD_INDEX = "apps.kubernetes.io/pod-index"
 _POD_NAME = "statefulset.kubernetes.io/pod-name"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
 _ORDINAL, _SHARD = "apps.kubernetes.io/pod-index", "valkeyctl/shard"
@@ -142,6 +143,10 @@ def selects_pods(selector: Any, workload: Resource) -> bool | None:
     pod_name_parts = as_str(wanted).rpartition("-")
     if workload.kind == "StatefulSet" and pod_name_parts[0] == (name or workload.name) and pod_name_parts[2].isdigit():
         labels = {**as_map(labels), _POD_NAME: wanted}
+    # It also adds the pod-index label.
+    ordinal = at(selector, "matchLabels", _POD_INDEX)
+    if workload.kind == "StatefulSet" and as_str(ordinal).isdigit():
+        labels = {**as_map(labels), _POD_INDEX: ordinal}
     return selects(selector, labels)
 
 

@@ -273,7 +273,8 @@ RULES: tuple[Rule, ...] = (
         "exposed-service",
         "Servers exposed outside the Kubernetes cluster must have TLS and a password.",
         "NodePorts and load balancers can be publicly reachable, and scanners find open ports within minutes",
-        "use a ClusterIP Service without externalIPs, or first enable TLS and a password on the servers",
+        "enable `networking.tls` and a password, keep the load balancer private with `networking.access.sourceRanges` "
+        "or its annotations, or use a ClusterIP Service without externalIPs",
         stack_check=access.exposed_service,
         valkey_only=True,
         limitations="internal load balancers. A load balancer counts as internal if its annotations mark it so, or if "

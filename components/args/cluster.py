@@ -9,13 +9,15 @@ from typing import Annotated, ClassVar, Literal, Self
 from pydantic import BaseModel, BeforeValidator, Field, PlainValidator, model_validator
 
 from valkeyctl.dataplane.errors import InvalidSlotsError
-from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
+from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member
 from valkeyctl.dataplane.model import Migration as MigrationDefaults
 from valkeyctl.dataplane.slots import SlotSet, coverage_problem
 
 from ..config.versions import (
+    is_9_or_newer,
     version_of,
 )
+from .access import cluster_problems, port_problems
 from .instance import InstanceSettings, Location, between, common_problems
 from .validation import (
     Model,
@@ -161,6 +163,12 @@ class ClusterSettings(InstanceSettings):
         return self
 
     @property
+    def exposed_services(self) -> list[str]:
+        """The Services for outside clients, by their names without the instance prefix: one for each member."""
+        members = (Member(shard, ordinal) for shard in range(self.shards) for ordinal in range(self.replicas + 1))
+        return [str(member) for member in members] if self.networking.access.is_external else []
+
+    @property
     def primary_ordinals(self) -> dict[int, int]:
         """Map from shard to the ordinal that must be its primary, from `primaries` and `prefer_ordinal_zero`."""
         everywhere = self.prefer_ordinal_zero and not self.scheduling.primary_axes
@@ -190,6 +198,9 @@ def _problems(args: ClusterSettings) -> Iterator[Problem]:
     ):
         reason = "atomic slot migration requires Valkey 9.0 or later; omit the key or use auto"
         yield Problem(("migration", "method"), args.migration.method, reason)
+    access = args.networking.access
+    yield from cluster_problems(access, tls=args.tls is not None, announces_ports=is_9_or_newer(args.server_image))
+    yield from port_problems(access, args.exposed_services)
     yield from _slots_problems(args)
     yield from _primaries_problems(args)
 

@@ -259,6 +259,7 @@ _RULE_INPUTS: Mapping[str, Collection[str]] = {
     "min-replicas-to-write": ("replicas",),
     "maxmemory": ("resources", "persistence"),
     "migration": ("version", "image"),
+    "networking": ("version", "image", "shards", "replicas", "sentinel"),
     "handover": ("primary", "replicas"),
     "minReplicasToWrite": ("replicas",),
     "paused": ("persistence",),

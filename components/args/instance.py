@@ -55,11 +55,11 @@ UNSUPPORTED_KEYS: Mapping[str, str] = {
     "users": "is not supported yet; all clients authenticate with the same password, see `auth`",
     "metrics": "is not supported yet; deploy your own exporter, which authenticates like any client",
     "backup": "is not supported yet; to copy the data to another instance, see docs/how-to/copy-data.md",
-    "service": "is not supported yet; create an additional Service that selects the Pods' labels",
 }
 #: Key that users may write at the top level of an instance → its place in the spec.
 MOVED_KEYS: Mapping[str, str] = {
     **{key: f"scheduling.{key}" for key in SCHEDULING_KEYS},
+    "service": "networking.access",
     "spreadPrimaries": "scheduling.zone.spread.primaries and scheduling.node.spread.primaries",
     "tls": "networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`",
 }

@@ -11,6 +11,7 @@ from pydantic import AfterValidator, Field, model_validator
 from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE
 
 from ..names import certificate_name, object_name_problem
+from .access import Access
 from .validation import Model, ObjectName, Problem, fail, list_of, raise_problems
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -193,3 +194,17 @@ class Networking(Model):
         "and Sentinels announce, and those in the outputs, fully qualified. If omitted, they end in `.svc` and depend "
         "on the client's DNS search path. Can be changed only while the instance is paused.",
     )
+    access: Access = Field(
+        default=Access(), description="Access from outside Kubernetes, and the addresses that clients are given."
+    )
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        clients = self.policy.clients
+        if self.access.is_external and clients is not None and not any(peer.ip_block for peer in clients):
+            reason = (
+                f"would block the clients of access.type: {self.access.type}, whose connections arrive from a "
+                "Kubernetes node or a load balancer; add an ipBlock with those addresses"
+            )
+            raise_problems([Problem(("policy", "clients"), clients, reason)])
+        return self

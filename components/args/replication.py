@@ -7,9 +7,11 @@ from typing import Annotated, Self, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, Field, PlainValidator, model_validator
 
-from valkeyctl.dataplane.model import MAX_REPLICAS
+from valkeyctl.dataplane.model import MAX_REPLICAS, Member
+from valkeyctl.dataplane.sentinel.model import sentinel
 
 from ..names import sentinel_name_problem
+from .access import group_problems, port_problems
 from .instance import InstanceSettings, Location, ShortString, between, common_problems, too_few_replicas_reason
 from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems
@@ -22,6 +24,9 @@ from .validation import Model, Problem, fail, raise_problems
 def _problems(args: ReplicationSettings) -> Iterator[Problem]:
     """Yield the cross-key problems of a replication group's spec, each with the path of the key to change."""
     yield from common_problems(args, args.replicas)
+    own_sentinels = args.sentinel.reference is None if isinstance(args, FailoverSettings) else None
+    yield from group_problems(args.networking.access, tls=args.tls is not None, own_sentinels=own_sentinels)
+    yield from port_problems(args.networking.access, args.exposed_services)
     ordinals = f"0 to {args.replicas}" if args.replicas else "0"
     no_such_member = f"no such member; the ordinal must be {ordinals}"
     if args.primary is not None and args.primary > args.replicas:
@@ -129,6 +134,11 @@ class ReplicationGroupSettings(InstanceSettings):
         "10, or with `automaticFailover` to at most half the Lease duration.",
     )
 
+    @property
+    def exposed_services(self) -> list[str]:
+        """The Services for outside clients, by their names without the instance prefix."""
+        return ["rw", "ro"] if self.networking.access.is_external else []
+
 
 class ReplicaSettings(ReplicationGroupSettings):
     """Spec of the `replica` topology, a replication group without Sentinels."""
@@ -171,6 +181,13 @@ class FailoverSettings(ReplicationGroupSettings):
     def _validate(self) -> Self:
         raise_problems([*_problems(self), *_sentinel_scheduling_problems(self)])
         return self
+
+    @property
+    def exposed_services(self) -> list[str]:
+        """The Services for outside clients. Outside Sentinel clients add one for each server and each Sentinel."""
+        members = [Member(0, ordinal) for ordinal in range(self.replicas + 1)]
+        pods = [*members, *map(sentinel, range(self.sentinel.replicas))] if self.networking.access.sentinels else []
+        return [*super().exposed_services, *map(str, pods)]
 
     @property
     def lease_duration_s(self) -> None:

@@ -367,7 +367,7 @@ def _reserved_cluster(args: ClusterSettings) -> dict[str, str]:
         "cluster-allow-replica-migration": "no",
         "cluster-replica-no-failover": "no",
         # TLS clients verify host names.
-        "cluster-preferred-endpoint-type": "hostname" if args.tls else "ip",
+        "cluster-preferred-endpoint-type": "hostname" if args.tls or args.networking.access.hostnames.enabled else "ip",
         **_RESERVED_COMMON,
     }
     if is_9_1_or_newer(args.server_image):

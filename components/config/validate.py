@@ -39,9 +39,9 @@ _RESERVED: tuple[tuple[str, str], ...] = (
     ("replicaof", "replication is determined by `shards` and `replicas`"),
     (
         "cluster-announce-* replica-announce-ip replica-announce-port",
-        "each Pod announces its own host name and address",
+        "each Pod announces its own host name and address; see `networking.access`",
     ),
-    ("cluster-preferred-endpoint-type", "it is `hostname` with `networking.tls`, and `ip` otherwise"),
+    ("cluster-preferred-endpoint-type", "use `networking.access.hostnames`"),
     ("availability-zone", "the zone depends on the Pod's Kubernetes node"),
     ("replica-read-only", "writes to a replica would be lost"),
     (

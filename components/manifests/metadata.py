@@ -44,14 +44,14 @@ def selector(instance: str, shard: int | None = None) -> dict[str, str]:
     return labels if shard is None else {**labels, SHARD_LABEL: str(shard)}
 
 
-def template_labels(template: Any) -> dict[str, str]:
-    """Return the labels of a rendered Pod template."""
-    return dict(template["metadata"]["labels"])
-
-
 def member_selector(instance: str, member: Member) -> dict[str, str]:
     """Return the labels that select the Pod of one member, under a StatefulSet or a Deployment."""
     return {**selector(instance, member.shard), ORDINAL_LABEL: str(member.ordinal)}
+
+
+def template_labels(template: Any) -> dict[str, str]:
+    """Return the labels of a rendered Pod template."""
+    return dict(template["metadata"]["labels"])
 
 
 @dataclass(frozen=True)

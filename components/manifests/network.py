@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from valkeyctl.dataplane.model import CLIENT_PORT
+from valkeyctl.dataplane.model import CLIENT_PORT, Member
 
-from .metadata import selector
+from ..args.access import Access
+from .access import exposed_spec, pod_service_spec
+from .metadata import member_selector, selector
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import ServicePortArgsDict, ServiceSpecArgsDict
@@ -19,13 +21,18 @@ def service_spec(instance: str) -> ServiceSpecArgsDict:
     return {"type": "ClusterIP", "selector": selector(instance), "ports": [_CLIENTS]}
 
 
-def role_service_spec() -> ServiceSpecArgsDict:
-    """Return the Service of a replication group's primary or replicas.
+def member_service_spec(access: Access, instance: str, member: Member) -> ServiceSpecArgsDict:
+    """Return the Service through which outside clients reach one member."""
+    return pod_service_spec(access, str(member), _CLIENTS, member_selector(instance, member))
+
+
+def role_service_spec(access: Access, suffix: str) -> ServiceSpecArgsDict:
+    """Return the Service of a replication group's primary (`rw`) or replicas (`ro`).
 
     It has no selector: `pulumi up` and the agents write its EndpointSlice. A role change is then a single write, and an
     isolated Pod cannot remain an endpoint.
     """
-    return {"type": "ClusterIP", "ports": [{**_CLIENTS, "target_port": CLIENT_PORT}]}
+    return exposed_spec(access, suffix, {**_CLIENTS, "target_port": CLIENT_PORT})
 
 
 def headless_spec(instance: str) -> ServiceSpecArgsDict:

@@ -12,7 +12,8 @@ from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import MANAGED_BY_LABEL, NAME_LABEL, PART_OF_LABEL, SENTINEL_NAME
 
-from ..args.networking import ApiServerEgress, NetworkPolicy, NetworkPolicyPeer
+from ..args.access import NODE_PORT, Access
+from ..args.networking import ApiServerEgress, Networking, NetworkPolicy, NetworkPolicyPeer
 from .metadata import selector
 
 if TYPE_CHECKING:
@@ -22,6 +23,8 @@ Rule = dict[str, Any]
 
 #: The ports of most API servers. A NetworkPolicy sees the endpoint's port, not that of the Service `kubernetes`.
 API_SERVER_PORTS = (443, 6443)
+#: The default `--service-node-port-range` of the API server.
+NODE_PORT_RANGE = (30000, 32767)
 
 
 def _pods(labels: Mapping[str, str]) -> list[Rule]:
@@ -48,29 +51,30 @@ _DNS: Sequence[Rule] = (
 )
 
 
-def server_policy_spec(instance: str, policy: NetworkPolicy, *, cluster: bool) -> NetworkPolicySpecArgsDict:
+def server_policy_spec(instance: str, networking: Networking, *, cluster: bool) -> NetworkPolicySpecArgsDict:
     """Return a NetworkPolicy that opens the client port to `policy.clients`, and all other ports only to the members.
 
     This protects the cluster bus, which has no authentication, and the agents' peer API. Members can reach each other
     on any port, so Pods that were created with other ports stay connected.
     """
-    members = selector(instance)
+    members, policy = selector(instance), networking.policy
     ingress = [*_open_to(policy.clients, CLIENT_PORT), {"from": _pods(members)}]
     egress = [{"to": _pods(members)}, _api_server_rule(policy.api_server or ApiServerEgress())]
     if not cluster:
         egress.append({"to": _SENTINELS, "ports": _tcp(SENTINEL_PORT)})
         if policy.clients is not None:
             ingress.append({"from": _SENTINELS, "ports": _tcp(CLIENT_PORT)})
-    return _policy_spec(members, policy, ingress, egress)
+    return _policy_spec(members, policy, ingress, [*egress, *_to_exposed_servers(networking.access)])
 
 
-def sentinel_policy_spec(labels: Mapping[str, str], policy: NetworkPolicy) -> NetworkPolicySpecArgsDict:
+def sentinel_policy_spec(labels: Mapping[str, str], networking: Networking) -> NetworkPolicySpecArgsDict:
     """Return a NetworkPolicy that opens the port of the Sentinels with `labels` to `policy.clients` and the agents."""
+    policy = networking.policy
     ingress = _open_to(policy.clients, SENTINEL_PORT)
     if policy.clients is not None:
         ingress.append({"from": [*_pods(labels), *_SERVERS], "ports": _tcp(SENTINEL_PORT)})
     egress = [{"to": _pods(labels), "ports": _tcp(SENTINEL_PORT)}, {"to": _SERVERS, "ports": _tcp(CLIENT_PORT)}]
-    return _policy_spec(labels, policy, ingress, egress)
+    return _policy_spec(labels, policy, ingress, [*egress, *_to_exposed_servers(networking.access)])
 
 
 def _policy_spec(
@@ -90,6 +94,16 @@ def _open_to(peers: Sequence[NetworkPolicyPeer] | None, *ports: int) -> list[Rul
         return [{"ports": _tcp(*ports)}]
     # A rule with an empty `from` would allow all sources.
     return [{"from": _in_api_format(peers), "ports": _tcp(*ports)}] if peers else []
+
+
+def _to_exposed_servers(access: Access) -> list[Rule]:
+    """Return the egress rules for monitoring and replication through external addresses, which are not known yet."""
+    if not access.sentinels:
+        return []
+    if access.type != NODE_PORT:
+        return [{"ports": _tcp(CLIENT_PORT)}]
+    first, last = NODE_PORT_RANGE
+    return [{"ports": [{"port": first, "endPort": last, "protocol": "TCP"}, *_tcp(*sorted(access.ports.values()))]}]
 
 
 def _api_server_rule(api_server: ApiServerEgress) -> Rule:

@@ -132,7 +132,8 @@ class PodAgent:
     """The inputs of the agent container.
 
     `digest` identifies the agent bundle, and a new one marks the Pods as outdated. `environment` and `mounts` are the
-    additions for the topology and TLS.
+    additions for the topology and TLS. `announces_node_ports` is whether the server is able to announce a node port to
+    clients, whether or not it is exposed, so that exposing it replaces no Pod.
     """
 
     names: Names
@@ -141,6 +142,7 @@ class PodAgent:
     digest: str
     environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
     mounts: Sequence[VolumeMountArgsDict] = ()
+    announces_node_ports: bool = False
 
 
 def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
@@ -159,6 +161,7 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
         "command": ["python", "-u", "-I", "-S", f"{BUNDLE_DIR}/{BUNDLE_FILE}"],
         "env": [
             *pod_environment(agent.names, agent.environment, hostname),
+            *([from_field("NODE_IP", "status.hostIP")] if agent.announces_node_ports else []),
             {"name": "INSTANCE", "value": agent.names.instance},
             {"name": "AGENT_LOG", "value": agent.settings.log},
             # A reference instead of the value, so that the agent reads a new password from the API within seconds.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pulumi
 
 from valkeyctl.dataplane.acl import DEFAULT, RULES_ON_SENTINELS, User, render_users
-from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, sentinel
 from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
     DATA_VOLUME,
@@ -20,6 +20,7 @@ from valkeyctl.kube.labels import (
     NAMES_CONTAINER,
     NO_MESH_ANNOTATIONS,
     NO_MESH_LABELS,
+    ORDINAL_LABEL,
     OWNER_ANNOTATION,
     PASSWORD_KEY,
     REVISION_ANNOTATION,
@@ -30,11 +31,13 @@ from valkeyctl.kube.labels import (
     service_host,
 )
 
+from ..args.access import Access
 from ..args.networking import ClientAuth
 from ..args.sentinel import SentinelSettings
 from ..config.render import DATA_DIR
 from ..config.versions import version_label
 from ..names import SentinelNames
+from .access import pod_service_spec
 from .customize import customize, restricted_security_context
 from .metadata import CONFIG_ANNOTATION, FORCE_APPLY, VERSION_LABEL
 from .pod import (
@@ -55,6 +58,7 @@ if TYPE_CHECKING:
         PodSpecArgsDict,
         PodTemplateSpecArgsDict,
         ProbeArgsDict,
+        ServicePortArgsDict,
         ServiceSpecArgsDict,
         VolumeArgsDict,
     )
@@ -133,6 +137,7 @@ def sentinel_id(pod: str, namespace: str) -> str:
 SECRETS_DIR = "/etc/valkey-sentinel"
 #: Default termination grace period in seconds. It is short because a Sentinel saves its state on every change.
 GRACE_S = 10
+_PORT: ServicePortArgsDict = {"name": SENTINEL, "port": SENTINEL_PORT, "target_port": SENTINEL, "protocol": "TCP"}
 _NAMES = "names"
 _NAMES_DIR = "/run/names"
 
@@ -238,8 +243,13 @@ def headless_spec(pods: SentinelPods) -> ServiceSpecArgsDict:
         "cluster_ip": "None",
         "publish_not_ready_addresses": True,
         "selector": pods.selector,
-        "ports": [{"name": SENTINEL, "port": SENTINEL_PORT, "target_port": SENTINEL, "protocol": "TCP"}],
+        "ports": [_PORT],
     }
+
+
+def external_spec(pods: SentinelPods, access: Access, ordinal: int) -> ServiceSpecArgsDict:
+    """Return the Service through which outside clients reach one Sentinel."""
+    return pod_service_spec(access, str(sentinel(ordinal)), _PORT, {**pods.selector, ORDINAL_LABEL: str(ordinal)})
 
 
 def _container(pods: SentinelPods) -> ContainerArgsDict:

@@ -32,7 +32,7 @@ class CertificateNames:
     Attributes:
         members: Pod names, which it must cover, because `pulumi up`, the agents and cluster clients connect to them.
         services: Service names, which it should cover, because other clients may connect to them.
-        external: The complete names for clients outside Kubernetes, which it must cover.
+        external: The complete names for clients outside Kubernetes, which it should cover.
     """
 
     members: Sequence[str] = ()

@@ -23,6 +23,7 @@ from pydantic import BaseModel  # noqa: E402
 from pydantic.fields import FieldInfo  # noqa: E402
 from pydantic_core import PydanticUndefined  # noqa: E402
 
+from components.args.access import Access, Hostnames  # noqa: E402
 from components.args.cluster import ClusterArgs, Migration, Rollout, Takeover  # noqa: E402
 from components.args.defaults import INSTANCE_MODELS  # noqa: E402
 from components.args.instance import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE  # noqa: E402
@@ -136,7 +137,13 @@ def type_of(annotation: Any) -> str:
         return " or ".join(f"`{value}`" for value in arguments)
     if origin is Sequence:
         return "list"
-    return {str: "string", int: "integer", bool: "boolean", AutomaticFailover: "boolean or map"}.get(annotation, "map")
+    return {
+        str: "string",
+        int: "integer",
+        bool: "boolean",
+        AutomaticFailover: "boolean or map",
+        Hostnames: "boolean or map",
+    }.get(annotation, "map")
 
 
 def default_of(field: FieldInfo) -> str:
@@ -251,6 +258,8 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "amounts": partial(keys, Amounts),
     "auth": partial(keys, Auth),
     "secret": partial(keys, SecretKey),
+    "access": partial(keys, Access),
+    "hostnames": partial(keys, Hostnames),
     "networking": partial(keys, Networking),
     "tls": partial(keys, Tls),
     "certificate": partial(keys, Certificate),

@@ -76,6 +76,14 @@ INSTANCE_NAME: Schema = {"maxLength": MAX_INSTANCE_NAME, **_DNS_LABEL}
 
 #: `<model>.<field>` → the schema to use instead of the one derived from the field's type.
 SCHEMAS: Mapping[str, Schema] = {
+    "Access.annotations": {"type": "object", "additionalProperties": {"type": ["string", "null"]}},
+    "Access.ports": {
+        "type": "object",
+        "additionalProperties": {"type": ["integer", "null"], "minimum": 1, "maximum": 65535},
+    },
+    "Access.ip_families": {"type": "array", "items": {"enum": ["IPv4", "IPv6"]}, "uniqueItems": True},
+    "Access.source_ranges": {"type": "array", "items": {"type": "string", "pattern": "/"}},
+    "Hostnames.domain": _OBJECT_NAME,
     "Amounts.cpu": _CPU,
     "Amounts.memory": _MEMORY,
     "Persistence.size": _MEMORY,
@@ -177,6 +185,7 @@ SCHEMAS: Mapping[str, Schema] = {
 WORDS_FOR_MAPPINGS: Mapping[str, Schema] = {
     "Instance.takeover": {"const": "never"},
     "Instance.automatic_failover": {"type": "boolean"},
+    "Access.hostnames": {"type": "boolean"},
 }
 
 _PAIRS = r"([1-9]\d{0,8} \d{1,9})"
@@ -256,6 +265,16 @@ EXAMPLES: Mapping[str, Any] = {
     "Migration.pipeline": 200,
     "Instance.auth": {"passwordSecret": {"name": "sessions-password"}},
     "Instance.networking": {"tls": {"certificate": {"secretName": "sessions-tls"}}},
+    "Networking.access": {"type": "LoadBalancer"},
+    "Access.type": "LoadBalancer",
+    "Access.annotations": {"networking.gke.io/load-balancer-type": "Internal"},
+    "Access.ports": {"s0-0": 30079},
+    "Access.hostnames": True,
+    "Access.ip_families": ["IPv4"],
+    "Access.source_ranges": ["10.0.0.0/8"],
+    "Access.sentinels": False,
+    "Hostnames.enabled": True,
+    "Hostnames.domain": "valkey.example.com",
     "Networking.tls": {"certificate": {"secretName": "sessions-tls"}},
     "Networking.policy": {"clients": [{"podSelector": {"matchLabels": {"app": "web"}}}], "egress": True},
     "Networking.cluster_domain": "cluster.local",

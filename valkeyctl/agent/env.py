@@ -12,7 +12,16 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, TextIO
 
-from valkeyctl.dataplane.model import BUS_PORT, CLIENT_PORT, Address, Member, member_of_host, pod_name, service_of_host
+from valkeyctl.dataplane.model import (
+    BUS_PORT,
+    CLIENT_PORT,
+    Address,
+    Member,
+    is_external_host,
+    member_of_host,
+    pod_name,
+    service_of_host,
+)
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA, WorkloadKind, bus_port
 
 if TYPE_CHECKING:
@@ -43,6 +52,7 @@ class Environment:
         pod: The Pod's name, which is random under a Deployment. `member_name` is stable.
         address: The Pod's IP address.
         host: The DNS name that the server announces.
+        node_address: The IP address of the Kubernetes node, or "" if the server cannot announce a node port.
         config: The directory of the mounted ConfigMap.
         secret: The mounted file with the password of the `default` user.
         system_secret: The directory of the mounted system Secret.
@@ -65,6 +75,7 @@ class Environment:
     host: str
     member: Member
     json_log: bool = False
+    node_address: str = ""
     client_port: int = CLIENT_PORT
     bus_port: int = BUS_PORT
     agent_port: int = AGENT_PORT
@@ -126,7 +137,9 @@ class Environment:
     def member_of(self, host: str) -> Member | None:
         """Return the member whose server announces `host`, or None if the name is not of this instance."""
         # Servers and Sentinels of a replication group connect to such names, so the whole domain must match there.
-        in_node_table = self.architecture == CLUSTER and service_of_host(host) == service_of_host(self.host)
+        in_node_table = self.architecture == CLUSTER and (
+            service_of_host(host) == service_of_host(self.host) or is_external_host(host)
+        )
         return member_of_host(self.instance, host) if in_node_table or host.partition(".")[2] == self.domain else None
 
 
@@ -164,6 +177,7 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         host=required("POD_HOST"),
         member=member,
         json_log=log == "json",
+        node_address=variables.get("NODE_IP", ""),
         client_port=port("VALKEY_PORT", CLIENT_PORT),
         bus_port=port("VALKEY_BUS_PORT", bus_port(instance, required("POD_NAMESPACE"))),
         agent_port=port("AGENT_PORT", AGENT_PORT),

@@ -220,7 +220,7 @@ class Peers:
             }
 
     def update_from_node_table(self, nodes: bytes) -> None:
-        """Record the addresses that have changed in a node table (`CLUSTER NODES` or `nodes.conf`).
+        """Record the addresses that have changed in `nodes.conf`.
 
         An unchanged entry is ignored, because the API server may have reported a newer address since.
         """

@@ -25,8 +25,9 @@ from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Member, pod_name
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 from valkeyctl.dataplane.steps import retry_election
+from valkeyctl.kube.desired_state import read_desired_state
 from valkeyctl.kube.errors import ApiForbiddenError
-from valkeyctl.kube.labels import STILL_SERVING_ANNOTATION
+from valkeyctl.kube.labels import FAILOVER, STILL_SERVING_ANNOTATION
 
 if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
@@ -426,6 +427,7 @@ class LastCopyGuard:
         env = self._environment
         try:
             api = self._api().with_timeout(QUERY_S)
+            state = read_desired_state(api, env.namespace, env.instance) if env.architecture == FAILOVER else None
             own_pod = api.find(path_of("v1", "pods", env.namespace, env.pod))
             if own_pod is None or not terminating(own_pod):
                 # Only the container is being restarted, usually because the server hangs. Do not delay that.
@@ -442,6 +444,7 @@ class LastCopyGuard:
         names = {env.host_of(member) for member in surviving} | {
             peer["status"].get("podIP") for peer in surviving.values()
         }
+        names |= {address.host for member, address in (state.announced if state else {}).items() if member in surviving}
         return ShardPods(min(MAX_WAIT_S, grace_s - RESERVE_S), bool(others), frozenset(names))
 
     def _other_members(self, api: Api) -> dict[Member, Object | None]:

@@ -14,7 +14,7 @@ from typing import Protocol
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import ServerState
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.kube.desired_state import KEY, DesiredState, parse_desired_state
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -189,6 +189,14 @@ class Part(Protocol):
 # The desired state of a replication group, which the failover modes and client routing share.
 
 
+def read_mounted_state(environment: Environment) -> DesiredState | None:
+    """Return the mounted desired state, which may be a minute old, or None if it is missing or invalid."""
+    try:
+        return parse_desired_state({"data": {KEY: environment.desired_state_file.read_text()}}, environment.instance)
+    except (OSError, ValkeyctlError):
+        return None
+
+
 class DesiredStateCache:
     """The latest known desired state of a replication group. Thread-safe.
 
@@ -227,6 +235,17 @@ class DesiredStateCache:
         """Return the members in the spec other than this one."""
         return tuple(member for member in self.members if member != self._environment.member)
 
+    @property
+    def external(self) -> Mapping[Member, Address]:
+        """Return the addresses that members announce for outside Sentinel clients. Each has a different host."""
+        desired = self.current
+        return desired.announced if desired is not None else {}
+
+    def address_of(self, member: Member) -> Address:
+        """Return the address that a member should announce, and under which replicas should follow it."""
+        env = self._environment
+        return self.external.get(member) or Address(env.host_of(member), env.client_port)
+
     def member_at(self, host: str | None) -> Member | None:
         """Return the member with this host name or IP address, or None if it is foreign or `host` is None."""
         if host is None:
@@ -236,12 +255,9 @@ class DesiredStateCache:
             return named
         if host == self._environment.address:
             return self._environment.member
-        return next((member for member, address in self._addresses().items() if address == host), None)
+        hosts = (*self._addresses().items(), *((member, address.host) for member, address in self.external.items()))
+        return next((member for member, known in hosts if known == host), None)
 
     def _read_mounted(self) -> DesiredState | None:
-        try:
-            text = self._environment.desired_state_file.read_text()
-            state = parse_desired_state({"data": {KEY: text}}, self._environment.instance)
-        except (OSError, ValkeyctlError):
-            return None
+        state = read_mounted_state(self._environment)
         return state if state is not None and state.replication is not None else None

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
 from functools import partial
@@ -28,11 +28,13 @@ from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
 from valkeyctl.agent.peers import Peers, RecentStatusCache, is_server_loading
+from valkeyctl.agent.runtime import DesiredStateCache, read_mounted_state
 from valkeyctl.agent.self_report import StatusReporter
 from valkeyctl.dataplane.candidates import DataKind, DataState
-from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import Role
+from valkeyctl.kube.desired_state import DesiredState
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The failsafe: a guarantee to a cluster's replicas that the local server will not start for `GUARANTEE_S`.
@@ -265,6 +267,11 @@ class StartupGate:
             (self._log.warning if decision.warning else self._log.info)("gate", decision.message)
 
 
+def _set_external_address(environment: Environment, desired: DesiredState | None) -> None:
+    """Make the server start with its external address. If `desired` lacks it yet, the next reconcile sets it."""
+    render.set_external_address(environment, desired.external_members.get(environment.member) if desired else None)
+
+
 # ----------------------------------------------------------------------------------------------------------------------
 # The start policy of a replication group.
 
@@ -278,14 +285,14 @@ class ReplicationStartPolicy(StartPolicy):
         mode: FailoverMode,
         status: StatusReporter,
         peers: Peers,
-        other_members: Callable[[], Collection[Member]],
+        desired: DesiredStateCache,
     ) -> None:
-        """Create the policy. `other_members` returns the members to query."""
+        """Create the policy. `desired` provides the members to query, and their addresses."""
         self._environment = environment
         self._mode = mode
         self._status = status
         self._peers = peers
-        self._other_members = other_members
+        self._desired = desired
         self._recent = RecentStatusCache[MemberStatus](is_server_loading)
 
     def decide(self, waited_s: float) -> StartDecision:
@@ -293,7 +300,7 @@ class ReplicationStartPolicy(StartPolicy):
 
         The decision has no maximum age, because a query to an unreachable Sentinel alone takes a second.
         """
-        statuses = self._peers.query(self._other_members(), PEER_TIMEOUT_S)
+        statuses = self._peers.query(self._desired.others, PEER_TIMEOUT_S)
         with_cached = self._recent.with_cached(statuses)
         verdict = self._evaluate(statuses, waited_s)
         if isinstance(verdict, StartAs) and verdict.writable and len(with_cached) > len(statuses):
@@ -312,7 +319,8 @@ class ReplicationStartPolicy(StartPolicy):
 
     def _prepare(self, verdict: StartAs) -> None:
         env = self._environment
-        primary = None if verdict.replica_of is None else Address(env.host_of(verdict.replica_of), env.client_port)
+        primary = None if verdict.replica_of is None else self._desired.address_of(verdict.replica_of)
+        _set_external_address(env, self._desired.current)
         render.set_start_role(env, primary, writable=verdict.writable)
         sentinels = acl.desired_sentinel_hashes(env)
         render.write(env)
@@ -564,6 +572,7 @@ class ClusterStartPolicy(StartPolicy):
         # `start.sh` installs this file at every start, so one from an earlier start must not remain.
         (self._environment.run / NODE_TABLE).unlink(missing_ok=True)
         self._upstream.check_before_start("" if verdict.as_new_node else self._node_table(verdict))
+        _set_external_address(self._environment, read_mounted_state(self._environment))
         render.write(self._environment)
         self._failed_starts.record_permit(verdict)
 

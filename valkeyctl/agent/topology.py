@@ -214,8 +214,9 @@ class ClusterAgentTopology:
         return self._policy.status_for(self._status.poll_for(peer), peer, self.gate.failsafe)
 
     def _update_peer_addresses(self, state: ServerState) -> None:
+        # Not from `CLUSTER NODES`, which shows the external address of a node that announces one.
         if state.serving:
-            self.peers.update_from_node_table(state.nodes)
+            self.peers.update_from_node_table(self.local.files.node_table())
 
 
 def cluster_hooks(environment: Environment) -> ReconcileHooks:
@@ -266,7 +267,7 @@ class ReplicationAgentTopology:
             or self._lease_mode
             or ManualMode(lambda: self._desired.current, lambda: self._was_replica, self._switchover.to_best_replica)
         )
-        policy = ReplicationStartPolicy(environment, self._mode, self._status, self.peers, lambda: self._desired.others)
+        policy = ReplicationStartPolicy(environment, self._mode, self._status, self.peers, self._desired)
         self.gate: StartupGate = StartupGate(environment, monitor, policy, log)
         self._pre_stop = PreStop(
             IpcChannel(environment.run / "prestop"),
@@ -459,6 +460,7 @@ class ReplicationAgentTopology:
             members or self._desired.members,
             member_at=self._desired.member_at,
             primary=self._mode.primary,
+            announced_host=self._desired.address_of(self._environment.member).host,
             other_problems=sentinel_problems + (() if self._router is None else self._router.problems),
         )
 

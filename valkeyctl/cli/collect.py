@@ -376,9 +376,12 @@ def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance,
         formed=bool(status and status.formed),
         persistent=desired.persistent,
         empty=bool(status and status.empty),
+        external=desired.announced,
     )
     watch = trusted_sentinel_config(desired.sentinel_config, namespace, instance)
-    members = GroupMembers(namespace, instance, desired.replicas, desired.port, desired.cluster_domain)
+    members = GroupMembers(
+        namespace, instance, desired.replicas, desired.port, desired.cluster_domain, desired.announced
+    )
     observed = observe_replication_group(
         spec,
         discovery,

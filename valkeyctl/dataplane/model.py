@@ -18,6 +18,9 @@ MAX_SHARDS = 128
 MAX_REPLICAS = 5
 CLIENT_PORT = 6379
 BUS_PORT = 16379
+HOSTNAME_DIRECTIVE = "cluster-announce-hostname"
+#: The directive that announces another port to clients than to the other nodes. It was added in Valkey 9.0.
+CLIENT_PORT_DIRECTIVE = "cluster-announce-client-port"
 
 
 @dataclass(frozen=True, order=True)
@@ -42,6 +45,7 @@ class Endpoint:
         port: The client port.
         bus_port: The cluster bus port.
         terminating: The Pod is about to be replaced; its server keeps serving until a replica has its data.
+        node_address: The IP address of the Pod's Kubernetes node, or "" if it is unknown.
     """
 
     member: Member
@@ -51,6 +55,7 @@ class Endpoint:
     port: int = CLIENT_PORT
     bus_port: int = BUS_PORT
     terminating: bool = False
+    node_address: str = field(default="", compare=False)
 
     @property
     def instance(self) -> str:
@@ -71,6 +76,45 @@ class Address:
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port}"
+
+
+@dataclass(frozen=True, kw_only=True)
+class ExternalAddress:
+    """The address at which clients outside Kubernetes reach a NodePort or LoadBalancer Service.
+
+    Attributes:
+        hostname: A DNS name, or "" if there is none.
+        ips: The IP addresses of the load balancer.
+        node_port: Whether `port` is a node port, which is open on every Kubernetes node.
+    """
+
+    hostname: str = ""
+    ips: tuple[str, ...] = ()
+    port: int
+    node_port: bool = False
+
+    @property
+    def host(self) -> str:
+        """Return the DNS name, or else the first IP address. A node port without a DNS name has neither."""
+        return self.hostname or next(iter(self.ips), "")
+
+
+def client_announcement(endpoint: Endpoint, external: ExternalAddress | None) -> dict[str, str]:
+    """Return the directives with which a cluster node announces its address to clients, as `CONFIG GET` returns them.
+
+    Without `external`, clients get the Pod's address. The cluster bus, replication and slot migration always use the
+    Pod's address. Source: https://valkey.io/topics/valkey.conf/, "Cluster Docker/NAT support".
+    """
+    external = external or ExternalAddress(port=endpoint.port)
+    ips = (endpoint.node_address,) if external.node_port else external.ips
+    port = "0" if external.port == endpoint.port else str(external.port)
+    return {
+        HOSTNAME_DIRECTIVE: external.hostname or endpoint.host,
+        "cluster-announce-client-ipv4": next((ip for ip in ips if ":" not in ip), ""),
+        "cluster-announce-client-ipv6": next((ip for ip in ips if ":" in ip), ""),
+        CLIENT_PORT_DIRECTIVE: port,
+        "cluster-announce-client-tls-port": port,
+    }
 
 
 EndpointSource = Callable[[], Mapping[Member, Endpoint]]
@@ -121,6 +165,7 @@ class Spec:
             rollout has provided what the migration needs: a single version, or more memory.
         no_spare_capacity: New members cannot be scheduled until the leaving ones are gone. Leaving shards may then
             migrate slots to a primary that has no replica yet.
+        external: The address that each member announces to clients in place of its Pod's.
     """
 
     instance: str
@@ -139,6 +184,7 @@ class Spec:
     migration: Migration = Migration()
     keep_slots: bool = False
     no_spare_capacity: bool = False
+    external: Mapping[Member, ExternalAddress] = field(default_factory=dict[Member, ExternalAddress], hash=False)
 
     def __post_init__(self) -> None:
         if not 1 <= self.shards <= MAX_SHARDS:
@@ -201,6 +247,16 @@ def member_of_host(instance: str, host: str) -> Member | None:
     """
     match = re.fullmatch(rf"{re.escape(instance)}-s(\d+)-(\d+)", host.split(".", 1)[0])
     return Member(int(match[1]), int(match[2])) if match else None
+
+
+def is_external_host(host: str) -> bool:
+    """Return whether `host` is a qualified DNS name outside the `svc` domain of Kubernetes.
+
+    A cluster node may announce such a name for outside clients. Its first label still names the member, so that nodes
+    recognize each other while the domain changes.
+    """
+    labels = host.split(".")
+    return len(labels) > 1 and "svc" not in labels
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -332,6 +332,17 @@ class SetNodeTimeout(BaseStep):
 
 
 @dataclass(frozen=True)
+class SetClientAddress(BaseStep):
+    """`CONFIG SET cluster-announce-*`, which changes the address that clients get in redirections and slot maps."""
+
+    directives: tuple[tuple[str, str], ...]
+
+    def describe(self) -> str:
+        """Return a one-line description, for display only."""
+        return f"{self.member}: change the address that it announces to clients (CONFIG SET cluster-announce-*)"
+
+
+@dataclass(frozen=True)
 class Wait(BaseStep):
     """A condition that Valkey or Kubernetes will reach without a command. Code reads only `reason`."""
 
@@ -362,6 +373,7 @@ Action = (
     | ResetNode
     | LeaveForeignCluster
     | SetNodeTimeout
+    | SetClientAddress
 )
 Step = Action | Wait
 
@@ -387,6 +399,7 @@ _SUMMARIES: dict[type[Action], str] = {
     ResetNode: "get new node IDs (CLUSTER RESET HARD)",
     LeaveForeignCluster: "leave a foreign cluster (CLUSTER RESET HARD)",
     SetNodeTimeout: "set the node timeout (CONFIG SET cluster-node-timeout)",
+    SetClientAddress: "change the addresses that they announce to clients (CONFIG SET cluster-announce-*)",
 }
 _MAX_LINES_PER_TYPE = 4
 

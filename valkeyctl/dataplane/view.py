@@ -39,11 +39,13 @@ class Peer:
 
     Attributes:
         primary_id: The ID of the peer's primary, or "" if the peer is a primary.
-        address: The peer's IP, or "" if unknown. It comes from gossip, so it is compared but never connected to.
+        address: The peer's IP, or "" if unknown. It comes from gossip, so it is compared but never connected to. If the
+            peer announces another address and port to clients, `CLUSTER NODES` shows those; `nodes.conf` does not.
         linked: The observed node's cluster bus link to the peer is connected.
         failed: A majority has agreed that the peer failed (FAIL).
         suspect: The observed node gets no reply from the peer (PFAIL).
         handshake: The handshake is still in progress, and `node_id` is temporary.
+        unanswered: The peer is flagged as failed or suspect, and has not answered the last ping either.
     """
 
     node_id: str
@@ -59,6 +61,7 @@ class Peer:
     failed: bool = False
     suspect: bool = False
     handshake: bool = False
+    unanswered: bool = False
 
 
 @dataclass(frozen=True)
@@ -133,6 +136,8 @@ class NodeView:
         fresh: Its ID cannot be banned by a `CLUSTER FORGET`. Set by `NewNodeTracker`, never by a single observation.
         recently_unknown: Another node recently did not know it, so it may be forgotten again. Set by `NewNodeTracker`.
         memory: The memory usage, or None if it was not queried.
+        client_address: The IP address and port in its own `CLUSTER NODES` entry, which are those that clients get.
+        announcement: The live `cluster-announce-*` directives. Empty if they were not queried.
     """
 
     endpoint: Endpoint
@@ -161,6 +166,8 @@ class NodeView:
     fresh: bool = False
     recently_unknown: bool = False
     memory: Memory | None = None
+    client_address: tuple[str, int] | None = None
+    announcement: Mapping[str, str] = field(default_factory=dict[str, str])
 
     @property
     def supports_atomic_migration(self) -> bool:

@@ -16,7 +16,16 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
 
 from valkeyctl.dataplane.errors import InvalidSlotsError
-from valkeyctl.dataplane.model import CLIENT_PORT, MAX_REPLICAS, MAX_SHARDS, Address, Member, Spec, pod_name
+from valkeyctl.dataplane.model import (
+    CLIENT_PORT,
+    MAX_REPLICAS,
+    MAX_SHARDS,
+    Address,
+    ExternalAddress,
+    Member,
+    Spec,
+    pod_name,
+)
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
 from valkeyctl.dataplane.slots import Layout, parse_layout
 from valkeyctl.dataplane.view import Condition, Status
@@ -158,6 +167,8 @@ class DesiredState:
         paused: No member should run. Agents do not heal, even while the last Pods are still stopping.
         warnings: The settings that are honored although they are unsafe, as a map from condition reason to message.
         formed: The instance has been Ready before.
+        external: The addresses of the Services for outside clients, by the Service's name without the instance prefix,
+            such as `s0-1` or `rw`. A member that has an entry announces it. None without external access.
     """
 
     owner: str = ""
@@ -173,6 +184,7 @@ class DesiredState:
     paused: bool = False
     warnings: Mapping[str, str] = field(default_factory=dict[str, str])
     formed: bool = field(default=False, metadata=COMPUTED)
+    external: Mapping[str, ExternalAddress] | None = field(default=None, metadata=COMPUTED)
     cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
     replication: ReplicationSection | None = field(default=None, metadata=COMPUTED)
 
@@ -208,6 +220,17 @@ class DesiredState:
         return tuple(Member(shard, ordinal) for shard in range(self.shards) for ordinal in range(self.replicas + 1))
 
     @property
+    def external_members(self) -> Mapping[Member, ExternalAddress]:
+        """The external addresses of the members that have one."""
+        external = self.external or {}
+        return {member: external[str(member)] for member in self.members if str(member) in external}
+
+    @property
+    def announced(self) -> Mapping[Member, Address]:
+        """The addresses by which a replication group's members and Sentinels know a member, if not by its DNS name."""
+        return {member: Address(address.host, address.port) for member, address in self.external_members.items()}
+
+    @property
     def layout(self) -> Layout:
         """The planned slots of each shard, or () without a cluster section. Raises InvalidSlotsError."""
         return () if self.cluster is None else layout_of(self.cluster.layout)
@@ -230,6 +253,7 @@ class DesiredState:
             node_timeout_ms=self.cluster.node_timeout_ms,
             persistent=self.persistent,
             takeover_after_s=self.cluster.takeover_after_s,
+            external=self.external_members,
         )
 
     @property
@@ -250,22 +274,24 @@ class DesiredState:
 
 @dataclass(frozen=True)
 class GroupMembers:
-    """The members of a replication group, identified by their stable DNS names."""
+    """The members of a replication group, identified by their addresses in `external`, or else by their DNS names."""
 
     namespace: str
     instance: str
     replicas: int
     port: int
     cluster_domain: str | None
+    external: Mapping[Member, Address] = field(default_factory=dict[Member, Address], hash=False)
 
     @property
     def addresses(self) -> Mapping[Member, Address]:
-        """The DNS name and port of each member."""
+        """The address that each member announces."""
         members = [Member(0, ordinal) for ordinal in range(self.replicas + 1)]
         names = {member: pod_name(self.instance, member) for member in members}
         return {
-            m: Address(pod_host(self.instance, self.namespace, name, self.cluster_domain), self.port)
-            for m, name in names.items()
+            member: self.external.get(member)
+            or Address(pod_host(self.instance, self.namespace, name, self.cluster_domain), self.port)
+            for member, name in names.items()
         }
 
 

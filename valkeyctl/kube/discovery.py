@@ -193,6 +193,7 @@ def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoi
         port=port,
         bus_port=bus_port(instance, namespace),
         terminating=leaving,
+        node_address=str(pod["status"].get("hostIP") or ""),
     )
 
 

@@ -184,6 +184,11 @@ def replicas_service_name(instance: str) -> str:
     return f"{instance}-ro"
 
 
+def external_service_name(instance: str, suffix: str) -> str:
+    """Return the name of a Service for outside clients. `suffix` is `rw`, `ro`, a member or a Sentinel."""
+    return f"{instance}-{suffix}"
+
+
 def primary_lease_name(instance: str) -> str:
     """Return the name of the Lease that the primary holds under Lease failover."""
     return f"{instance}-primary"

@@ -21,6 +21,7 @@ from valkeyctl.kube.status import read_status
 from valkeyctl.operations.props import endpoint_outputs
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.topology.base import DriftQuery, Observation, Topology, health_outputs
+from valkeyctl.operations.topology.external import with_external_addresses
 
 #: Seconds before the retry in `read_drift`.
 RETRY_DELAY_S = 1.0
@@ -57,6 +58,7 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
     ref = topology.desired.ref
     try:
         api = kube_client(ref)
+        topology = with_external_addresses(topology, api)
         status = read_status(api, ref.namespace, ref.instance)
         query = replace(query, formed=query.formed or bool(status and status.formed))
         published = False

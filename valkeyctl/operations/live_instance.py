@@ -163,8 +163,9 @@ def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, ret
     resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
     status = read_status(api, ref.namespace, ref.instance)
     recorded_spec = status.desired if status else None
+    external = recorded_spec.announced if recorded_spec else {}
     members = GroupMembers(
-        ref.namespace, ref.instance, size - 1, port, recorded_spec.cluster_domain if recorded_spec else None
+        ref.namespace, ref.instance, size - 1, port, recorded_spec.cluster_domain if recorded_spec else None, external
     )
     return LiveGroup(
         api=api,
@@ -178,6 +179,7 @@ def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, ret
             size - 1,
             formed=bool(status and status.formed),
             empty=bool(status and status.empty),
+            external=external,
         ),
         sentinels=previous_sentinel_access_of(recorded_sentinels(status, ref), members, api, ref.transport, resolved),
         uses_lease=bool(recorded_spec and recorded_spec.automatic_failover_s),

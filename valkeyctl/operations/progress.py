@@ -94,6 +94,7 @@ _PHASE_OF_STEP: Mapping[type[BaseStep] | None, UpdatePhase | None] = {
     cluster.Forget: UpdatePhase.REMOVE_NODES,
     cluster.SetEpoch: None,
     cluster.SetNodeTimeout: None,
+    cluster.SetClientAddress: None,
     cluster.Announce: None,
     cluster.DropSlots: None,
     cluster.CloseSlot: None,

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
-from valkeyctl.dataplane.model import Migration
+from valkeyctl.dataplane.model import ExternalAddress, Migration
 from valkeyctl.kube.desired_state import (
     COMPUTED,
     ClusterSection,
@@ -104,6 +104,23 @@ class SwitchoverSpec:
 
 
 @dataclass(frozen=True, kw_only=True)
+class ExternalAccess:
+    """The Services through which clients outside Kubernetes reach an instance.
+
+    Attributes:
+        type: `NodePort` or `LoadBalancer`.
+        services: The Services' names without the instance prefix, such as `s0-1` or `rw`.
+        ports: The fixed node ports, by the same names.
+        domain: The DNS domain in which each Service's name resolves to its address, or "".
+    """
+
+    type: str
+    services: tuple[str, ...]
+    ports: Mapping[str, int] = field(default_factory=dict[str, int])
+    domain: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
 class AssignmentInputs(DesiredState):
     """The desired state, with the inputs that only `pulumi up` uses. The fields added here are never published.
 
@@ -125,6 +142,7 @@ class AssignmentInputs(DesiredState):
         prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
         parallel_shards: The number of shards whose Pods a rollout replaces at the same time.
         handover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
+        access: The Services for outside clients, from which an update reads `external`.
         previous_sentinel_config: The previous Sentinels according to Pulumi's state.
         layout_changed: Whether the layout has changed since the cluster was last Ready.
         maxmemory_raised: Whether `maxmemory` has been raised since the cluster was last Ready.
@@ -146,6 +164,7 @@ class AssignmentInputs(DesiredState):
     prefer_ordinal_zero: bool = False
     parallel_shards: int = 1
     handover: SwitchoverSpec | None = None
+    access: ExternalAccess | None = None
     previous_sentinel_config: SentinelConfig | None = field(default=None, metadata=COMPUTED)
     layout_changed: bool = field(default=False, metadata=COMPUTED)
     maxmemory_raised: bool = field(default=False, metadata=COMPUTED)
@@ -162,8 +181,10 @@ class AssignmentInputs(DesiredState):
 
     @property
     def group(self) -> GroupMembers:
-        """The DNS names of a replication group's desired members."""
-        return GroupMembers(self.namespace, self.instance, self.replicas, self.port, self.cluster_domain)
+        """The addresses of a replication group's desired members."""
+        return GroupMembers(
+            self.namespace, self.instance, self.replicas, self.port, self.cluster_domain, self.announced
+        )
 
 
 def input_keys() -> tuple[str, ...]:
@@ -235,15 +256,16 @@ def endpoint_outputs(desired: AssignmentInputs) -> dict[str, Any]:
     """Return the outputs that do not depend on running Pods: the endpoints.
 
     A replication group also has `primary`, the URI for writes, and `replicas`, the one for reads. `sentinels` and
-    `primaryName` are for Sentinel-aware clients.
+    `primaryName` are for Sentinel-aware clients. `external` has an entry for each Service for outside clients.
     """
     instance, port, credentials = desired.instance, desired.port, desired.credentials or {}
+    scheme = "valkeys" if credentials.get("tls") else "valkey"
 
     def host(service: str) -> str:
         return service_host(service, desired.namespace, desired.cluster_domain)
 
     def uri(service: str) -> str:
-        return f"{'valkeys' if credentials.get('tls') else 'valkey'}://{host(service)}:{port}"
+        return f"{scheme}://{host(service)}:{port}"
 
     service = instance if desired.replication is None else primary_service_name(instance)
     endpoints: dict[str, Any] = {"host": host(service), "port": port, "uri": uri(service)}
@@ -254,4 +276,14 @@ def endpoint_outputs(desired: AssignmentInputs) -> dict[str, Any]:
             "sentinels": list(desired.sentinel_config.hosts),
             "primaryName": desired.sentinel_config.name,
         }
+    if desired.external is not None:
+        endpoints["external"] = {name: _external_output(address, scheme) for name, address in desired.external.items()}
     return {"endpoints": endpoints}
+
+
+def _external_output(address: ExternalAddress, scheme: str) -> dict[str, Any]:
+    """Return `host`, `port` and `uri`. A node port without a DNS name has only `port`, because any node serves it."""
+    if not address.host:
+        return {"port": address.port}
+    authority = f"[{address.host}]" if ":" in address.host else address.host
+    return {"host": address.host, "port": address.port, "uri": f"{scheme}://{authority}:{address.port}"}

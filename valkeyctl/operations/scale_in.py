@@ -336,7 +336,9 @@ def deregister_departing_sentinels(
     if group is None or not holds_data(group.api, ref):
         return
     domain = next(map(cluster_domain_of, group.discovery.pods()), None)
-    members = GroupMembers(ref.namespace, ref.instance, len(group.spec.members) - 1, desired.port, domain)
+    members = GroupMembers(
+        ref.namespace, ref.instance, len(group.spec.members) - 1, desired.port, domain, group.spec.external
+    )
     with _under_lease(group.api, ref, engine, show_progress) as context, ExitStack() as stack:
         published = read_desired_state(group.api, ref.namespace, ref.instance)
         if published is not None and published.replication is not None and published.sentinel_config is not None:

@@ -12,9 +12,9 @@ from valkeyctl.dataplane.model import pod_name
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.client import Api, path_of
-from valkeyctl.kube.desired_state import SentinelConfig
+from valkeyctl.kube.desired_state import DesiredState, SentinelConfig, read_desired_state
 from valkeyctl.kube.endpointslices import pods_in, slice_path
-from valkeyctl.kube.errors import ApiNotFoundError
+from valkeyctl.kube.errors import ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, primary_service_name, status_name
 from valkeyctl.kube.ownership import ObjectRef, find_objects
 from valkeyctl.kube.primary_lease import read_primary_lease
@@ -106,8 +106,12 @@ def leave_previous_sentinels(
 
     The previous set is taken from the status as well as from Pulumi's state, which misses a killed update. The new set
     is cleared too, because it may have stale state, as when a change is reverted. With that state it could fail over a
-    healthy primary that accepts its credentials later than the replicas do. Raises UntrustedStatusError,
-    SentinelRemoveFailedError or KubeError.
+    healthy primary that accepts its credentials later than the replicas do.
+
+    The set is also cleared before members announce other addresses. Sentinels identify a server by its address, so they
+    would know each replica twice, and after a failover make the new primary replicate itself (ADR 0024).
+
+    Raises UntrustedStatusError, SentinelRemoveFailedError or KubeError.
     """
     recorded, new = recorded_sentinels(previous, desired.ref), desired.sentinel_config
     former = [
@@ -119,11 +123,28 @@ def leave_previous_sentinels(
         former.pop()
     steps: list[CompletedStep] = []
     # Clear the new set first. If that fails, the previous set still monitors the group.
-    if previous is not None and previous.desired is not None and new is not None and not new.is_same_set(recorded):
+    last = previous.desired if previous else None
+    if (
+        last is not None
+        and new is not None
+        and (not new.is_same_set(recorded) or _changes_addresses(desired, last, api))
+    ):
         steps += _remove_from_sentinels(new, desired, api, credentials, require_all=True)
     for config in former:
         steps += _remove_from_sentinels(config, desired, api, credentials)
     return steps
+
+
+def _changes_addresses(desired: AssignmentInputs, recorded: DesiredState, api: Api) -> bool:
+    """Return whether an existing member gets another address. A killed update leaves the agents behind the status."""
+    states = [recorded]
+    with suppress(DesiredStateError):
+        states += filter(None, [read_desired_state(api, desired.ref.namespace, desired.ref.instance)])
+    return any(
+        state.announced.get(member) != desired.announced.get(member)
+        for state in states
+        for member in set(state.members) & set(desired.members)
+    )
 
 
 def _remove_from_sentinels(

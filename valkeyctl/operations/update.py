@@ -26,6 +26,7 @@ from valkeyctl.operations.progress import Engine, ProgressReporter, UpdateFailed
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.session import hold_update_lease, kube_client
 from valkeyctl.operations.topology.base import Topology, UpdateContext, Updater, health_outputs
+from valkeyctl.operations.topology.external import await_external_addresses
 
 #: Seconds for which requests are retried when the API server stops responding during an update.
 API_RETRY_S = 15.0
@@ -42,13 +43,15 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
 
     Raises:
         LeaseHeldError: Another process holds the instance's Lease.
-        UpdateFailedError: The desired state was not reached.
+        UpdateFailedError: The desired state was not reached, or a load balancer has no usable address.
         KubeError: A Kubernetes request failed.
     """
     desired, ref = topology.desired, topology.desired.ref
     deadline = Deadline(time.monotonic() + desired.timeout_s, desired.timeout_s)
     engine.require()
     api = kube_client(ref, retry_s=API_RETRY_S)
+    # Wait before taking the Lease, so that the agents keep repairing the instance meanwhile.
+    topology = await_external_addresses(topology, api, engine, deadline)
     discovery = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
     with ExitStack() as cleanup:
         lease = cleanup.enter_context(hold_update_lease(api, ref, engine, engine.progress))
@@ -161,8 +164,10 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
         write_status(api, ref.namespace, ref.instance, ref.owner, status)
 
     if previous is not None and previous.desired is not None and spec.replication is not None:
-        # Keep the previous Sentinel settings: on resume, those Sentinels must be updated if others take over.
-        spec = replace(spec, replication=replace(spec.replication, sentinel=previous.desired.sentinel_config))
+        # Keep the previous Sentinel settings: on resume, those Sentinels must be updated if others take over, or if
+        # the members' addresses have changed.
+        replication = replace(spec.replication, sentinel=previous.desired.sentinel_config)
+        spec = replace(spec, replication=replication, external=previous.desired.external)
     status = replace(
         previous or InstanceStatus(str(Phase.INITIALIZING)),
         formed=context.formed,

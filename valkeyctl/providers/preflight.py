@@ -9,7 +9,7 @@ from typing import Any
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.operations.preflight.immutable import owners, refuse_move
+from valkeyctl.operations.preflight.immutable import owners, refuse_access_change, refuse_move
 from valkeyctl.operations.preview import describe_changes
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, urns, with_secret_outputs
@@ -31,6 +31,7 @@ _UPDATE_KEYS = (
     "sentinels",
     "tls",
     "cluster_domain",
+    "access",
     *CONNECTION_KEYS,
 )
 
@@ -53,6 +54,7 @@ class PreflightProvider(Provider):
         refuse_replaced_provider(olds, news)
         checks.check_workload_kind(olds, news)
         checks.check_storage(olds, news)
+        refuse_access_change(olds, news)
         inputs = {**news, "former_owners": owners(olds, news)[1:]}
         inputs.pop("provider_id", None)
         if not is_unknown({key: value for key, value in inputs.items() if key != "former_owners"}):
@@ -198,6 +200,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         client_secret: Mapping[str, str] | None = None,
         tls: Mapping[str, Any] | None = None,
         cluster_domain: str | None = None,
+        access: Mapping[str, Any] | None = None,
         paused: bool = False,
         architecture: str | None = None,
         sentinels: Mapping[str, Any] | None = None,
@@ -256,6 +259,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "client_secret": dict(client_secret) if client_secret is not None else None,
             "tls": dict(tls) if tls is not None else None,
             "cluster_domain": cluster_domain,
+            "access": dict(access) if access is not None else None,
             "paused": paused,
             "architecture": architecture,
             "sentinels": dict(sentinels) if sentinels is not None else None,

@@ -91,9 +91,9 @@ BAD: dict[str, Bad] = {
         {"users": [{"name": "app"}]},
         ".users = (hidden): is not supported yet; all clients authenticate with the same password, see `auth`",
     ),
-    "unsupported service key": _bad(
+    "service instead of networking.access": _bad(
         {"service": {"type": "LoadBalancer"}},
-        ".service = {…}: is not supported yet; create an additional Service that selects the Pods' labels",
+        ".service = {…}: has moved to networking.access",
     ),
     # Nodes and registries.
     "nodeSelector as a list": _bad_scheduling(

@@ -13,12 +13,14 @@ from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, replace_file
 from valkeyctl.agent.datadir import loads_aof, persistence
 from valkeyctl.agent.env import Environment
-from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.model import Address, Endpoint, ExternalAddress, client_announcement
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 SERVER_FILE = "valkey.conf"
 REPLICAOF_FILE = "follow"
 """The file with the `replicaof` line for the next start in a replication group. It is empty for a primary."""
+ANNOUNCE_FILE = "announce"
+"""The file with the directives that announce the server's external address at its next start, if it has one."""
 PID_FILE = "server.pid"
 """The PID file, which a cluster node writes once its configuration is accepted (see `startup_gate.FailedStarts`)."""
 NO_PRIMARY = Address("127.0.0.1", 1)
@@ -64,6 +66,33 @@ def set_start_role(environment: Environment, upstream: Address | None, *, writab
         raise RenderError(str(error)) from error
 
 
+def set_external_address(environment: Environment, external: ExternalAddress | None) -> None:
+    """Record the external address that the server announces at its next start. Idempotent. Raises RenderError."""
+    directives: Mapping[str, object] = {}
+    if external is not None and environment.architecture != CLUSTER:
+        directives = {"replica-announce-ip": external.host, "replica-announce-port": external.port}
+    elif external is not None and (environment.node_address or not external.node_port):
+        env = environment
+        own = Endpoint(env.member, env.pod, env.host, env.address, env.client_port, node_address=env.node_address)
+        # Omit the defaults, because servers before 9.0 reject the port directives.
+        directives = {
+            name: value for name, value in client_announcement(own, external).items() if value not in ("", "0")
+        }
+    text = "\n".join(f'{name} "{value}"' for name, value in directives.items())
+    try:
+        replace_file(environment.run / ANNOUNCE_FILE, text.encode())
+    except OSError as error:
+        raise RenderError(str(error)) from error
+
+
+def _external_lines(environment: Environment) -> list[str]:
+    """Return the directives from `set_external_address`. They override those that announce the Pod's DNS name."""
+    try:
+        return read_shared(environment.run / ANNOUNCE_FILE).decode().splitlines()
+    except FileNotFoundError:
+        return []
+
+
 def _appendonly_override(environment: Environment, applied: AppliedConfig) -> str:
     """Return an `appendonly` override if the newest data is not in the file that the configuration selects."""
     configured, _ = persistence(applied.base, applied.live)
@@ -106,6 +135,7 @@ def _pod_lines(environment: Environment, replication_auth: Mapping[str, bytes]) 
         f'primaryuser "{replication_auth["primaryuser"].decode()}"',
         f'primaryauth "{escaped}"',
         *_topology_lines(environment),
+        *_external_lines(environment),
         "",
     )
     return "\n".join(lines)

@@ -169,6 +169,8 @@ class SentinelMode:
 
     def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
         """Query the Sentinels, abort a stuck failover, and apply `sentinel_rules.start_as`."""
+        if self._lacks_external_address:
+            return StartAs("this new member has no external address yet")
         state = self._startup_state(me, peers, waited_s, self.query())
         if self._sentinel_spec is not None:
             timeout_ms = self._sentinel_spec.failover_timeout_ms
@@ -283,7 +285,7 @@ class SentinelMode:
         if reported is None or upstream is None:
             return
         if reported != env.member:
-            if self._deps.desired.member_at(upstream.host) != reported:
+            if self._deps.desired.member_at(upstream.host) != reported and self._announces_own_address(server):
                 self._replicate(reported, f"replicating from {reported}: the Sentinels report it as the primary")
             return
         if upstream != NO_PRIMARY:
@@ -345,8 +347,19 @@ class SentinelMode:
             self._replicate(reported, why, warning=True)
 
     def _replicate(self, reported: Member, why: str, *, warning: bool = False) -> None:
-        env = self._deps.environment
-        self._send(why, ("REPLICAOF", env.host_of(reported), env.client_port), warning=warning)
+        primary = self._deps.desired.address_of(reported)
+        self._send(why, ("REPLICAOF", primary.host, primary.port), warning=warning)
+
+    @property
+    def _lacks_external_address(self) -> bool:
+        """Return whether other members have external addresses and this one, added by a scale-out, has none yet."""
+        external = self._deps.desired.external
+        return bool(external) and self._deps.environment.member not in external
+
+    def _announces_own_address(self, server: ReplicationServerState) -> bool:
+        """Return whether the server may attach to a primary without the Sentinels learning a second address for it."""
+        external = self._deps.desired.external.get(self._deps.environment.member)
+        return not self._lacks_external_address if external is None else server.announced_host == external.host
 
     def _query_peers(self, quorum: SentinelQuorum, waited_s: float) -> tuple[StartupState, StartupState]:
         """Query the peers and return two states: with their replies only, and with recently loading peers added."""

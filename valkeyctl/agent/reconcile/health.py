@@ -156,6 +156,7 @@ def check_replication(
     *,
     member_at: Callable[[str], Member | None],
     primary: Member | None,
+    announced_host: str = "",
     other_problems: Iterable[str] = (),
 ) -> HealthResult:
     """Check the latest poll of a replication group's local server.
@@ -164,6 +165,7 @@ def check_replication(
         desired: The members in the spec; empty if not known yet.
         member_at: Maps a host name or IP address to its member.
         primary: The primary according to the failover mode, or None if unknown.
+        announced_host: The host that the local server should announce. Defaults to the Pod's DNS name.
         other_problems: Problems that other parts of the agent have found.
     """
     live = replication_state(state)
@@ -181,8 +183,8 @@ def check_replication(
         gone = {upstream} if not live.linked else set[Member | None]()
         alive = {me, *(member for member in desired if member not in gone)}
         problems = list(_replica_problems(live, upstream, desired, primary))
-    if live.announced_host != environment.host:
-        problems.append("replica-announce-ip is not this Pod's DNS name")
+    if live.announced_host != (announced_host or environment.host):
+        problems.append("replica-announce-ip is not this member's address")
     return HealthResult((*problems, *other_problems), frozenset(alive), role)
 
 

@@ -132,6 +132,7 @@ def heal_replication(context: ReconcileContext, failover: FailoverHooks) -> Reco
             persistent=state.persistent,
             empty=reporter.status.empty,
             member_timeout_s=MEMBER_TIMEOUT_S,
+            external=state.announced,
         )
         family = "IPv6" if ":" in env.address else "IPv4"
         for name in ensure_endpoints(
@@ -341,9 +342,10 @@ class SentinelReconciler:
         wanted: Member | None = None,
     ) -> SentinelSpec:
         primary = self.primary() or primary
+        by_name = {member: Address(self.environment.host_of(member), state.port) for member in state.members}
         return SentinelSpec(
             sentinels.name,
-            {member: Address(self.environment.host_of(member), state.port) for member in state.members},
+            {**by_name, **state.announced},
             len(sentinels.addresses),
             sentinels.quorum,
             primary=primary if primary in state.members else None,

@@ -101,7 +101,7 @@ def _apply_on_member(
     return failed
 
 
-def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Command]:  # noqa: C901, PLR0911
+def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Command]:  # noqa: C901, PLR0911, PLR0912
     match step:
         case steps.SetEpoch(epoch=epoch):
             return [("CLUSTER", "SET-CONFIG-EPOCH", epoch)]
@@ -129,6 +129,8 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
             raise AssertionError("a slot migration involves two members; see `migrate`")
         case steps.SetNodeTimeout(timeout_ms=timeout_ms):
             return [("CONFIG", "SET", "cluster-node-timeout", timeout_ms)]
+        case steps.SetClientAddress(directives=directives):
+            return [("CONFIG", "SET", *(word for directive in directives for word in directive))]
 
 
 def _is_primary(session: Client) -> bool:

@@ -120,12 +120,17 @@ def knows(node: NodeView, other: NodeView) -> bool:
 
 
 def has_address(node: NodeView, other: NodeView) -> bool:
-    """Return whether `node` has the current address of `other`, whether or not the link is connected."""
+    """Return whether `node` has the current address of `other`, whether or not the link is connected.
+
+    If `other` announces an external address to clients, `CLUSTER NODES` hides the address that the cluster bus uses.
+    That address then counts as current while the link works.
+    """
     peer = node.peers.get(other.node_id)
-    if peer is None or peer.handshake:
+    if peer is None or peer.handshake or peer.bus_port != other.endpoint.bus_port:
         return False
-    location = (_normalize_ip(peer.address), peer.port, peer.bus_port)
-    return location == (_normalize_ip(other.endpoint.address), other.endpoint.port, other.endpoint.bus_port)
+    if other.client_address not in (None, _address_of(other)) and (peer.address, peer.port) == other.client_address:
+        return peer.linked and not peer.unanswered
+    return (_normalize_ip(peer.address), peer.port) == _address_of(other)
 
 
 def _address_of(node: NodeView) -> tuple[str, int]:

@@ -49,7 +49,7 @@ def observe_over(pool: ConnectionPool, spec: Spec, endpoints: Mapping[Member, En
     wanted = {member: endpoints[member] for member in spec.all_members if member in endpoints}
 
     def query(session: Client) -> Outcome:
-        return _query_node(session, with_timeout=spec.node_timeout_ms is not None)
+        return _query_node(session, with_settings=spec.node_timeout_ms is not None or bool(spec.external))
 
     results = pool.each(wanted, query)
     view = View({member: _unless_stopping_replica(outcome_of(member, wanted, results)) for member in spec.all_members})
@@ -62,8 +62,8 @@ def _unless_stopping_replica(outcome: Outcome) -> Outcome:
     return Absent(outcome.member) if is_stopping else outcome
 
 
-def _query_node(session: Client, *, with_timeout: bool) -> Outcome:
-    commands = [*parse.FULL_OBSERVATION, *((parse.NODE_TIMEOUT,) if with_timeout else ())]
+def _query_node(session: Client, *, with_settings: bool) -> Outcome:
+    commands = [*parse.FULL_OBSERVATION, *((parse.SETTINGS,) if with_settings else ())]
     # Query the migrations before the slots, so that the slots reflect every migration reported as finished. In the
     # other order, a migration that finished in between would show its slots on the source with no job running.
     supports_jobs = session.supports_atomic_migration
@@ -76,11 +76,11 @@ def _query_node(session: Client, *, with_timeout: bool) -> Outcome:
     texts = [reply for reply in replies[: len(parse.OBSERVATION)] if isinstance(reply, bytes)]
     _check_identity(session.endpoint, parse.own_host(texts[0]) if texts else "")
     try:
-        node = parse.node_view(session.endpoint, texts, replies[len(parse.OBSERVATION)] if with_timeout else None)
+        node = parse.node_view(session.endpoint, texts, replies[len(parse.OBSERVATION)] if with_settings else None)
         session.supports_atomic_migration = node.supports_atomic_migration
         if node.supports_atomic_migration and not supports_jobs:
             # The server supports GETSLOTMIGRATIONS, so repeat the queries in the order above.
-            return _query_node(session, with_timeout=with_timeout)
+            return _query_node(session, with_settings=with_settings)
         node = replace(node, disk_problem=confirm_disk_problem(session, node.disk_problem))
         return replace(node, jobs=parse.jobs(jobs_reply)) if supports_jobs else node
     except parse.StillLoadingError as e:

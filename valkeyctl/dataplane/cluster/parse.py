@@ -7,7 +7,7 @@ reply raises ValueError, KeyError or IndexError, which the caller converts to `e
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, cast
 
@@ -19,6 +19,7 @@ from valkeyctl.dataplane.info import (
     is_rewriting_aof,
     key_count,
     keys_by_database,
+    parse_config_get,
     parse_info,
     parse_memory,
     server_version,
@@ -46,7 +47,7 @@ DATASET: Command = ("INFO", "memory", "keyspace")
 #: Makes a replica send its offset to its primary at once. The client gets no reply.
 REQUEST_ACK: Command = ("REPLCONF", "GETACK", "*")
 ROLE: Command = ("INFO", "replication")
-NODE_TIMEOUT: Command = ("CONFIG", "GET", "cluster-node-timeout")
+SETTINGS: Command = ("CONFIG", "GET", "cluster-node-timeout", "cluster-announce-*")
 _FINAL_JOB_STATES = {
     "success": JobState.DONE,
     "failed": JobState.FAILED,
@@ -56,8 +57,8 @@ _FINAL_JOB_STATES = {
 _NO_PRIMARY = "-"
 
 
-def node_view(endpoint: Endpoint, replies: Sequence[bytes], node_timeout: object = None) -> NodeView:
-    """Build a `NodeView` from the replies to `OBSERVATION` and, if it was sent, `NODE_TIMEOUT`.
+def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = None) -> NodeView:
+    """Build a `NodeView` from the replies to `OBSERVATION` and, if it was sent, `SETTINGS`.
 
     Raises StillLoadingError if the server is loading, and ValueError, KeyError or IndexError for a malformed reply.
     """
@@ -68,6 +69,8 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], node_timeout: object
         raise StillLoadingError(myself.node_id)
     replica = info["role"] == "slave"
     databases = keys_by_database(info)
+    announcement = parse_config_get(cast("list[object]", settings)) if isinstance(settings, list) else {}
+    node_timeout = announcement.pop("cluster-node-timeout", None)
     return NodeView(
         endpoint=endpoint,
         node_id=myself.node_id,
@@ -85,12 +88,14 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], node_timeout: object
         peers=nodes.peers,
         migrating=nodes.migrating,
         importing=nodes.importing,
-        node_timeout_ms=_config_number(node_timeout),
+        node_timeout_ms=None if node_timeout is None else int(node_timeout),
         other_databases=any(name != "db0" and keys for name, keys in databases.items()),
         dataset_bytes=int(info.get("used_memory_dataset", "0")),
         disk_problem=disk_problem(info),
         rewriting_aof=is_rewriting_aof(info),
         memory=parse_memory(info),
+        client_address=(myself.address, myself.port),
+        announcement=announcement,
     )
 
 
@@ -213,10 +218,12 @@ def _nodes(text: str) -> _Nodes:
         if not line:
             continue
         head = line.split(" ", 8)
-        node_id, address, flags, primary, _ping, _pong, epoch, link = head[:8]
+        node_id, address, flags, primary, ping, _pong, epoch, link = head[:8]
         slots = head[8] if len(head) > 8 else ""
         if "myself" not in flags:
             peer = _peer((node_id, address, flags, primary, epoch, link, slots))
+            if (peer.failed or peer.suspect) and ping != "0":
+                peer = replace(peer, unanswered=True)
             peers[peer.node_id] = peer
             continue
         stable = [part for part in slots.split() if not part.startswith("[")]
@@ -271,11 +278,3 @@ def _peer(reply: tuple[str, str, str, str, str, str, str]) -> Peer:
 def _span(text: str) -> SlotSet:
     first, dash, last = text.partition("-")
     return SlotSet.span(int(first), int(last if dash else first))
-
-
-def _config_number(reply: object) -> int | None:
-    """Return the integer in a single-setting `CONFIG GET` reply, or None if there is no such reply."""
-    if not isinstance(reply, list):
-        return None
-    name_and_value: list[bytes] = reply
-    return int(name_and_value[1])

@@ -22,11 +22,18 @@ from valkeyctl.dataplane.cluster.replicas import attach_replicas, plan_switchove
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import (
+    CLIENT_PORT_DIRECTIVE,
+    HOSTNAME_DIRECTIVE,
+    Member,
+    Spec,
+    client_announcement,
+    is_external_host,
+)
 from valkeyctl.dataplane.plan import WAIT_FOR_REPLACEMENT, Blocked, Done, PlanBuilder, Steps, merge_blocked
 from valkeyctl.dataplane.slots import union
-from valkeyctl.dataplane.steps import Action, SetNodeTimeout
-from valkeyctl.dataplane.view import Absent, Role, UnreachableReason, View
+from valkeyctl.dataplane.steps import Action, SetClientAddress, SetNodeTimeout
+from valkeyctl.dataplane.view import Absent, NodeView, Role, UnreachableReason, View
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Rules that only wait: all members must respond, serve, and keep knowing each other.
@@ -91,6 +98,38 @@ def adjust_node_timeout(state: ClusterState, builder: PlanBuilder[Action], *, se
 
 
 # ----------------------------------------------------------------------------------------------------------------------
+# The addresses that clients get in redirections and slot maps.
+
+
+def announce_to_clients(state: ClusterState, builder: PlanBuilder[Action]) -> None:
+    """Plan for each desired member to announce its external address, or else its Pod's, and wait for the gossip."""
+    for node in state.nodes.values():
+        if not node.announcement or node.member not in state.spec.members:
+            continue
+        external = state.spec.external.get(node.member)
+        if external is not None and external.node_port and CLIENT_PORT_DIRECTIVE not in node.announcement:
+            external = None  # The server predates Valkey 9.0, and this update replaces its Pod.
+        wanted = client_announcement(node.endpoint, external)
+        own_name = node.announcement.get(HOSTNAME_DIRECTIVE, "")
+        if not (external and external.hostname) and not is_external_host(own_name):
+            wanted[HOSTNAME_DIRECTIVE] = own_name  # A Pod's DNS name changes only when a rollout replaces the Pod.
+        changes = tuple((name, value) for name, value in wanted.items() if node.announcement.get(name, value) != value)
+        if changes:
+            builder.add(SetClientAddress(node.member, changes))
+        elif any(_has_outdated_entry(other, node, external=external is not None) for other in state.nodes.values()):
+            builder.symptom(node.member, "all nodes know the address that it announces to clients")
+
+
+def _has_outdated_entry(other: NodeView, node: NodeView, *, external: bool) -> bool:
+    """Return whether `other` gives clients a former address of `node`. `meet_members` repairs a former Pod IP."""
+    entry = other.peers.get(node.node_id)
+    if entry is None:
+        return False
+    renamed = entry.host not in ("", node.announcement.get(HOSTNAME_DIRECTIVE))
+    return renamed or (external and (entry.address, entry.port) != node.client_address)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
 # The planner.
 
 ClusterPlan: TypeAlias = Done | Blocked | Steps[Action]
@@ -108,6 +147,7 @@ def plan(spec: Spec, view: View) -> ClusterPlan:
         return _early_plan(builder)
     shards = decide_shards(state)
     await_members(state, builder)
+    announce_to_clients(state, builder)
     resolve_slot_conflicts(state, shards, builder)
     being_reset = reset_banned_nodes(state, shards, builder)
     assign_slots(state, shards, builder, excluded=being_reset)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cached_property
 
-from valkeyctl.dataplane.model import Member, Spec, member_of_host, service_of_host
+from valkeyctl.dataplane.model import Member, Spec, is_external_host, member_of_host, service_of_host
 from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet, planned_layout, slots_moved, union
 from valkeyctl.dataplane.view import (
     Absent,
@@ -104,7 +104,7 @@ def find_stale_nodes(spec: Spec, view: View) -> tuple[StaleNode, ...]:
 
 def _classify(spec: Spec, view: View, node_id: str, entries: Mapping[Member, Peer]) -> StaleNode:
     host = next((peer.host for peer in entries.values() if peer.host), "")
-    member = member_of_host(spec.instance, host) if service_of_host(host) in view.domains else None
+    member = member_of_host(spec.instance, host) if _has_own_domain(view, host, entries.values()) else None
     if member is None:
         member = _member_at_address(view, list(entries.values()))
     if member is not None and member in view.outcomes:
@@ -114,6 +114,17 @@ def _classify(spec: Spec, view: View, node_id: str, entries: Mapping[Member, Pee
     else:
         kind = _kind_of_nameless(view, list(entries.values())) if not host else _kind_of_other(list(entries.values()))
     return StaleNode(node_id, kind, member, entries)
+
+
+def _has_own_domain(view: View, host: str, peers: Iterable[Peer]) -> bool:
+    """Return whether `host` is in the instance's DNS domain, or is an external name of one of its nodes.
+
+    An external name does not show the namespace, but the cluster bus port is derived from it.
+    """
+    if service_of_host(host) in view.domains:
+        return True
+    bus_ports = {endpoint.bus_port for endpoint in view.endpoints.values()}
+    return is_external_host(host) and any(peer.bus_port in bus_ports for peer in peers)
 
 
 def _kind_of_member(outcome: Outcome, node_id: str) -> StaleKind:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from valkeyctl.dataplane import errors, reconcile
 from valkeyctl.dataplane.client import Client, Command, Dialer
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK, ROLE, is_primary
-from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member
+from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member
 from valkeyctl.dataplane.plan import Plan, StepT
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.progress import Progress
@@ -93,9 +93,13 @@ def send_steps(
 
 def _commands(step: Action, at: Endpoint) -> list[Command]:
     match step:
-        case replication_plan.SetAnnounceIp():
-            # The primary learns the name when the replica reconnects, which needs only a partial resynchronization.
-            return [("CONFIG", "SET", "replica-announce-ip", at.host), ("CLIENT", "KILL", "TYPE", "primary")]
+        case replication_plan.SetAnnounceIp(external=external):
+            own = external or Address(at.host, at.port)
+            # The primary learns the address when the replica reconnects, which needs only a partial resynchronization.
+            return [
+                ("CONFIG", "SET", "replica-announce-ip", own.host, "replica-announce-port", own.port),
+                ("CLIENT", "KILL", "TYPE", "primary"),
+            ]
         case replication_plan.Promote():
             return [("REPLICAOF", "NO", "ONE")]
         case replication_plan.Replicate(to=to) | replication_plan.Demote(to=to):
@@ -173,7 +177,7 @@ class _ReplicationReconciler:
         return self.spec.instance
 
     def observe(self) -> ReplicationView:
-        return ReplicationView(self.spec.instance, self.tracker.observe())
+        return ReplicationView(self.spec.instance, self.tracker.observe(), external=self.spec.external)
 
     def plan(self, view: ReplicationView) -> Plan[Action]:
         return self.planner(self.spec, view)

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.candidates import (
     least_data_loss,
 )
 from valkeyctl.dataplane.info import candidate_disk_problem
-from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Blocked
 from valkeyctl.dataplane.replication.model import Lineage, ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.view import Absent, Role, Unreachable, UnreachableReason
@@ -165,8 +165,8 @@ class ReplicationState:
         return one.has_offset and other.has_offset and self.lineage.exceeds(one.history, other.history)
 
     def replicates_by_name(self, replica: ServerView, primary: ServerView) -> bool:
-        """Return whether a replica replicates the primary by its DNS name, which survives a change of Pod IP."""
-        return replica.upstream == dns_address(primary)
+        """Return whether a replica replicates the primary by its stable address, rather than by its Pod IP."""
+        return replica.upstream == self.view.address_of(primary)
 
     def restarted_from_aof(self, node: ServerView) -> bool:
         """Return whether a server is the former primary, restarted from the AOF of the writes that it accepted.
@@ -206,11 +206,6 @@ class ReplicationState:
     def can_switch_over_to(self, replica: ServerView, primary: ServerView) -> bool:
         """Return whether a replica is in sync and has no disk problem that would make it a worse primary."""
         return self.in_sync(replica, primary) and not candidate_disk_problem(replica.disk_problem, primary.disk_problem)
-
-
-def dns_address(node: ServerView) -> Address:
-    """Return the DNS name and port by which other servers should address this one."""
-    return Address(node.endpoint.host, node.endpoint.port)
 
 
 def _responds_with_error(outcome: Unreachable | Absent) -> bool:

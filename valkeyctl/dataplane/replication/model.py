@@ -59,6 +59,7 @@ class ReplicationSpec:
             `last_primary`.
         leaving: Members that exist but are no longer desired. The primary role is moved away from them, and no replica
             stays attached to them.
+        external: The address that each member announces in place of its DNS name, for outside Sentinel clients.
     """
 
     instance: str
@@ -73,6 +74,7 @@ class ReplicationSpec:
     member_timeout_s: float = MEMBER_TIMEOUT_S
     external_election: bool = False
     leaving: tuple[Member, ...] = ()
+    external: Mapping[Member, Address] = field(default_factory=dict[Member, Address], hash=False)
 
     def __post_init__(self) -> None:
         if not 0 <= self.replicas <= MAX_REPLICAS:
@@ -155,6 +157,7 @@ class ServerView:
         link: The state of a replica's link. None for a primary.
         switchover: The progress of a switchover away from this server.
         announced_host: Its `replica-announce-ip`, or "" if it announces its IP address.
+        announced_port: Its `replica-announce-port`, or 0 if it announces the port that it listens on.
         link_down_s: Seconds since a replica's link went down. None if the link is up or has never been up.
         has_backlog: The server is a primary that has had a replica since it started, even if nothing was written.
         aof_enabled: AOF is enabled.
@@ -176,6 +179,7 @@ class ServerView:
     replicas: tuple[ListedReplica, ...] = ()
     switchover: SwitchoverState = SwitchoverState.NONE
     announced_host: str = ""
+    announced_port: int = 0
     uptime_s: int = 0
     link_down_s: int | None = None
     has_backlog: bool = False
@@ -224,12 +228,13 @@ class ReplicationView:
     """One observation, with an outcome for every desired or leaving member.
 
     `baseline_offsets` is additional information from the agents. It maps the last primary's replication ID to the
-    offset that a replica must have reached if it kept up.
+    offset that a replica must have reached if it kept up. `external` is `ReplicationSpec.external`.
     """
 
     instance: str
     outcomes: Mapping[Member, Outcome]
     baseline_offsets: Mapping[str, int] = field(default_factory=dict[str, int])
+    external: Mapping[Member, Address] = field(default_factory=dict[Member, Address])
 
     @cached_property
     def nodes(self) -> Mapping[Member, ServerView]:
@@ -241,13 +246,20 @@ class ReplicationView:
         """The members that are absent or unreachable."""
         return {m: o for m, o in self.outcomes.items() if not isinstance(o, ServerView)}
 
+    def address_of(self, node: ServerView) -> Address:
+        """Return the address by which other servers should know this one: the external one, or else its DNS name."""
+        return self.external.get(node.member) or Address(node.endpoint.host, node.endpoint.port)
+
     def member_at(self, address: Address | None) -> Member | None:
-        """Return the member with this DNS name or IP address, or None if it is not in this group.
+        """Return the member with this external address, DNS name or IP address, or None if it is not in this group.
 
         A member without a Pod is recognized by the DNS name that its Pod will have.
         """
         if address is None:
             return None
+        for member, external in self.external.items():
+            if external.is_same(address) and member in self.outcomes:
+                return member
         for member, endpoint in self._endpoints.items():
             if address.host in (endpoint.host, endpoint.address) and address.port == endpoint.port:
                 return member
@@ -270,8 +282,8 @@ INFO: Command = ("INFO", "server", "replication", "persistence", "keyspace", "cl
 GET_ANNOUNCE_IP: Command = ("CONFIG", "GET", "replica-announce-ip")
 GET_MIN_REPLICAS: Command = ("CONFIG", "GET", "min-replicas-to-write")
 OBSERVATION: tuple[Command, ...] = (INFO, GET_ANNOUNCE_IP)
-#: OBSERVATION plus the memory section, which agents omit because they poll so often.
-FULL_OBSERVATION: tuple[Command, ...] = ((*INFO, "memory"), GET_ANNOUNCE_IP)
+#: OBSERVATION plus the memory section and the announced port, which agents omit because they poll so often.
+FULL_OBSERVATION: tuple[Command, ...] = ((*INFO, "memory"), (*GET_ANNOUNCE_IP, "replica-announce-port"))
 
 _SWITCHOVER_STATES = {
     "no-failover": SwitchoverState.NONE,
@@ -293,6 +305,8 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
     if is_loading(fields):
         raise StillLoadingError
     replica = fields["role"] == "slave"
+    words = [_text(word) for word in cast("list[object]", announced)]
+    settings = dict(zip(words[::2], words[1::2], strict=True))
     return ServerView(
         endpoint=endpoint,
         role=Role.REPLICA if replica else Role.PRIMARY,
@@ -304,7 +318,8 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
         link=ReplicaLink.from_info(fields) if replica else None,
         replicas=listed_replicas(fields),
         switchover=_SWITCHOVER_STATES[fields.get("master_failover_state", "no-failover")],
-        announced_host=_text(cast("list[object]", announced)[1]),
+        announced_host=settings["replica-announce-ip"],
+        announced_port=int(settings.get("replica-announce-port", "0")),
         uptime_s=int(fields.get("uptime_in_seconds", "0")),
         link_down_s=_link_down_s(fields),
         has_backlog=not replica and fields.get("repl_backlog_active", "0") != "0",

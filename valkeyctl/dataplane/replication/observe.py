@@ -43,7 +43,7 @@ def observe(
 
     def once() -> ReplicationView:
         with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as pool:
-            return ReplicationView(spec.instance, query_members(pool, spec, endpoints))
+            return ReplicationView(spec.instance, query_members(pool, spec, endpoints), external=spec.external)
 
     return observe_with_retry(once)
 

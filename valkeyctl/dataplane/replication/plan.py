@@ -14,7 +14,6 @@ from valkeyctl.dataplane.replication.election import (
     PrimaryChoice,
     ReplicationState,
     decide_primary,
-    dns_address,
 )
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, SwitchoverState
 from valkeyctl.dataplane.steps import BaseStep
@@ -29,13 +28,14 @@ SWITCHOVER_TIMEOUT_MS = 5000
 
 @dataclass(frozen=True)
 class SetAnnounceIp(BaseStep):
-    """A step that sets `replica-announce-ip` to the server's DNS name, because its IP address changes with its Pod."""
+    """A step that sets `replica-announce-ip` to a stable address: `external`, or else the server's DNS name."""
 
+    external: Address | None = None
     retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
         """Return a one-line description for the user."""
-        return f"{self.member}: set replica-announce-ip to its DNS name"
+        return f"{self.member}: set replica-announce-ip to {self.external or 'its DNS name'}"
 
 
 @dataclass(frozen=True)
@@ -60,7 +60,7 @@ class Promote(BaseStep):
 class Replicate(BaseStep):
     """A step that points a replica or an empty server at `primary` with `REPLICAOF`.
 
-    `to` is the primary's stable address, which is its DNS name if it has one.
+    `to` is the primary's stable address: the external one, or else its DNS name.
     """
 
     primary: Member
@@ -169,10 +169,11 @@ def refuse_foreign(state: ReplicationState, builder: PlanBuilder[Action]) -> Non
 
 
 def announce_names(state: ReplicationState, builder: PlanBuilder[Action]) -> None:
-    """Plan for every desired member to announce its DNS name, because an IP address changes with the Pod."""
+    """Plan for every desired member to announce its stable address, because an IP address changes with the Pod."""
     for node in state.nodes.values():
-        if node.announced_host != node.endpoint.host and node.member in state.spec.members:
-            builder.add(SetAnnounceIp(node.member))
+        announced = Address(node.announced_host, node.announced_port or node.endpoint.port)
+        if announced != state.view.address_of(node) and node.member in state.spec.members:
+            builder.add(SetAnnounceIp(node.member, state.view.external.get(node.member)))
 
 
 def plan_promotion(state: ReplicationState, choice: PrimaryChoice, builder: PlanBuilder[Action]) -> None:
@@ -220,7 +221,7 @@ def attach_replicas(state: ReplicationState, primary: ServerView, builder: PlanB
         elif not state.replicates_by_name(node, primary):
             # A leaving replica is harmless wherever it points, so it is not reattached.
             if node.member in state.spec.members:
-                builder.add(Replicate(node.member, primary.member, dns_address(primary)))
+                builder.add(Replicate(node.member, primary.member, state.view.address_of(primary)))
         elif node.member in state.spec.members and not state.in_sync(node, primary):
             builder.wait(node.member, f"it is in sync with {primary.member}", WaitReason.REPLICA_SYNC)
 
@@ -264,9 +265,9 @@ def _attach_second_primary(
 
 def _demotion(state: ReplicationState, node: ServerView, primary: ServerView) -> Action:
     if not node.has_data:
-        return Replicate(node.member, primary.member, dns_address(primary))
+        return Replicate(node.member, primary.member, state.view.address_of(primary))
     own_bytes = state.lineage.diverged_bytes(node.history, primary.history) if node.has_offset else None
-    return Demote(node.member, primary.member, dns_address(primary), own_bytes or 0)
+    return Demote(node.member, primary.member, state.view.address_of(primary), own_bytes or 0)
 
 
 # ----------------------------------------------------------------------------------------------------------------------

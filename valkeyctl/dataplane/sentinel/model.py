@@ -118,7 +118,7 @@ class SentinelSpec:
     Attributes:
         name: The monitored name. It must be unique among all instances that share these Sentinels, and among all
             Sentinels that could discover each other.
-        servers: The members of the replication group and their DNS addresses.
+        servers: The members of the replication group and the addresses that they announce.
         sentinels: The number of Sentinels. Their ordinals start at 0.
         quorum: How many Sentinels must flag the primary as down. At least a majority, unless `allow_minority_quorum` is
             set.
@@ -190,7 +190,7 @@ class SentinelSpec:
         return self.priorities.get(member, DEFAULT_PRIORITY)
 
     def is_at(self, address: Address, member: Member, endpoint: Endpoint | None = None) -> bool:
-        """Return whether `address` is the member's DNS address, or the current IP address in `endpoint`."""
+        """Return whether `address` is the member's announced address, or the current IP address in `endpoint`."""
         if self.servers[member].is_same(address):
             return True
         return endpoint is not None and Address(endpoint.address, endpoint.port).is_same(address)

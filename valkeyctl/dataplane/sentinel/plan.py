@@ -351,9 +351,12 @@ def stale_entries(state: SentinelState, view: SentinelView) -> tuple[str, ...]:
 def has_removable_entries(state: SentinelState, view: SentinelView) -> bool:
     """Return whether a reset would remove at least one stale entry rather than rediscover it.
 
-    That holds for a peer that is silent or no longer monitors the name, and for a Sentinel that rejects this one.
+    That holds for a peer that is silent or no longer monitors the name, for a Sentinel that rejects this one, and for
+    an address that a member no longer announces. Sentinels treat the last as another replica, and after promoting the
+    member would make it replicate itself.
     """
-    if _rejecting_sentinels(state, view):
+    run_ids = {server.run_id for server in state.servers.values()} - {""}
+    if _rejecting_sentinels(state, view) or any(entry.run_id in run_ids for entry in _foreign_replicas(state, view)):
         return True
     released = {
         other.sentinel_id

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.slots import Layout, describe_layout, planned_layout
 from valkeyctl.kube.desired_state import layout_of
-from valkeyctl.kube.labels import CLUSTER
+from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 from valkeyctl.operations.props import Props, is_unknown, parse_switchover
 
 if TYPE_CHECKING:
@@ -105,6 +106,49 @@ def refuse_fewer_shards(shards: int, kept: Mapping[str, str]) -> None:
         remedy=f"Set `shards: {old}`, and scale in with a later `pulumi up`, which migrates the slots first. To start "
         "empty, delete the PVCs.",
     )
+
+
+def refuse_access_change(olds: Props, news: Props) -> None:
+    """Raise ChangeRefusedError if a running group would lose the addresses that its failover depends on.
+
+    Pulumi changes the Services before the members and Sentinels learn the new addresses. The Sentinels would meanwhile
+    fail over a primary that still accepts writes.
+    """
+    before, after = _monitored_addresses(olds), _monitored_addresses(news)
+    if not after or olds.get("paused"):
+        return
+    if olds.get("architecture") == REPLICA:
+        raise ChangeRefusedError(
+            "cannot expose the Sentinels in the update that creates them",
+            where="networking.access.sentinels",
+            cause="the running Pods fail over through a Lease, and know each other only by their DNS names",
+            remedy="Apply `architecture: failover` first, and set `sentinels: true` in a later `pulumi up`.",
+        )
+    if moved := [member for member in after if before.get(member, after[member]) != after[member]]:
+        raise ChangeRefusedError(
+            f"cannot change the external address of {', '.join(moved)} while the Sentinels monitor it",
+            where="networking.access",
+            cause="the Sentinels would lose contact with a running primary and replace it",
+            remedy="Apply `sentinels: false` first. Then change `type`, `ports` or `hostnames`, and restore it.",
+        )
+
+
+def _monitored_addresses(props: Props) -> Mapping[str, tuple[object, ...]]:
+    """Return, for each server that Sentinels monitor at an external address, the inputs that determine that address."""
+    access: Props = props.get("access") or {}
+    if props.get("architecture") != FAILOVER or not access:
+        return {}
+    members = (str(Member(0, ordinal)) for ordinal in range(int(props["replicas"]) + 1))
+    ports: Props = access.get("ports") or {}
+    return {
+        member: (
+            access["type"],
+            access.get("domain") or "",
+            ports.get(member) if access["type"] == "NodePort" else None,
+        )
+        for member in members
+        if member in access["services"]
+    }
 
 
 def _refuse_lost_copies(olds: Props, news: Props) -> None:

@@ -34,13 +34,16 @@ def check_certificates(ref: InstanceRef, tls: Props, engine: Engine, *, planning
 
     Args:
         tls: A map of `secretName`, the host names that the certificate must cover (`members`), and those that clients
-            may use (`services`). These names exclude the namespace and `clusterDomain`.
+            may use (`services`). These names exclude the namespace and `clusterDomain`. `external` has the complete
+            names for clients outside Kubernetes.
         planning: Whether a missing Secret is only a warning, because the program may still create it.
     """
     secret, domain = str(tls["secretName"]), tls.get("clusterDomain")
     members, services = (
         [service_host(name, ref.namespace, domain) for name in tls.get(kind) or ()] for kind in ("members", "services")
     )
+    if not tls.get("issuerRef"):  # Otherwise cert-manager is about to add any missing names.
+        services += tls.get("external") or ()
     try:
         result = verify_certificates(read_certificates(kube_client(ref), ref.namespace, secret), [*members, *services])
     except SecretMissingError as error:

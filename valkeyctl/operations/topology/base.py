@@ -257,6 +257,10 @@ class Topology(Protocol):
         """Return the desired state."""
         ...
 
+    def with_desired(self, desired: AssignmentInputs) -> Topology:
+        """Return the same topology with another desired state."""
+        ...
+
     def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:
         """Query every member once, and compare the result with the desired state. Read-only.
 

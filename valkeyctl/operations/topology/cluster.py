@@ -68,6 +68,10 @@ class ClusterTopology:
 
     desired: AssignmentInputs
 
+    def with_desired(self, desired: AssignmentInputs) -> ClusterTopology:
+        """Return the same topology with another desired state."""
+        return ClusterTopology(desired)
+
     def connect(self, api: Api, *, formed: bool) -> ClusterSession:
         """Open a session whose spec includes the shards that are being removed. Raises a KubeError."""
         desired = self.desired

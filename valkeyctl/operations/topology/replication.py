@@ -88,6 +88,10 @@ class ReplicationTopology:
 
     desired: AssignmentInputs
 
+    def with_desired(self, desired: AssignmentInputs) -> ReplicationTopology:
+        """Return the same topology with another desired state."""
+        return ReplicationTopology(desired)
+
     def connect(self, api: Api, status: InstanceStatus | None, *, formed: bool) -> ReplicationSession:
         """Open a session whose spec includes the members that are being removed. Raises a KubeError.
 
@@ -102,6 +106,7 @@ class ReplicationTopology:
             formed=formed,
             persistent=desired.persistent,
             empty=bool(status and status.empty),
+            external=desired.announced,
         )
 
         def with_leaving(discovery: MemberDiscovery) -> ReplicationSpec:

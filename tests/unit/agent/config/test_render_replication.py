@@ -13,7 +13,7 @@ from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import render
 from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.acl import REPLICATION
-from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.model import Address, ExternalAddress
 
 
 @pytest.fixture
@@ -74,3 +74,33 @@ def test_sentinel_user_exists_only_in_failover_architecture(
     assert ("user _sentinel on" in users) is has_user
     assert (sha256(b"between us").hexdigest() in users) is has_user
     assert "between us" not in users
+
+
+def last_value(text: str, name: str) -> str | None:
+    """Return the value that the server uses for a directive, which is the last one in the file."""
+    values = [line.partition(" ")[2].strip('"') for line in text.splitlines() if line.startswith(f"{name} ")]
+    return values[-1] if values else None
+
+
+def test_external_address_overrides_the_dns_name_until_it_is_removed(env: Environment) -> None:
+    render.set_external_address(env, ExternalAddress(hostname="t-s0-0.example.com", port=30001, node_port=True))
+    assert last_value(rendered(env), "replica-announce-ip") == "t-s0-0.example.com"
+    assert last_value(rendered(env), "replica-announce-port") == "30001"
+    render.set_external_address(env, None)
+    assert last_value(rendered(env), "replica-announce-ip") == env.host
+
+
+def test_cluster_node_announces_a_node_port_only_if_its_server_can(env: Environment) -> None:
+    older, node_port = replace(env, architecture="cluster"), ExternalAddress(port=30001, node_port=True)
+    render.set_external_address(older, node_port)
+    assert "cluster-announce-client" not in rendered(older)
+
+    render.set_external_address(older, ExternalAddress(ips=("203.0.113.7",), port=env.client_port))
+    assert last_value(rendered(older), "cluster-announce-client-ipv4") == "203.0.113.7"
+    assert "cluster-announce-client-port" not in rendered(older), "Valkey 8 rejects this directive"
+
+    newer = replace(older, node_address="192.0.2.1")
+    render.set_external_address(newer, node_port)
+    assert last_value(rendered(newer), "cluster-announce-client-ipv4") == "192.0.2.1"
+    assert last_value(rendered(newer), "cluster-announce-client-port") == "30001"
+    assert last_value(rendered(newer), "cluster-announce-ip") == env.address

@@ -88,7 +88,7 @@ def test_other_problems_are_included() -> None:
 
 def test_wrong_announced_host_is_a_problem() -> None:
     polled = state(announces="", role="master")
-    assert "replica-announce-ip is not this Pod's DNS name" in problems(polled)
+    assert "replica-announce-ip is not this member's address" in problems(polled)
 
 
 def test_down_server_gives_empty_result() -> None:

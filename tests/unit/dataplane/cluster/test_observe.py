@@ -58,7 +58,7 @@ def test_address_reused_by_another_member_is_detected(host: str, *, is_other: bo
 @pytest.mark.parametrize("ends_after", range(9))
 def test_completed_migration_never_shows_slots_on_source(ends_after: int) -> None:
     """Otherwise the planner would migrate the slots again, which the server rejects."""
-    observed = _query_node(cast("Client", MigrationSource(ends_after)), with_timeout=False)
+    observed = _query_node(cast("Client", MigrationSource(ends_after)), with_settings=False)
     assert isinstance(observed, NodeView)
     (job,) = observed.jobs
     assert job.state is JobState.RUNNING or not observed.slots & MIGRATED

@@ -402,6 +402,15 @@ def test_hostname_is_announced_first() -> None:
     assert actions(view) == (SetAnnounceIp(B),)
 
 
+def test_members_announce_external_addresses_before_they_replicate_through_them() -> None:
+    external = {member: Address(f"203.0.113.{member.ordinal}", 30000 + member.ordinal) for member in SPEC.members}
+    view = replace(formed().view(), external=external)
+    announce = tuple(SetAnnounceIp(member, address) for member, address in external.items())
+    assert actions(view) == (*announce, Replicate(B, A, external[A]), Replicate(C, A, external[A]))
+    assert view.member_at(external[B]) == view.member_at(name(B)) == B
+    assert view.member_at(Address(external[B].host, PORT)) is None
+
+
 def test_replica_with_keys_is_not_attached_to_empty_primary() -> None:
     world = World(replace(SPEC, formed=False))
     for member in (B, C):

@@ -124,3 +124,20 @@ def test_leaving_sentinels_stop_before_others_are_reset() -> None:
         *(f"Remove sentinel-{ordinal}" for ordinal in (3, 4)),
         *(f"{kind} sentinel-{ordinal}" for ordinal in range(3) for kind in ("Reset", "SetQuorum")),
     ]
+
+
+def test_former_address_of_a_running_replica_is_removed() -> None:
+    """The entry responds, so it is never flagged as down. After a failover it would repoint the new primary."""
+
+    def with_alias(run_id: str) -> SentinelsView:
+        def add(current: SentinelView) -> SentinelView:
+            alias = replace(current.replicas[0], address=FOREIGN_ADDRESS, run_id=run_id)
+            return replace(current, replicas=(*current.replicas, alias))
+
+        return with_sentinel(with_server(formed().view(), 1, run_id="member"), 0, add)
+
+    of_member, of_other = plan(SPEC, with_alias("member")), plan(SPEC, with_alias("other"))
+    assert isinstance(of_member, Steps)
+    assert isinstance(of_other, Steps)
+    assert [(type(step), step.member) for step in of_member.actions] == [(steps.Reset, sentinel(0))]
+    assert of_other.actions == ()

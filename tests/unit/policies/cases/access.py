@@ -194,6 +194,14 @@ BAD: Cases = {
             ],
             ["LoadBalancer without TLS"],
         ),
+        "Service for the Pod with one ordinal": Case(
+            [
+                statefulset(),
+                config_map("port 6379\n"),
+                service("NodePort", selector={"apps.kubernetes.io/pod-index": "1"}),
+            ],
+            ["NodePort without TLS"],
+        ),
         "targets the plaintext port": Case(
             [
                 statefulset(),

@@ -1,0 +1,201 @@
+"""The `networking.access` key: how clients reach an instance, and which addresses its members announce to them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from ipaddress import ip_network
+from typing import Annotated, Literal, Self
+
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, model_validator
+
+from valkeyctl.dataplane.model import is_external_host
+
+from ..names import label_key_problem, object_name_problem
+from .validation import Model, Problem, did_you_mean, fail, raise_problems, yaml_key
+
+CLUSTER_IP, NODE_PORT, LOAD_BALANCER = "ClusterIP", "NodePort", "LoadBalancer"
+#: In the value of an annotation, this stands for the name of the Service.
+SERVICE_PLACEHOLDER = "{service}"
+#: A DNS name has at most 253 characters, and the Service's name and a dot come first.
+_MAX_DOMAIN_LENGTH = 253 - 64
+_RESERVED_ANNOTATIONS = ("valkeyctl/", "pulumi.com/")
+_PATH = ("networking", "access")
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Field validators and models.
+
+
+def _domain(value: str) -> str:
+    if object_name_problem(value) or len(value) > _MAX_DOMAIN_LENGTH:
+        fail(f"must be a lowercase DNS domain of at most {_MAX_DOMAIN_LENGTH} characters, such as valkey.example.com")
+    if not is_external_host(f"pod.{value}"):
+        fail("must not contain the label svc, which marks the names inside Kubernetes")
+    return value
+
+
+def _hostnames(value: object) -> object:
+    if isinstance(value, bool):
+        return {"enabled": value}
+    return value if isinstance(value, Mapping | BaseModel) else fail("must be true, false, or {domain: example.com}")
+
+
+def _port(value: int) -> int:
+    return value if 0 < value < 1 << 16 else fail("must be a port in the cluster's node port range, such as 30079")
+
+
+def _cidr(value: str) -> str:
+    try:
+        ip_network(value)
+    except ValueError:
+        fail("must be a CIDR block without host bits, such as 10.0.0.0/8")
+    return value if "/" in value else fail("must be a CIDR block; for a single IPv4 address, append /32")
+
+
+class Hostnames(Model):
+    """The DNS names that members announce to clients."""
+
+    enabled: bool = Field(default=True, description="Whether cluster nodes announce DNS names instead of IP addresses.")
+    domain: Annotated[str, AfterValidator(_domain)] | None = Field(
+        default=None,
+        description="DNS domain for outside clients, in which `<service>.<domain>` must resolve to the address of each "
+        "exposed Service. The Services get the ExternalDNS annotation for that name. If omitted, members announce the "
+        "DNS names of their Pods.",
+    )
+
+
+class Access(Model):
+    """How clients reach the instance, from inside or outside the Kubernetes cluster."""
+
+    type: Literal["ClusterIP", "NodePort", "LoadBalancer"] = Field(
+        default=CLUSTER_IP,
+        description="Type of the exposed Services: one for each member of a cluster, or else `<instance>-rw` and "
+        "`<instance>-ro`. `ClusterIP` exposes nothing. `NodePort` requires Valkey 9.0 for a cluster.",
+    )
+    annotations: Mapping[str, str] = Field(
+        default={},
+        description="Annotations of the exposed Services, or with `ClusterIP` of the Services that clients use. "
+        f"`{SERVICE_PLACEHOLDER}` in a value is replaced with the name of the Service.",
+    )
+    ports: Mapping[str, Annotated[int, AfterValidator(_port)]] = Field(
+        default={},
+        description="Fixed node ports, by the Service's name without the instance prefix: `rw`, `ro`, `s0-1` or "
+        "`sentinel-2`. Kubernetes chooses the others. A load balancer always listens on 6379, or 26379 for a Sentinel.",
+    )
+    hostnames: Annotated[Hostnames, BeforeValidator(_hostnames)] = Field(
+        default=Hostnames(enabled=False),
+        description="With `true`, cluster nodes announce the DNS names of their Pods instead of IP addresses, so that "
+        "an idle client survives a rollout. TLS implies that. `{domain: …}` sets the names for outside clients.",
+    )
+    ip_families: Sequence[Literal["IPv4", "IPv6"]] = Field(
+        default=(),
+        description="IP families of the exposed Services. Defaults to the Kubernetes cluster's primary family. Only a "
+        "`cluster` can have both. Kubernetes does not allow changing the first one.",
+    )
+    source_ranges: Sequence[Annotated[str, AfterValidator(_cidr)]] = Field(
+        default=(), description="CIDR blocks from which the load balancers accept clients. Defaults to any address."
+    )
+    sentinels: bool = Field(
+        default=False,
+        description="Also exposes each server and each Sentinel of a `failover` instance, for outside Sentinel "
+        "clients. Monitoring and replication then use the servers' external addresses.",
+    )
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        raise_problems(_problems(self))
+        return self
+
+    @property
+    def is_external(self) -> bool:
+        """Whether clients outside Kubernetes can reach the instance."""
+        return self.type != CLUSTER_IP
+
+    @property
+    def domain(self) -> str:
+        """The DNS domain for outside clients, or "" if there is none."""
+        return self.hostnames.domain or ""
+
+
+def _problems(access: Access) -> Iterator[Problem]:
+    """Yield the problems that do not depend on the rest of the instance."""
+    needs_external = "has no effect inside Kubernetes; set type to NodePort or LoadBalancer"
+    if not access.is_external:
+        for name in ("ports", "ip_families", "sentinels"):
+            if value := getattr(access, name):
+                yield Problem((yaml_key(name),), value, needs_external)
+        if access.domain:
+            yield Problem(("hostnames", "domain"), access.domain, needs_external)
+    if access.domain and not access.hostnames.enabled:
+        yield Problem(("hostnames", "enabled"), access.hostnames.enabled, "contradicts domain; remove one")
+    if access.source_ranges and access.type != LOAD_BALANCER:
+        yield Problem(("sourceRanges",), access.source_ranges, "applies only to type: LoadBalancer")
+    if len(set(access.ip_families)) < len(access.ip_families):
+        yield Problem(("ipFamilies",), access.ip_families, "must list each family once")
+    yield from _annotation_problems(access.annotations)
+    owners: dict[int, str] = {}
+    for name, port in access.ports.items():
+        if owners.setdefault(port, name) != name:
+            yield Problem(("ports", name), port, f"is already the port of {owners[port]}")
+
+
+def _annotation_problems(annotations: Mapping[str, str]) -> Iterator[Problem]:
+    for key, value in annotations.items():
+        if key.startswith(_RESERVED_ANNOTATIONS):
+            yield Problem(("annotations", key), value, "is reserved for the component")
+        elif label_key_problem(key):
+            yield Problem(("annotations", key), value, "the key must be a qualified name, such as example.com/team")
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Rules that depend on the topology. Each yields problems with paths from the root of the instance's spec.
+
+
+def port_problems(access: Access, services: Sequence[str]) -> Iterator[Problem]:
+    """Yield a problem for each fixed port that names none of the exposed `services`."""
+    for name, port in access.ports.items():
+        if services and name not in services:
+            hint = did_you_mean(name, services) or f"; the names range from {services[0]} to {services[-1]}"
+            yield Problem((*_PATH, "ports", name), port, f"no such Service is exposed{hint}")
+
+
+def cluster_problems(access: Access, *, tls: bool, announces_ports: bool) -> Iterator[Problem]:
+    """Yield the problems of a cluster. `announces_ports` is whether its image is known to be Valkey 9.0 or later."""
+    if access.sentinels:
+        yield _only_failover()
+    if access.type == NODE_PORT and not announces_ports:
+        reason = (
+            "requires an image whose tag shows Valkey 9.0 or later, because older nodes cannot announce another port "
+            "to clients than to each other; upgrade, or use LoadBalancer"
+        )
+        yield Problem((*_PATH, "type"), access.type, reason)
+    if access.is_external and tls:
+        yield from _require_domain(access, "TLS clients verify the host name in each redirection")
+    elif access.is_external and access.hostnames.enabled:
+        yield from _require_domain(access, "outside clients cannot resolve the DNS names of Pods")
+
+
+def group_problems(access: Access, *, tls: bool, own_sentinels: bool | None) -> Iterator[Problem]:
+    """Yield the problems of a replication group. `own_sentinels` is None if its topology has no Sentinels."""
+    if len(access.ip_families) > 1:
+        reason = "must have one entry, because the -rw and -ro Services route to the Pods' primary IP addresses"
+        yield Problem((*_PATH, "ipFamilies"), access.ip_families, reason)
+    if not access.sentinels:
+        return
+    if own_sentinels is None:
+        yield _only_failover()
+    elif not own_sentinels:
+        reason = "requires Sentinels of the instance's own; remove sentinel.reference, or connect through -rw"
+        yield Problem((*_PATH, "sentinels"), access.sentinels, reason)
+    elif access.type == NODE_PORT:
+        yield from _require_domain(access, "Sentinels need addresses that stay the same when a Pod changes its node")
+    elif tls:
+        yield from _require_domain(access, "TLS clients verify the host name that a Sentinel returns")
+
+
+def _only_failover() -> Problem:
+    return Problem((*_PATH, "sentinels"), value=True, reason="is supported only by architecture: failover")
+
+
+def _require_domain(access: Access, cause: str) -> Iterator[Problem]:
+    if not access.domain:
+        yield Problem((*_PATH, "type"), access.type, f"requires networking.access.hostnames.domain, because {cause}")

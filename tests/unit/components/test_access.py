@@ -1,0 +1,146 @@
+"""Tests for `networking.access`: the Services that it renders, and the specs that it refuses."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pulumi
+import pytest
+from pydantic import ValidationError
+
+from components import Access, ClusterArgs, FailoverArgs, Networking, ReplicaArgs, SentinelArgs, ValkeySentinel
+from components import create_instance as create
+from components.base import Args
+from tests.unit.components.recording import Program, record
+
+TLS = {"certificate": {"secretName": "tls"}}
+NODE_PORT, BALANCER = {"type": "NodePort"}, {"type": "LoadBalancer"}
+DOMAIN = {"hostnames": {"domain": "example.com"}}
+
+
+def args_of(model: type[Args], access: dict[str, Any], *, tls: object = None, **more: object) -> Args:
+    return model.model_validate({"networking": {"access": access, "tls": tls}, **more}, by_alias=True, by_name=False)
+
+
+def deploy(args: Args) -> Program:
+    def program() -> None:
+        create("t", args)
+
+    return record(program)
+
+
+def exposed(program: Program) -> dict[str, dict[str, Any]]:
+    return {one.name: one.inputs for one in program.of("Service") if one.inputs["spec"]["type"] != "ClusterIP"}
+
+
+def test_cluster_gets_a_service_for_each_member() -> None:
+    access = {
+        **BALANCER,
+        **DOMAIN,
+        "annotations": {"example.com/address": "ip-{service}"},
+        "ports": {"s1-1": 30011},
+        "ipFamilies": ["IPv6", "IPv4"],
+        "sourceRanges": ["10.0.0.0/8"],
+    }
+    program = deploy(args_of(ClusterArgs, access, tls=TLS))
+    services = exposed(program)
+    assert sorted(services) == [f"t-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(2)]
+    annotations, spec = services["t-s1-1"]["metadata"]["annotations"], services["t-s1-1"]["spec"]
+    assert annotations["example.com/address"] == "ip-t-s1-1"
+    assert annotations["external-dns.alpha.kubernetes.io/hostname"] == "t-s1-1.example.com"
+    assert (spec["selector"]["valkeyctl/shard"], spec["selector"]["apps.kubernetes.io/pod-index"]) == ("1", "1")
+    assert [(port["port"], port["nodePort"]) for port in spec["ports"]] == [(6379, 30011)]
+    assert (spec["ipFamilies"], spec["ipFamilyPolicy"]) == (["IPv6", "IPv4"], "RequireDualStack")
+    assert (spec["loadBalancerSourceRanges"], spec["publishNotReadyAddresses"]) == (["10.0.0.0/8"], True)
+    assert "nodePort" not in services["t-s0-0"]["spec"]["ports"][0]
+    preflight = program["Preflight t"].inputs
+    assert set(services) <= {entry["name"] for entry in preflight["objects"] if entry["kind"] == "Service"}
+    assert preflight["tls"]["external"] == [f"{name}.example.com" for name in sorted(services)]
+
+
+@pytest.mark.parametrize("model", [ReplicaArgs, FailoverArgs])
+def test_replication_group_exposes_only_its_role_services(model: type[Args]) -> None:
+    services = exposed(deploy(args_of(model, {**NODE_PORT, "ports": {"rw": 30001}})))
+    assert sorted(services) == ["t-ro", "t-rw"]
+    assert services["t-rw"]["spec"]["ports"][0]["nodePort"] == 30001
+    assert "selector" not in services["t-rw"]["spec"]
+
+
+def test_outside_sentinel_clients_get_a_service_for_each_pod() -> None:
+    program = deploy(args_of(FailoverArgs, {**BALANCER, "sentinels": True}, replicas=1))
+    services = exposed(program)
+    assert sorted(services) == ["t-ro", "t-rw", "t-s0-0", "t-s0-1", "t-sentinel-0", "t-sentinel-1", "t-sentinel-2"]
+    assert services["t-sentinel-2"]["spec"]["selector"]["apps.kubernetes.io/pod-index"] == "2"
+    assert services["t-sentinel-2"]["spec"]["ports"][0]["port"] == 26379
+    assert {f"t-{name}" for name in program["PrimaryAssignment t"].inputs["access"]["services"]} == set(services)
+
+
+@pytest.mark.parametrize(
+    ("model", "access"), [(ClusterArgs, {**NODE_PORT, **DOMAIN}), (FailoverArgs, {**BALANCER, "sentinels": True})]
+)
+def test_exposing_an_instance_replaces_no_pod(model: type[Args], access: dict[str, Any]) -> None:
+    before, after = ([one.inputs for one in deploy(args_of(model, a)).of("StatefulSet")] for a in ({}, access))
+    assert before == after
+
+
+@pytest.mark.parametrize(("hostnames", "preferred"), [(True, "hostname"), (False, "ip")])
+def test_hostnames_select_the_endpoint_type(*, hostnames: bool, preferred: str) -> None:
+    settings = deploy(args_of(ClusterArgs, {"hostnames": hostnames}))["SlotAssignment t"].inputs["settings"]
+    assert settings["live"]["cluster-preferred-endpoint-type"] == preferred
+
+
+SENTINELS = {**BALANCER, "sentinels": True}
+
+
+@pytest.mark.parametrize(
+    ("model", "access", "more", "key", "fact"),
+    [
+        (ClusterArgs, NODE_PORT, {"version": "8.1"}, "type", "Valkey 9.0"),
+        (ClusterArgs, NODE_PORT, {"image": "example.com/valkey:stable"}, "type", "Valkey 9.0"),
+        (ClusterArgs, BALANCER, {"tls": TLS}, "type", "hostnames.domain"),
+        (ClusterArgs, {**BALANCER, "hostnames": True}, {}, "type", "hostnames.domain"),
+        (ClusterArgs, {**BALANCER, "ports": {"s3-0": 30001}}, {}, "ports.s3-0", "no such Service"),
+        (ClusterArgs, {**BALANCER, "ports": {"s0-0": 30001, "s0-1": 30001}}, {}, "ports.s0-1", "port of s0-0"),
+        (ClusterArgs, {**BALANCER, "ports": {"s0-0": 70000}}, {}, "ports.s0-0", "node port range"),
+        (ClusterArgs, {"ports": {"s0-0": 30001}}, {}, "ports", "NodePort or LoadBalancer"),
+        (ClusterArgs, DOMAIN, {}, "hostnames.domain", "NodePort or LoadBalancer"),
+        (ClusterArgs, {**BALANCER, "hostnames": {"domain": "a.svc"}}, {}, "hostnames.domain", "label svc"),
+        (ClusterArgs, {**BALANCER, "hostnames": {"domain": "*.a.com"}}, {}, "hostnames.domain", "DNS domain"),
+        (ClusterArgs, {**NODE_PORT, "sourceRanges": ["10.0.0.0/8"]}, {}, "sourceRanges", "LoadBalancer"),
+        (ClusterArgs, {**BALANCER, "sourceRanges": ["10.0.0.1"]}, {}, "sourceRanges.0", "/32"),
+        (ClusterArgs, {**BALANCER, "ipFamilies": ["IPv4", "IPv4"]}, {}, "ipFamilies", "once"),
+        (ClusterArgs, {"annotations": {"valkeyctl/owner": "x"}}, {}, "annotations.valkeyctl/owner", "reserved"),
+        (ClusterArgs, SENTINELS, {}, "sentinels", "architecture: failover"),
+        (ReplicaArgs, SENTINELS, {}, "sentinels", "architecture: failover"),
+        (ReplicaArgs, {**BALANCER, "ipFamilies": ["IPv4", "IPv6"]}, {}, "ipFamilies", "one entry"),
+        (FailoverArgs, SENTINELS, {"sentinel": {"reference": {"name": "other"}}}, "sentinels", "sentinel.reference"),
+        (FailoverArgs, SENTINELS, {"tls": TLS}, "type", "hostnames.domain"),
+        (FailoverArgs, {**SENTINELS, **NODE_PORT}, {}, "type", "hostnames.domain"),
+    ],
+)
+def test_refusals(model: type[Args], access: dict[str, Any], more: dict[str, Any], key: str, fact: str) -> None:
+    with pytest.raises(ValidationError) as raised:
+        args_of(model, access, **more)
+    (error,) = raised.value.errors()
+    assert ".".join(map(str, error["loc"])) == f"networking.access.{key}"
+    assert fact in error["msg"]
+
+
+def test_standalone_sentinels_cannot_be_exposed() -> None:
+    with pytest.raises(pulumi.RunError, match=r"networking\.access"):
+        ValkeySentinel("shared", SentinelArgs(networking=Networking(access=Access(type="NodePort"))))
+
+
+def test_restricted_clients_must_include_the_addresses_of_outside_clients() -> None:
+    pods, nodes = {"podSelector": {}}, {"ipBlock": {"cidr": "10.0.0.0/16"}}
+    Networking.model_validate({"access": BALANCER, "policy": {"clients": [pods, nodes]}}, by_alias=True)
+    with pytest.raises(ValidationError, match="add an ipBlock"):
+        Networking.model_validate({"access": BALANCER, "policy": {"clients": [pods]}}, by_alias=True)
+
+
+@pytest.mark.parametrize(("access", "port"), [(SENTINELS, 6379), ({**SENTINELS, **NODE_PORT, **DOMAIN}, 30000)])
+def test_egress_allows_the_external_addresses_of_monitored_servers(access: dict[str, Any], port: int) -> None:
+    args = FailoverArgs.model_validate({"networking": {"access": access, "policy": {"egress": True}}}, by_alias=True)
+    servers, sentinels = (policy.inputs["spec"]["egress"] for policy in deploy(args).of("NetworkPolicy"))
+    for rules in (servers, sentinels):
+        assert any("to" not in rule and rule["ports"][0]["port"] == port for rule in rules)
