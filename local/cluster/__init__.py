@@ -12,6 +12,7 @@ process therefore acts like a power failure, and leaves only directories and cgr
     control_plane, node   the services and configuration files of each machine
     addons, desired       the add-on manifests; the complete desired state
     volumes               the dynamic volume provisioner
+    load_balancers        the controller that assigns addresses to LoadBalancer Services
     store                 container images, unpacked once and shared by all nodes
     preflight, health     checks of the host and of the running cluster
     kube_proxy_watchdog   restarts a kube-proxy that is stuck after a node starts

@@ -1,4 +1,4 @@
-# Cluster add-ons: the DNS Service, the default StorageClass, and RBAC for CoreDNS, kube-router and the provisioner.
+# Cluster add-ons: the DNS Service, the default StorageClass, and RBAC for CoreDNS, kube-router and the controllers.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: {name: coredns}
@@ -65,6 +65,19 @@ kind: ClusterRoleBinding
 metadata: {name: volume-provisioner}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: volume-provisioner}
 subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: volume-provisioner}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: load-balancer-controller}
+rules:
+  - {apiGroups: [""], resources: [services], verbs: [list, watch]}
+  - {apiGroups: [""], resources: [services/status], verbs: [update]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: load-balancer-controller}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: load-balancer-controller}
+subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: load-balancer-controller}]
 ---
 apiVersion: storage.k8s.io/v1
 kind: StorageClass

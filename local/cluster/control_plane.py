@@ -1,6 +1,7 @@
 """Desired state of the control plane machine.
 
-It runs etcd, kube-apiserver, kube-controller-manager, kube-scheduler, CoreDNS and the volume provisioner.
+It runs etcd, kube-apiserver, kube-controller-manager, kube-scheduler, CoreDNS, the volume provisioner and the load
+balancer controller.
 """
 
 import json
@@ -13,6 +14,7 @@ from .layout import (
     API_PORT,
     CLUSTER_DOMAIN,
     CONTROL_PLANE,
+    LOAD_BALANCERS,
     NODE_VOLUMES,
     SERVICES,
     STORAGE_CLASS,
@@ -58,6 +60,7 @@ def files(layout: Layout) -> dict[Path, str]:
         **{folder / f"{name}.kubeconfig": for_component(layout, name) for name in components},
         folder / "Corefile": _corefile(layout, folder / "coredns.kubeconfig"),
         folder / "volumes.json": _volume_settings(layout),
+        folder / "load_balancers.json": _load_balancer_settings(layout),
     }
 
 
@@ -69,7 +72,8 @@ def services(layout: Layout, tools: Tools, python: str) -> tuple[Service, ...]:
         _controller_manager(layout, tools, folder),
         _scheduler(tools, folder),
         _coredns(tools, folder),
-        _volumes(folder, python),
+        _controller("volumes", folder, python),
+        _controller("load_balancers", folder, python),
     )
 
 
@@ -194,19 +198,29 @@ def _corefile(layout: Layout, kubeconfig: Path) -> str:
 """
 
 
-def _volumes(folder: Path, python: str) -> Service:
-    script = Path(__file__).with_name("volumes.py")
-    return _service(
-        "volumes", Path(python), ["-I", "-S", str(script), str(folder / "etc/volumes.json")], needs=(_API_LOCAL,)
-    )
+def _controller(name: str, folder: Path, python: str) -> Service:
+    """Return the service that runs the script `<name>.py` of this package with the settings in `<name>.json`."""
+    arguments = ["-I", "-S", str(Path(__file__).with_name(f"{name}.py")), str(folder / f"etc/{name}.json")]
+    return _service(name, Path(python), arguments, needs=(_API_LOCAL,))
+
+
+def _credentials(layout: Layout, name: str) -> dict[str, str]:
+    return {
+        "server": f"https://127.0.0.1:{API_PORT}",
+        "ca": str(layout.pki / "ca.crt"),
+        "cert": str(layout.pki / f"{name}.crt"),
+        "key": str(layout.pki / f"{name}.key"),
+    }
+
+
+def _load_balancer_settings(layout: Layout) -> str:
+    settings = {**_credentials(layout, "load_balancers"), "services": str(SERVICES), "pool": str(LOAD_BALANCERS)}
+    return json.dumps(settings, indent=1)
 
 
 def _volume_settings(layout: Layout) -> str:
     settings = {
-        "server": f"https://127.0.0.1:{API_PORT}",
-        "ca": str(layout.pki / "ca.crt"),
-        "cert": str(layout.pki / "volumes.crt"),
-        "key": str(layout.pki / "volumes.key"),
+        **_credentials(layout, "volumes"),
         "provisioner": VOLUME_PROVISIONER,
         "storage_class": STORAGE_CLASS,
         "node_folder": NODE_VOLUMES,

@@ -17,7 +17,7 @@ from .layout import CONTROL_PLANE, Layout
 from .machine import Service, Spec
 from .store import Store
 
-_PROGRAMS = ("init/__main__.py", "init/namespaces.py", "init/supervise.py", "volumes.py")
+_PROGRAMS = ("init/__main__.py", "init/namespaces.py", "init/supervise.py", "volumes.py", "load_balancers.py")
 """Scripts that run for the lifetime of the cluster. Their source is part of the digest, so any edit recreates it."""
 
 

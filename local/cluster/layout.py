@@ -15,6 +15,8 @@ from ..errors import LocalError
 FABRIC = IPv4Network("10.201.0.0/24")
 """The subnet of the bridge that connects the machines."""
 SERVICES = IPv4Network("10.96.0.0/16")
+LOAD_BALANCERS = IPv4Network("10.97.0.0/16")
+"""The addresses of LoadBalancer Services. The control plane and the Pods can reach them, but the host cannot."""
 PODS = IPv4Network("10.244.0.0/16")
 API_SERVICE = SERVICES[1]
 DNS_SERVICE = SERVICES[10]

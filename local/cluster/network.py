@@ -14,7 +14,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from typing import Any
 
 from ..errors import LocalError
-from .layout import CONTROL_PLANE, FABRIC, SERVICES, Layout, Node
+from .layout import CONTROL_PLANE, FABRIC, LOAD_BALANCERS, SERVICES, Layout, Node
 from .machine import Machine
 
 _BRIDGE = "fabric"
@@ -75,7 +75,7 @@ def unlink_host(layout: Layout) -> None:
 
 
 def make_fabric(layout: Layout, control_plane: Machine) -> None:
-    """Create the bridge between the machines and the control plane's routes to the Pod CIDRs. Idempotent."""
+    """Create the bridge between the machines, and the control plane's routes to Pods and load balancers. Idempotent."""
     address = IPv4Interface((layout.control_plane_address, FABRIC.prefixlen))
     if not _addresses(_BRIDGE, control_plane):
         _ip(
@@ -89,6 +89,7 @@ def make_fabric(layout: Layout, control_plane: Machine) -> None:
             f"route add unreachable default metric {_FALLBACK_METRIC}",
         )
     _ip(control_plane, *(f"route replace {node.pods} via {node.address}" for node in layout.nodes))
+    _ip(control_plane, f"route replace {LOAD_BALANCERS} via {layout.nodes[0].address}")
 
 
 def link_node(layout: Layout, node: Node, machine: Machine, control_plane: Machine) -> None:

@@ -55,6 +55,7 @@ def identities(layout: Layout, api_address: str) -> tuple[Identity, ...]:
         Identity("kube-scheduler", "system:kube-scheduler"),
         Identity("coredns", "coredns"),
         Identity("volumes", "volume-provisioner"),
+        Identity("load_balancers", "load-balancer-controller"),
         *kubelets,
         *per_node,
     )

@@ -28,11 +28,17 @@ _TIMEOUT_S = 10.0
 
 
 @dataclass(frozen=True)
-class Settings:
+class Credentials:
+    """The URL of the API server, and the paths of the files with which a controller authenticates."""
+
     server: str
     ca: str
     cert: str
     key: str
+
+
+@dataclass(frozen=True)
+class Settings(Credentials):
     provisioner: str
     storage_class: str
     node_folder: str
@@ -42,7 +48,7 @@ class Settings:
 
 
 class ConflictError(Exception):
-    """The object already exists (HTTP 409)."""
+    """The object already exists or has changed (HTTP 409)."""
 
 
 class GoneError(Exception):
@@ -50,9 +56,9 @@ class GoneError(Exception):
 
 
 class Client:
-    """A minimal Kubernetes API client that authenticates with the provisioner's certificate."""
+    """A minimal Kubernetes API client that authenticates with a certificate."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Credentials) -> None:
         self._host = urlsplit(settings.server)
         self._context = ssl.create_default_context(cafile=settings.ca)
         self._context.load_cert_chain(settings.cert, settings.key)

@@ -101,7 +101,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: b6861cf04c05e694
+        valkeyctl/revision: 423dde01f3c0cb20
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -245,6 +245,11 @@ spec:
               fieldPath: status.podIP
         - name: POD_HOST
           value: cache-s0-0.cache-headless.$(POD_NAMESPACE).svc
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
         - name: INSTANCE
           value: cache
         - name: AGENT_LOG
@@ -433,7 +438,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: b6861cf04c05e694
+        valkeyctl/revision: 423dde01f3c0cb20
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -577,6 +582,11 @@ spec:
               fieldPath: status.podIP
         - name: POD_HOST
           value: cache-s0-1.cache-headless.$(POD_NAMESPACE).svc
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
         - name: INSTANCE
           value: cache
         - name: AGENT_LOG

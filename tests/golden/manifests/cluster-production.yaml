@@ -413,7 +413,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: b1975702f9708248
-        valkeyctl/revision: fdbc865bac7ea563
+        valkeyctl/revision: 15210052ad364d50
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -588,6 +588,11 @@ spec:
           value: $(POD_NAME).catalog-headless.$(POD_NAMESPACE).svc
         - name: VALKEY_TLS
           value: /etc/valkey-tls
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
         - name: INSTANCE
           value: catalog
         - name: AGENT_LOG

@@ -329,7 +329,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: 0c943687c1408d18
+        valkeyctl/revision: ec9cf7ecbb86c6fe
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -471,6 +471,11 @@ spec:
               fieldPath: status.podIP
         - name: POD_HOST
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
         - name: INSTANCE
           value: sessions
         - name: AGENT_LOG
@@ -655,7 +660,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: 0c943687c1408d18
+        valkeyctl/revision: ec9cf7ecbb86c6fe
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -797,6 +802,11 @@ spec:
               fieldPath: status.podIP
         - name: POD_HOST
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
         - name: INSTANCE
           value: sessions
         - name: AGENT_LOG
@@ -981,7 +991,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: 0c943687c1408d18
+        valkeyctl/revision: ec9cf7ecbb86c6fe
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1123,6 +1133,11 @@ spec:
               fieldPath: status.podIP
         - name: POD_HOST
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
         - name: INSTANCE
           value: sessions
         - name: AGENT_LOG

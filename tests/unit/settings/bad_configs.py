@@ -287,7 +287,8 @@ BAD: dict[str, Bad] = {
     ),
     "setting reserved by pattern": _bad(
         {"config": {"cluster-announce-ip": "10.0.0.1"}},
-        '.config.cluster-announce-ip = "10.0.0.1": is reserved: each Pod announces its own host name and address',
+        '.config.cluster-announce-ip = "10.0.0.1": is reserved: each Pod announces its own host name and address; see '
+        "`networking.access`",
     ),
     "port": _bad(
         {"config": {"port": 7000}},
