@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 
+from valkeyctl.agent import connectivity
 from valkeyctl.agent.env import Environment, Log, read_environment
 from valkeyctl.agent.http import AgentHttpServer, probe
 from valkeyctl.agent.metrics.endpoint import metrics_server
@@ -47,9 +48,12 @@ class Agent:
         self._topology = create_topology(environment, log)
         self._local = self._topology.local
         probes = {"/started": probe(self._started), "/ready": probe(self._ready), "/alive": probe(self._threads.alive)}
-        self._http = AgentHttpServer(
-            environment.address, environment.agent_port, {**probes, **self._topology.routes()}, log
-        )
+        routes, address = {**probes, **self._topology.routes()}, environment.address
+        if "KUBERNETES_SERVICE_HOST" in os.environ:
+            routes[connectivity.PATH] = connectivity.connectivity_route(os.environ, environment.agent_port)
+            # A port-forward connects to the Pod's loopback address.
+            address = "::" if ":" in address else "0.0.0.0"  # noqa: S104 - the Pod has its own network namespace
+        self._http = AgentHttpServer(address, environment.agent_port, routes, log)
         self._runtime = Runtime(
             environment=environment,
             log=log,

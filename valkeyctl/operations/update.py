@@ -21,7 +21,12 @@ from valkeyctl.kube.pod_diagnosis import describe_pod_problems, paused_condition
 from valkeyctl.kube.pods import TERMINATING, read_pod_states
 from valkeyctl.kube.status import EventRecorder, FailureDetails, InstanceStatus, read_status, write_status
 from valkeyctl.operations.config_check import verify_config, verify_modules
-from valkeyctl.operations.pod_wait import restore_replica_counts, restore_selector_labels, wait_for_sidecars
+from valkeyctl.operations.pod_wait import (
+    EgressWatch,
+    restore_replica_counts,
+    restore_selector_labels,
+    wait_for_sidecars,
+)
 from valkeyctl.operations.progress import Engine, ProgressReporter, UpdateFailedError
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.session import hold_update_lease, kube_client
@@ -58,15 +63,17 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
         previous = read_status(api, ref.namespace, ref.instance)
         recorder = EventRecorder(api, ref.namespace, ref.instance, discovery.workloads())
+        formed_before = formed or bool(previous and previous.formed)
         context = UpdateContext(
             api,
             engine,
             lease,
             previous,
-            formed=formed or bool(previous and previous.formed),
+            formed=formed_before,
             finished=formed or _has_finished(previous),
             reporter=ProgressReporter(api, ref, engine, recorder, deadline),
             cleanup=cleanup,
+            egress=cleanup.enter_context(EgressWatch(discovery, desired.members, formed=formed_before)),
         )
         return _pause(topology, context, discovery) if desired.paused else _reconcile(topology, context)
 

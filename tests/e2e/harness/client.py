@@ -63,7 +63,8 @@ class Client:
     """A client Pod in `namespace` that authenticates with the password under `key` in Secret `secret`.
 
     `sentinel_secret` names the Secret with the Sentinel password, `node` pins the Pod to a Kubernetes node, and `tls`
-    names the Secret with the CA certificate. The constructor creates the Pod and waits until it runs.
+    names the Secret with the CA certificate. With `present_certificate`, the client also uses the certificate in that
+    Secret as its own. The constructor creates the Pod and waits until it runs.
     """
 
     def __init__(
@@ -77,6 +78,7 @@ class Client:
         sentinel_secret: str | None = None,
         node: str | None = None,
         tls: str | None = None,
+        present_certificate: bool = False,
     ) -> None:
         self._kube, self._namespace, self._name = kube, namespace, name
         self._manifest = _pod(name, secret, key)
@@ -84,6 +86,8 @@ class Client:
             _mount(self._manifest, "sentinel", sentinel_secret)
         if tls:
             _mount(self._manifest, "tls", tls)
+        if present_certificate:
+            self._manifest["spec"]["containers"][0]["env"].append({"name": "PRESENT_CERTIFICATE", "value": "yes"})
         if node:
             self._manifest["spec"]["nodeName"] = node
         self.start()

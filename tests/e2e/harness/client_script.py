@@ -86,7 +86,8 @@ def _options() -> dict[str, Any]:
 def _tls() -> dict[str, Any]:
     if not CA_CERTIFICATE.exists():
         return {}
-    return {"ssl": True, "ssl_ca_certs": str(CA_CERTIFICATE), "ssl_check_hostname": True}
+    own = {"ssl_certfile": "/tls/tls.crt", "ssl_keyfile": "/tls/tls.key"} if "PRESENT_CERTIFICATE" in os.environ else {}
+    return {"ssl": True, "ssl_ca_certs": str(CA_CERTIFICATE), "ssl_check_hostname": True, **own}
 
 
 def cluster(host: str) -> Any:

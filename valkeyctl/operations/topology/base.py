@@ -16,7 +16,7 @@ from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.lock import Lease
 from valkeyctl.kube.status import InstanceStatus
-from valkeyctl.operations.pod_wait import PodWatch
+from valkeyctl.operations.pod_wait import EgressWatch, PodWatch
 from valkeyctl.operations.progress import Engine, Health, ProgressReporter
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.rollout import PodReplacer, RolloutContext
@@ -167,11 +167,13 @@ class UpdateContext:
     finished: bool
     reporter: ProgressReporter
     cleanup: ExitStack
+    egress: EgressWatch
 
     def check_interrupted(self) -> None:
-        """Raise if the Pulumi CLI has exited or the Lease is lost."""
+        """Raise if the Pulumi CLI has exited, the Lease is lost, or the Pods' egress is blocked."""
         self.engine.require()
         self.lease.check()
+        self.egress.check()
 
     def track_pods(self, session: AnySession, check_continue: Callable[[], None]) -> tuple[PodWatch, PodReplacer]:
         """Return the detector of stuck Pods and the replacer of outdated Pods, both connected to the reporter."""

@@ -1,0 +1,205 @@
+"""`networking` on all topologies, in a namespace that denies all traffic except DNS. The tests run in order."""
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+
+from tests.certificates import Authority
+from tests.e2e.harness import direct, replication
+from tests.e2e.harness.cert_manager import cert_manager
+from tests.e2e.harness.client import Client, sentinels, service
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.program import Stack
+from tests.e2e.harness.sandbox import Sandbox, tiny
+
+DOMAIN = "cluster.local"
+NAMES = ("sessions", "cache", "orders")
+KEYS = list(range(50))
+ALLOWED = {"key": "app", "operator": "In", "values": [f"{name}-client" for name in NAMES]}
+#: Prints the reply to PING over TLS without a client certificate, or the type of the error.
+PING = """
+import socket, ssl, sys
+try:
+    context = ssl.create_default_context(cafile="/tls/ca.crt")
+    connection = context.wrap_socket(socket.create_connection(sys.argv[1:], 5), server_hostname=sys.argv[1])
+    connection.sendall(b"PING\\r\\n")
+    print(connection.recv(100) or "closed")
+except OSError as error:
+    print(type(error).__name__)
+"""
+
+
+def specs(*, egress: bool = True, client_auth: str = "required", domain: str | None = DOMAIN, **more: Any) -> Any:
+    def common(name: str) -> dict[str, Any]:
+        client = {"namespaceSelector": {}, "podSelector": {"matchLabels": {"app": f"{name}-client"}}}
+        networking = {
+            "tls": {"certificate": {"issuerRef": {"name": "test"}}, "clientAuth": client_auth},
+            "policy": {"clients": [client], "egress": egress},
+            **({"clusterDomain": domain} if domain else {}),
+        }
+        persistence = {"size": "64Mi", "reclaimPolicy": "Delete"}
+        return {"replicas": 1, "persistence": persistence, "networking": networking, **more}
+
+    return {
+        "sessions": tiny(**common("sessions")),
+        "cache": replication.small(replication.REPLICA, **common("cache")),
+        "orders": replication.small(replication.FAILOVER, **common("orders")),
+    }
+
+
+def hosts(namespace: str, suffix: str = f".svc.{DOMAIN}") -> dict[str, str]:
+    """Return the address through which each instance's client writes."""
+    return {
+        "sessions": f"sessions.{namespace}{suffix}",
+        "cache": service(f"cache-rw.{namespace}{suffix}"),
+        "orders": sentinels(f"orders-sentinel.{namespace}{suffix}", f"{namespace}.orders"),
+    }
+
+
+@pytest.fixture(scope="module")
+def stack(module_sandbox: Sandbox, kube: Kube) -> Stack:
+    kube.create_namespace(module_sandbox.namespace)
+    dns = [{"ports": [{"port": 53, "protocol": protocol} for protocol in ("UDP", "TCP")]}]
+    for name, spec in {
+        "default-deny": {"podSelector": {}, "policyTypes": ["Ingress", "Egress"], "egress": dns},
+        "test-clients": {"podSelector": {"matchExpressions": [ALLOWED]}, "policyTypes": ["Egress"], "egress": [{}]},
+    }.items():
+        kube.create("networkpolicies", module_sandbox.namespace, {"metadata": {"name": name}, "spec": spec})
+    stack = module_sandbox.stack()
+    stack.configure(specs(egress=False))
+    return stack
+
+
+@pytest.fixture(scope="module")
+def issuer(module_sandbox: Sandbox, kube: Kube, stack: Stack) -> Iterator[None]:
+    with cert_manager(kube, stack.namespace, Authority(module_sandbox.folder / "ca")):
+        yield
+
+
+@pytest.fixture(scope="module")
+def clients(module_sandbox: Sandbox, stack: Stack, issuer: None) -> dict[str, Client]:
+    """The client of each instance, after the instances are Ready and it has written `KEYS`."""
+    stack.configure(specs())
+    stack.up()
+    created = {
+        name: replication.client_of(
+            module_sandbox, stack, instance=name, name=f"{name}-client", tls=f"{name}-cert", present_certificate=True
+        )
+        for name in NAMES
+    }
+    for name, host in hosts(stack.namespace).items():
+        assert created[name].write(host, len(KEYS)) == KEYS
+    return created
+
+
+def replies_without_certificate(kube: Kube, namespace: str) -> list[str]:
+    targets = (*((name, name, 6379) for name in NAMES), ("orders", "orders-sentinel", 26379))
+    return [
+        kube.execute_with_retry(
+            namespace,
+            f"{name}-client",
+            ["python", "-c", PING, f"{host}.{namespace}.svc", str(port)],
+            container="client",
+        ).out.strip()
+        for name, host, port in targets
+    ]
+
+
+def test_preview_reports_the_missing_crd(stack: Stack) -> None:
+    output = " ".join(stack.run("preview", expect=-1).output.split())
+    assert "networking.tls.certificate.issuerRef" in output
+    assert "Install cert-manager" in output
+
+
+@pytest.mark.usefixtures("issuer")
+def test_update_reports_denied_egress_within_30_seconds(stack: Stack, kube: Kube) -> None:
+    output = " ".join(stack.up("--continue-on-error", expect=-1).output.split())
+    ended = datetime.now(UTC)
+    assert "networking.policy.egress" in output
+    for name in NAMES:
+        status = kube.get("configmaps", stack.namespace, f"{name}-status") or {}
+        assert "the agents cannot reach the Kubernetes API server or their peers" in str(status["data"])
+    # The time limit starts when the last Pod runs, because the start of Pods does not depend on the update.
+    started = max(
+        datetime.fromisoformat(container["state"]["running"]["startedAt"])
+        for pod in kube.items("pods", stack.namespace)
+        for container in pod["status"]["containerStatuses"]
+    )
+    assert (ended - started).total_seconds() < 30
+
+
+def test_only_declared_clients_can_connect(stack: Stack, clients: dict[str, Client]) -> None:
+    for name, host, port in (*((name, name, 6379) for name in NAMES), ("orders", "orders-sentinel", 26379)):
+        other = "cache" if name == "sessions" else "sessions"
+        assert clients[name].connects(f"{host}.{stack.namespace}.svc", port)
+        assert not clients[other].connects(f"{host}.{stack.namespace}.svc", port)
+
+
+@pytest.mark.usefixtures("clients")
+def test_servers_and_sentinels_require_a_client_certificate(stack: Stack, kube: Kube) -> None:
+    replies = replies_without_certificate(kube, stack.namespace)
+    assert set(replies) <= {"SSLError", "SSLEOFError", "ConnectionResetError", "closed"}
+    # A Sentinel whose mounted certificate is unusable must not be restarted by its probe.
+    script = "for i in 1 2 3 4 5 6 7 8 9 10; do VALKEY_TLS=/missing sh /etc/valkey/sentinel_probe.sh || exit; done"
+    probe = kube.execute(stack.namespace, "orders-sentinel-0", ["sh", "-c", script], container="sentinel")
+    assert probe.code == 0, probe.out
+
+
+@pytest.mark.usefixtures("clients")
+def test_announced_names_and_outputs_are_fully_qualified(stack: Stack, kube: Kube) -> None:
+    announced = [str(output["endpoints"]) for output in stack.outputs().values() if isinstance(output, dict)]
+    for pod, process, command in (
+        ("sessions-s0-0", direct.SERVER, ("CLUSTER", "SLOTS")),
+        ("cache-s0-0", direct.SERVER, ("INFO", "replication")),
+        ("orders-sentinel-0", direct.SENTINEL, ("SENTINEL", "MASTERS")),
+        ("orders-sentinel-0", direct.SENTINEL, ("SENTINEL", "SENTINELS", f"{stack.namespace}.orders")),
+    ):
+        with direct.connect(kube.get("pods", stack.namespace, pod) or {}, process) as session:
+            announced.append(session.execute(*command))
+    for text in announced:
+        assert text.count(".svc") == text.count(f".svc.{DOMAIN}") > 0, text
+
+
+def test_instances_fail_over_and_show_no_drift(stack: Stack, kube: Kube, clients: dict[str, Client]) -> None:
+    outputs = stack.outputs()
+    primaries = [*outputs["sessions"]["primaries"].values(), outputs["cache"]["primary"], outputs["orders"]["primary"]]
+    stack.run("preview", "--expect-no-changes")
+    old = {
+        pod["metadata"]["uid"] for pod in kube.items("pods", stack.namespace) if pod["metadata"]["name"] in primaries
+    }
+    for primary in primaries:
+        kube.delete("pods", stack.namespace, primary)
+
+    def replaced() -> bool:
+        pods = [pod for pod in kube.items("pods", stack.namespace) if pod["metadata"]["name"] in primaries]
+        ready = [pod for pod in pods if {"Ready": "True"}.items() <= _conditions(pod).items()]
+        return len({pod["metadata"]["uid"] for pod in ready} - old) == len(primaries)
+
+    eventually("the former primaries are ready again", replaced, timeout_s=120, pause_s=1)
+    for name, host in hosts(stack.namespace).items():
+        assert clients[name].lost(host, KEYS) == []
+        assert clients[name].write(host, 1) == [0]
+
+
+def _conditions(pod: dict[str, Any]) -> dict[str, str]:
+    return {condition["type"]: condition["status"] for condition in pod["status"].get("conditions", [])}
+
+
+def test_cluster_domain_changes_only_while_paused(stack: Stack, kube: Kube, clients: dict[str, Client]) -> None:
+    stack.configure(specs(domain=None))
+    assert "networking.clusterDomain" in stack.run("preview", expect=-1).output
+    stack.configure(specs(paused=True))
+    stack.up()
+    stack.configure(specs(domain=None, client_auth="optional"))
+    stack.up()
+    for name, host in hosts(stack.namespace, ".svc").items():
+        assert clients[name].lost(host, KEYS) == []
+    assert all("NOAUTH" in reply for reply in replies_without_certificate(kube, stack.namespace))
+
+
+@pytest.mark.usefixtures("clients")
+def test_destroy_deletes_the_issued_keys(stack: Stack, kube: Kube) -> None:
+    stack.destroy()
+    assert [name for name in NAMES if kube.get("secrets", stack.namespace, f"{name}-cert")] == []
