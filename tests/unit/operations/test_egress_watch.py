@@ -85,7 +85,7 @@ def failure(fake: FakeApi, api: Api, monkeypatch: pytest.MonkeyPatch) -> Callabl
 
 
 @pytest.mark.parametrize("formed", [False, True])
-def test_lasting_failure_names_the_destinations_and_the_key(failure: Callable[..., str], formed: bool) -> None:
+def test_lasting_failure_names_the_destinations_and_the_key(failure: Callable[..., str], *, formed: bool) -> None:
     error = failure(*[{API, PEER}] * 3, formed=formed)
     for fact in ("the Kubernetes API server or their peers", "sessions-s0-0", "networking.policy.egress"):
         assert fact in error
