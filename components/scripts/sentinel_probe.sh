@@ -3,11 +3,11 @@
 # probe does not authenticate: a NOAUTH or `maxclients` error also proves that the Sentinel responds.
 set -eu
 
-# Succeeds if the Sentinel replies to PING or rejects the TLS handshake. The arguments are options of valkey-cli.
+# Succeeds if the Sentinel replies to PING. The arguments are options of valkey-cli.
 responds() {
   reply=$(echo PING | "${VALKEY_CLI:-valkey-cli}" -p "${VALKEY_PORT:-26379}" "$@" 2>&1 | tr -d '\r') || true
   case "$reply" in
-  *PONG* | *NOAUTH* | *NOPERM* | *"max number of clients"* | *" alert "*) return 0 ;;
+  *PONG* | *NOAUTH* | *NOPERM* | *"max number of clients"*) return 0 ;;
   *) return 1 ;;
   esac
 }
@@ -20,6 +20,8 @@ else
   # connection is local and carries no secret.
   responds --tls --insecure --cert "$tls/tls.crt" --key "$tls/tls.key" && exit 0
   responds --tls --insecure && exit 0
+  # A Sentinel that requires a certificate sends an alert, or closes the connection after the handshake.
+  case "$reply" in *" alert "* | "Error: "*) exit 0 ;; esac
 fi
 echo "PING failed: $reply"
 exit 1
