@@ -85,7 +85,10 @@ def _policy_spec(
         "policy_types": ["Ingress"],
         "ingress": ingress,
     }
-    return {**spec, "policy_types": ["Ingress", "Egress"], "egress": [*egress, *_DNS]} if policy.egress else spec
+    if policy.egress:
+        rules: list[Any] = [*egress, *_DNS]
+        spec["policy_types"], spec["egress"] = ["Ingress", "Egress"], rules
+    return spec
 
 
 def _open_to(peers: Sequence[NetworkPolicyPeer] | None, *ports: int) -> list[Rule]:

@@ -11,7 +11,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from pathlib import Path
@@ -182,10 +182,13 @@ class _PodConnection(Connection):
 
         The PID identifies the server, so skip verification.
         """
-        if not Path(f"/proc/{self._network}/root{CERTIFICATES}").exists():
+        mounted = Path(f"/proc/{self._network}/root{CERTIFICATES}")
+        if not mounted.exists():
             return plain
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        with suppress(ssl.SSLError):  # A test may have corrupted the key. Only `clientAuth: required` needs it.
+            context.load_cert_chain(mounted / "tls.crt", mounted / "tls.key")
         return context.wrap_socket(plain)
 
 

@@ -47,13 +47,17 @@ for name, spec in config.require_object("instances").items():
     pulumi.export(name, component(name, args(namespace=target["namespace"], **spec), options).summary)
 '''
 POLICY_PACK = ("--policy-pack", "policies", "--policy-pack-config", "policies/profiles/staging.json")
+NOT_BLOCKED = {"key": "blocked", "operator": "DoesNotExist"}
 #: `agent: {}` selects the default agent image, which the other journeys replace with one that starts faster.
 COMMON: dict[str, Any] = {
     "version": "9.1.2",
     "replicas": 1,
     "agent": {},
     "persistence": steps.RETAINED_VOLUMES,
-    "networking": {"tls": {"certificate": {"secretName": SECRET}}},
+    "networking": {
+        "tls": {"certificate": {"secretName": SECRET}, "clientAuth": "optional"},
+        "policy": {"clients": [{"podSelector": {"matchExpressions": [NOT_BLOCKED]}}], "egress": True},
+    },
 }
 SPECS = {
     "sessions": tiny(**COMMON),
@@ -126,12 +130,19 @@ def test_second_up_changes_nothing(deployment: Deployment[Any]) -> None:
     assert deployment.stack.up("--expect-no-changes").changes() == {}
 
 
-def test_plaintext_connections_are_rejected(deployment: Deployment[Any], kube: Kube) -> None:
+def test_plaintext_connections_and_undeclared_clients_are_rejected(deployment: Deployment[Any], kube: Kube) -> None:
     output = deployment.stack.outputs()["cache"]
     client = Client(kube, deployment.stack.namespace, output["secretName"], output["secretKey"], name="plaintext")
     assert client.connects("cache-rw", 6379)
     with pytest.raises(AssertionError, match="ConnectionError"):
         client.count(service("cache-rw"))
+    kube.patch("pods", deployment.stack.namespace, "plaintext", {"metadata": {"labels": {"blocked": "yes"}}})
+    ports = {"sessions": 6379, "cache-rw": 6379, "orders-rw": 6379, "orders-sentinel": 26379}
+    eventually(
+        "the NetworkPolicies block the client",
+        lambda: not any(client.connects(host, port) for host, port in ports.items()),
+        timeout_s=steps.TIMEOUT_S,
+    )
     client.remove()
 
 

@@ -136,7 +136,7 @@ data:
     sentinel deny-scripts-reconfig yes
   sentinel.sh: <sha256:981da22131dc9c2f>
   sentinel_names.sh: <sha256:dc178cc7d5269242>
-  sentinel_probe.sh: <sha256:10c9b9c92699e9f1>
+  sentinel_probe.sh: <sha256:d809ffd7f3929478>
 kind: ConfigMap
 metadata:
   annotations:
