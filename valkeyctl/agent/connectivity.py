@@ -43,7 +43,7 @@ def connectivity_route(variables: Mapping[str, str], agent_port: int) -> Route:
         except ValueError:
             return Response(400, b"the body must be an IP address\n")
         tests: dict[Destination, Callable[[], object]] = {Destination.DNS: lambda: socket.getaddrinfo(name, None)}
-        # A direct connection says nothing about an API server that is reached through a proxy.
+        # With a proxy, the API server may be reachable although a direct connection fails.
         if not (variables.get("HTTPS_PROXY") or variables.get("https_proxy")):
             tests[Destination.API_SERVER] = lambda: socket.create_connection(api_server, TIMEOUT_S).close()
         if peer:

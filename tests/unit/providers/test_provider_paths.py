@@ -23,6 +23,7 @@ PACKAGES = ("components", "valkeyctl")
 PROVIDERS = {
     "pulumi-python:dynamic/valkey:AgentCode": "valkeyctl.providers.agent_bundle.AgentCodeProvider",
     "pulumi-python:dynamic/valkey:PrimaryAssignment": "valkeyctl.providers.assignment.PrimaryAssignmentProvider",
+    "pulumi-python:dynamic/valkey:IssuedCertificate": "valkeyctl.providers.certificate.IssuedCertificateProvider",
     "pulumi-python:dynamic/valkey:Namespace": "valkeyctl.providers.namespace.NamespaceProvider",
     "pulumi-python:dynamic/valkey:Password": "valkeyctl.providers.password.PasswordProvider",
     "pulumi-python:dynamic/valkey:Preflight": "valkeyctl.providers.preflight.PreflightProvider",
