@@ -170,7 +170,7 @@ class StartupGate:
         self._monitor = monitor
         self._policy = policy
         self._log = log
-        self._channel = IpcChannel(environment.run / "start")
+        self._channel = IpcChannel(environment.run / render.START_DIR)
         # After an agent restart, a previously permitted server may be running or about to start.
         self.failsafe = Failsafe(environment.run / GUARANTEE_FILE, permitted=bool(self._channel.answered_token()))
         self._server_seen = False

@@ -21,8 +21,13 @@ REPLICAOF_FILE = "follow"
 """The file with the `replicaof` line for the next start in a replication group. It is empty for a primary."""
 ANNOUNCE_FILE = "announce"
 """The file with the directives that announce the server's external address at its next start, if it has one."""
-PID_FILE = "server.pid"
-"""The PID file, which a cluster node writes once its configuration is accepted (see `startup_gate.FailedStarts`)."""
+START_DIR = "start"
+"""The IPC directory of the startup gate."""
+PID_FILE = f"{START_DIR}/server.pid"
+"""The PID file, which a cluster node writes once its configuration is accepted (see `startup_gate.FailedStarts`).
+
+The agent deletes it. The volume's root directory is sticky, which would prevent that if the server has another UID.
+"""
 NO_PRIMARY = Address("127.0.0.1", 1)
 """An address at which nothing listens. A replica of it rejects writes and cannot serve a full sync."""
 

@@ -55,7 +55,7 @@ class Admission:
 
     def refusal(self, key: str = "") -> PodRejectedError:
         with pytest.raises(PodRejectedError) as raised:
-            PreflightProvider().check({}, self.inputs(key))
+            PreflightProvider().on_check({}, self.inputs(key))
         return raised.value
 
 
