@@ -13,7 +13,6 @@ from valkeyctl.dataplane.model import Member, one_line, pluralize
 from valkeyctl.kube.client import Api, Object, age_s, path_of, terminating
 from valkeyctl.kube.discovery import M, MemberDiscovery, PodDiscovery, is_server_running
 from valkeyctl.kube.errors import ApiBusyError, ApiConflictError, ApiForbiddenError, ApiNotFoundError
-from valkeyctl.kube.image_drift import ChangedImage, changed_images
 from valkeyctl.kube.labels import (
     CORE_CONTAINERS,
     INSTANCE_LABEL,
@@ -24,6 +23,8 @@ from valkeyctl.kube.labels import (
     WorkloadKind,
 )
 from valkeyctl.kube.workloads import (
+    ChangedImage,
+    changed_images,
     is_deployment_pod,
     is_outdated,
     kind_of,

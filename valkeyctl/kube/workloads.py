@@ -7,8 +7,9 @@ Pod's name only under a StatefulSet. Functions that take an `Api` raise KubeErro
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from http import HTTPStatus
 from typing import NamedTuple
 
@@ -100,6 +101,65 @@ def is_outdated(pod: Object, workload: Object) -> bool:
     settled = is_paused(workload) and is_observed(workload)
     has_only_old_pods = bool(settled and status.get("replicas") and not status.get("updatedReplicas"))
     return has_only_old_pods or revision_of(pod) != revision_of(template_of(workload))
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Images that were changed on an existing Pod, for example by `kubectl set image`.
+#
+# A mutating webhook may rewrite an image when the Pod is created, to pin a digest or to use a mirror. That is not
+# drift, and replacing the Pod would only repeat it. A later change leaves two traces:
+#
+# - The client's field manager takes the `image` field from the controller that created the Pod. Changes by mutating
+#   webhooks are not attributed to any manager.
+# - The container restarts, and from Kubernetes 1.33 the Pod's `generation` increases. This also reveals a client that
+#   forges or clears `managedFields`.
+
+#: Field of the Pod spec → the corresponding field of the Pod status.
+_CONTAINER_FIELDS = {"initContainers": "initContainerStatuses", "containers": "containerStatuses"}
+
+
+class ChangedImage(NamedTuple):
+    """A container whose image was changed after its Pod was created."""
+
+    container: str
+    actual: str
+    expected: str
+
+    def __str__(self) -> str:
+        return f"container {self.container} has image {self.actual} instead of {self.expected}"
+
+
+def changed_images(pod: Object, workload: Object) -> Iterator[ChangedImage]:
+    """Yield the changed images of a Pod that was created from its workload's current template. Sends no request."""
+    template: Object = template_of(workload).get("spec") or {}
+    for field in _CONTAINER_FIELDS:
+        expected = {container["name"]: container.get("image") for container in template.get(field) or []}
+        for container in (pod.get("spec") or {}).get(field) or []:
+            name, image = str(container["name"]), container.get("image")
+            if expected.get(name, image) != image and _changed_after_creation(pod, field, name):
+                yield ChangedImage(name, str(image), str(expected[name]))
+
+
+def _changed_after_creation(pod: Object, field: str, container: str) -> bool:
+    metadata = pod["metadata"]
+    managed: list[Object] = [entry.get("fieldsV1") or {} for entry in metadata.get("managedFields") or []]
+    creator = next((fields for fields in managed if "f:generateName" in fields.get("f:metadata", {})), None)
+    if creator is None:
+        return _has_restarted(pod, field, container)
+    key = "k:" + json.dumps({"name": container}, separators=(",", ":"))
+    if "f:image" not in creator.get("f:spec", {}).get(f"f:{field}", {}).get(key, {}):
+        return True
+    # The generation alone is not enough: removing a scheduling gate increments it on every new Pod.
+    return int(metadata.get("generation") or 1) > 1 and _has_restarted(pod, field, container)
+
+
+def _has_restarted(pod: Object, field: str, container: str) -> bool:
+    """Return whether the container has restarted, or has stopped and is waiting to restart."""
+    statuses: list[Object] = (pod.get("status") or {}).get(_CONTAINER_FIELDS[field]) or []
+    return any(
+        status.get("name") == container and (status.get("restartCount") or status.get("lastState"))
+        for status in statuses
+    )
 
 
 # ----------------------------------------------------------------------------------------------------------------------

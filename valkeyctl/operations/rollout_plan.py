@@ -27,8 +27,8 @@ from valkeyctl.dataplane.replication.election import ReplicationState, decide_pr
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.view import NodeView, Role, View
-from valkeyctl.kube.image_drift import ChangedImage
 from valkeyctl.kube.pods import PodState
+from valkeyctl.kube.workloads import ChangedImage
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Rollout steps.
