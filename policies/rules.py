@@ -173,6 +173,7 @@ RULES: tuple[Rule, ...] = (
         "only primaries vote in a failover, so losing a node or zone with most of them leaves no majority",
         "set scheduling.zone.spread.primaries or scheduling.node.spread.primaries",
         stack_check=redundancy.primary_spread,
+        valkey_only=True,
         parameters={"strength": _STRENGTH},
     ),
     Rule(

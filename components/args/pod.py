@@ -6,7 +6,6 @@ this project. `manifests.customize` checks them against the Pod template, and th
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Annotated, Any, Literal, cast
 
@@ -24,7 +23,7 @@ from valkeyctl.kube.labels import (
 
 from ..manifests.metadata import VERSION_LABEL
 from .scheduling import Scheduling, sentinel_scheduling
-from .validation import Model, ObjectName, Path, Problem, fail, raise_problems
+from .validation import KubernetesObject, Model, ObjectName, Problem, fail, raise_problems
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Validators.
@@ -42,32 +41,6 @@ _RESERVED_LABELS = (
     "pod-template-hash",
     "statefulset.kubernetes.io/pod-name",
 )
-
-
-def _kubernetes_object(value: object) -> dict[str, Any]:
-    """Return a copy of a map that contains only JSON values."""
-    if not isinstance(value, Mapping):
-        fail("must be a map, as in a Kubernetes manifest")
-    try:
-        copy: dict[str, Any] = json.loads(json.dumps(dict(cast("Mapping[str, Any]", value))))
-    except TypeError:
-        fail("must contain only maps, lists, strings, numbers and booleans; Pulumi outputs are not supported")
-    raise_problems(_directive_problems(copy, ()))
-    return copy
-
-
-def _directive_problems(value: object, path: Path) -> Iterator[Problem]:
-    if isinstance(value, list):
-        for index, item in enumerate(cast("list[Any]", value)):
-            yield from _directive_problems(item, (*path, index))
-    elif isinstance(value, dict):
-        for key, item in cast("dict[str, Any]", value).items():
-            if key.startswith("$"):
-                yield Problem(
-                    (*path, key), item, "patch directives are not supported; set a field to null to remove it"
-                )
-            else:
-                yield from _directive_problems(item, (*path, key))
 
 
 def _list_of_named(value: object) -> object:
@@ -141,8 +114,6 @@ def _grace_period(seconds: int) -> int:
     return seconds if seconds > 0 else fail("must be at least 1 second; omit it to use a safe default")
 
 
-#: A Kubernetes object in API format, with camelCase keys.
-KubernetesObject = Annotated[Mapping[str, Any], PlainValidator(_kubernetes_object)]
 _NamedObjects = Annotated[Sequence[KubernetesObject], BeforeValidator(_list_of_named)]
 
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Annotated, Any, Literal, Self, cast
+from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
 from valkeyctl.kube.labels import HOST_LABEL, ZONE_LABEL
 
 from ..names import label_key_problem, label_value_problem
-from .validation import Model, ObjectName, Path, Problem, fail, list_of, raise_problems, render_path
+from .validation import KubernetesObject, Model, ObjectName, Path, Problem, fail, list_of, raise_problems, render_path
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Fields that are passed through to the Pod spec.
@@ -96,14 +96,7 @@ def _toleration_problems(args: Toleration) -> list[Problem]:
     return found
 
 
-def _kubernetes_object(value: object) -> dict[str, Any]:
-    if not isinstance(value, Mapping):
-        fail("must be a map in the format of a Kubernetes Pod spec")
-    return dict(cast("Mapping[str, Any]", value))
-
-
-def _constraint(value: object) -> dict[str, Any]:
-    constraint = _kubernetes_object(value)
+def _with_selector(constraint: Mapping[str, Any]) -> Mapping[str, Any]:
     if constraint.get("labelSelector") is None:
         fail(
             "has no labelSelector, so Kubernetes would count no Pods and enforce nothing; add one, such as "
@@ -187,12 +180,12 @@ class Scheduling(Model):
     priority_class_name: ObjectName | None = Field(
         default=None, description="PriorityClass of the Pods. Defaults to the cluster's default class."
     )
-    affinity: Annotated[Mapping[str, Any], PlainValidator(_kubernetes_object)] | None = Field(
+    affinity: KubernetesObject | None = Field(
         default=None, description="Affinity, as in a Pod spec. The terms from `node` and `zone` are added to it."
     )
     topology_spread_constraints: (
         Annotated[
-            Sequence[Annotated[Mapping[str, Any], PlainValidator(_constraint)]],
+            Sequence[Annotated[KubernetesObject, AfterValidator(_with_selector)]],
             list_of("[{maxSkew: 1, topologyKey: …, whenUnsatisfiable: …, labelSelector: …}]"),
         ]
         | None

@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 import re
 import typing
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
 from fractions import Fraction
 from types import UnionType
-from typing import Annotated, Any, NoReturn
+from typing import Annotated, Any, NoReturn, cast
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, ValidationError
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, PlainValidator, ValidationError
 from pydantic.alias_generators import to_camel
 from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError
 
@@ -336,3 +336,33 @@ def _object_name(value: str) -> str:
 
 
 ObjectName = Annotated[str, AfterValidator(_object_name)]
+
+
+def _kubernetes_object(value: object) -> dict[str, Any]:
+    """Return a copy of a map that contains only JSON values."""
+    if not isinstance(value, Mapping):
+        fail("must be a map, as in a Kubernetes manifest")
+    try:
+        copy: dict[str, Any] = json.loads(json.dumps(dict(cast("Mapping[str, Any]", value))))
+    except TypeError:
+        fail("must contain only maps, lists, strings, numbers and booleans; Pulumi outputs are not supported")
+    raise_problems(_directive_problems(copy, ()))
+    return copy
+
+
+def _directive_problems(value: object, path: Path) -> Iterator[Problem]:
+    if isinstance(value, list):
+        for index, item in enumerate(cast("list[Any]", value)):
+            yield from _directive_problems(item, (*path, index))
+    elif isinstance(value, dict):
+        for key, item in cast("dict[str, Any]", value).items():
+            if key.startswith("$"):
+                yield Problem(
+                    (*path, key), item, "patch directives are not supported; set a field to null to remove it"
+                )
+            else:
+                yield from _directive_problems(item, (*path, key))
+
+
+#: A Kubernetes object in API format, with camelCase keys.
+KubernetesObject = Annotated[Mapping[str, Any], PlainValidator(_kubernetes_object)]

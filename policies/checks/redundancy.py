@@ -177,7 +177,7 @@ def primary_spread(resources: Sequence[Resource], params: Params, _: Context) ->
     strict = params["strength"] == "required"
     crowded = (
         Violation(workload, f"no {_constraint(params)} spreads the cluster's primaries across nodes or zones")
-        for workload in workloads_in_scope(resources, params)
+        for workload in resources
         if _is_cluster_shard(workload) and pod_count(workload) and not _spreads_primaries(workload, strict=strict)
     )
     yield from once_per_instance(crowded, params)

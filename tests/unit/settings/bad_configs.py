@@ -134,7 +134,7 @@ BAD: dict[str, Bad] = {
         "<instance>}}",
     ),
     "affinity as a list": _bad_scheduling(
-        {"affinity": ["a"]}, ".affinity = […]: must be a map in the format of a Kubernetes Pod spec"
+        {"affinity": ["a"]}, ".affinity = […]: must be a map, as in a Kubernetes manifest"
     ),
     "unknown spread mode": _bad_scheduling(
         {"node": {"spread": {"shard": {"mode": "required"}}}},

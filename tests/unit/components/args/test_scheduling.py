@@ -77,7 +77,8 @@ def test_dry_run_pod_gets_same_placement() -> None:
         "tolerations": [first, {"operator": "Exists"}],
         "imagePullSecrets": POD_FIELDS["imagePullSecrets"],
     }
-    assert "dry_run_placement" not in program("replica", config={"hz": 20})["Preflight sessions"].inputs
+    default = program("replica", config={"hz": 20})["Preflight sessions"].inputs["dry_run_placement"]
+    assert default.keys() == {"securityContext"}
 
 
 # --- Spread and affinity ----------------------------------------------------------------------------------------------
