@@ -164,8 +164,8 @@ def cluster_problems(access: Access, *, tls: bool, announces_ports: bool) -> Ite
         yield _only_failover()
     if access.type == NODE_PORT and not announces_ports:
         reason = (
-            "requires an image whose tag shows Valkey 9.0 or later, because older nodes cannot announce another port "
-            "to clients than to each other; upgrade, or use LoadBalancer"
+            "requires an image whose tag shows Valkey 9.0 or later, because older versions announce the same port to "
+            "clients and replicas; upgrade, or use LoadBalancer"
         )
         yield Problem((*_PATH, "type"), access.type, reason)
     if access.is_external and tls:

@@ -106,6 +106,27 @@ def describe_sentinel_changes(olds: Props, news: Props) -> Iterator[str]:
         yield f"reconfigure the Sentinels: {', '.join(changed)}"
 
 
+def describe_access_changes(olds: Props, news: Props) -> Iterator[str]:
+    """Yield a preview line if the members are about to announce other addresses. Takes an assignment's properties.
+
+    Pulumi itself lists the changes to the Services.
+    """
+    before, after = _announced_addresses(olds), _announced_addresses(news)
+    if before == after or news.get("paused"):
+        return
+    if news.get("sentinel") and olds.get("sentinel"):
+        yield f"monitor and replicate through {after}; no failover is possible until the replicas have reconnected"
+    elif not news.get("architecture"):
+        yield f"redirect all clients, also those inside Kubernetes, to {after}"
+
+
+def _announced_addresses(props: Props) -> str:
+    access: Props = props.get("access") or {}
+    if str(Member(0, 0)) not in (access.get("services") or ()):
+        return "the addresses of the Pods"
+    return f"the {access['type']} Services" + (f" in {access['domain']}" if access.get("domain") else "")
+
+
 def _join_truncated(names: Sequence[str]) -> str:
     return ", ".join(names[:_MAX_LISTED]) + (
         f" and {len(names) - _MAX_LISTED} more" if len(names) > _MAX_LISTED else ""

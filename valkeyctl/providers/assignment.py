@@ -77,8 +77,13 @@ class AssignmentProvider(Provider):
         replaces = changed(olds, news, ("namespace", "instance"))
         if replaces or is_unknown([news.get(key) for key in input_keys()]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
-        for line in (*preview.describe_config_changes(olds, news), *preview.describe_sentinel_changes(olds, news)):
-            engine().log_planned(line)
+        for describe in (
+            preview.describe_config_changes,
+            preview.describe_sentinel_changes,
+            preview.describe_access_changes,
+        ):
+            for line in describe(olds, news):
+                engine().log_planned(line)
         spec_changed = bool(changed(olds, news, input_keys()))
         allow_data_loss = bool(news.get("allow_data_loss"))
         moving = self.moving_slots(olds, news) if spec_changed else EMPTY

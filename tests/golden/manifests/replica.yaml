@@ -297,6 +297,7 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    external-dns.alpha.kubernetes.io/hostname: cache-ro.valkey.example.com
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
@@ -309,17 +310,20 @@ metadata:
   name: cache-ro
   namespace: valkey
 spec:
+  loadBalancerSourceRanges:
+  - 10.0.0.0/8
   ports:
   - name: valkey
     port: 6379
     protocol: TCP
     targetPort: 6379
-  type: ClusterIP
+  type: LoadBalancer
 ---
 apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    external-dns.alpha.kubernetes.io/hostname: cache-rw.valkey.example.com
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
@@ -332,12 +336,14 @@ metadata:
   name: cache-rw
   namespace: valkey
 spec:
+  loadBalancerSourceRanges:
+  - 10.0.0.0/8
   ports:
   - name: valkey
     port: 6379
     protocol: TCP
     targetPort: 6379
-  type: ClusterIP
+  type: LoadBalancer
 ---
 apiVersion: v1
 automountServiceAccountToken: false

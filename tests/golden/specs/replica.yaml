@@ -5,3 +5,5 @@ valkey:instances:
     replicas: 2
     automaticFailover: {leaseDurationSeconds: 15}
     restart: first
+    networking:
+      access: {type: LoadBalancer, sourceRanges: [10.0.0.0/8], hostnames: {domain: valkey.example.com}}

@@ -12,6 +12,7 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.kube.desired_state import KEY, parse_desired_state, render_desired_state
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError, refuse_access_change
+from valkeyctl.operations.preview import describe_access_changes
 from valkeyctl.operations.progress import UpdateFailedError
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs, parse_inputs
 from valkeyctl.operations.topology import external
@@ -110,3 +111,13 @@ def test_monitored_addresses_cannot_change(olds: dict[str, Any], news: dict[str,
 )
 def test_other_access_changes_are_allowed(olds: dict[str, Any], news: dict[str, Any]) -> None:
     refuse_access_change(olds, news)
+
+
+def test_preview_names_the_effect_of_other_announced_addresses() -> None:
+    cluster, group = {"access": inputs(domain="example.com")["access"]}, {**inputs(), "sentinel": {"name": "n.t"}}
+    (line,) = describe_access_changes({}, cluster)
+    assert "also those inside Kubernetes, to the LoadBalancer Services in example.com" in line
+    (line,) = describe_access_changes(group, {**group, "access": None})
+    assert "the addresses of the Pods; no failover" in line
+    assert not list(describe_access_changes(cluster, cluster))
+    assert not list(describe_access_changes({**group, "access": None}, {**group, **inputs(services=["rw", "ro"])}))
