@@ -187,9 +187,32 @@ def test_sentinel_client_follows_a_failover_through_load_balancers(exposed: Expo
     retried("the client writes again", lambda: client.set("after", "failover"))
     assert read_keys(client) == KEYS
     retried("the old primary is the only replica", lambda: sentinels.discover_slaves(name) == [first])
-    for service, role in (("rw", "master"), ("ro", "slave")):
-        plain: Any = valkey.Valkey(*addresses[service], **login)
-        retried(f"-{service} follows", lambda plain=plain, role=role: plain.info("replication")["role"] == role)
+
+    def role_behind(service: str) -> str:
+        # On a new connection: `-ro` routes to the primary while no replica is in sync.
+        with valkey.Valkey(*addresses[service], **login) as plain:
+            return cast("dict[str, str]", plain.info("replication"))["role"]
+
+    retried("-rw and -ro follow", lambda: (role_behind("rw"), role_behind("ro")) == ("master", "slave"))
+
+
+def test_exposed_group_scales_out_and_rolls_without_losing_writes(exposed: Exposed) -> None:
+    exposed.stack.merge("watched", replicas=2, restart="once")
+    with exposed.watched.writing() as records:
+        exposed.up()
+    assert exposed.watched.missing(records) == []
+
+    addresses, name = exposed.addresses("watched"), f"{exposed.stack.namespace}.watched"
+    password = exposed.password("watched-sentinel")
+
+    def known_servers(ordinal: int) -> list[tuple[str, int]]:
+        client: Any = valkey.Valkey(*addresses[f"sentinel-{ordinal}"], password=password, decode_responses=True)
+        with client:
+            entries = (client.sentinel_master(name), *client.sentinel_slaves(name))
+        return sorted((entry["ip"], entry["port"]) for entry in entries)
+
+    servers = sorted(addresses[f"s0-{ordinal}"] for ordinal in range(3))
+    assert outside(lambda: [known_servers(ordinal) for ordinal in range(3)]) == [servers] * 3, "one entry per server"
 
 
 def test_monitored_addresses_cannot_change(exposed: Exposed) -> None:
@@ -204,7 +227,7 @@ def test_members_return_to_internal_addresses(exposed: Exposed, kube: Kube) -> N
     with exposed.watched.writing() as records:
         exposed.up()
     assert exposed.watched.missing(records) == []
-    exposed.watched.assert_ready()
+    exposed.watched.with_replicas(2).ready()
     services = kube.items("services", exposed.stack.namespace)
     assert {one["metadata"]["name"].partition("-")[0] for one in services if one["spec"]["type"] != "ClusterIP"} == {
         "ports"
