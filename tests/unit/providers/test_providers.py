@@ -23,6 +23,7 @@ from valkeyctl.providers import assignment
 from valkeyctl.providers.agent_bundle import AgentCodeProvider
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider, ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.base import Provider
+from valkeyctl.providers.certificate import IssuedCertificateProvider
 from valkeyctl.providers.namespace import NamespaceProvider
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
@@ -43,6 +44,7 @@ PROVIDERS: list[type[Provider]] = [
     AgentCodeProvider,
     PrimaryAssignmentProvider,
     SentinelMonitorProvider,
+    IssuedCertificateProvider,
 ]
 
 

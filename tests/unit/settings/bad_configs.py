@@ -296,8 +296,8 @@ BAD: dict[str, Bad] = {
     ),
     "TLS by settings": _bad(
         {"config": {"tls-port": 6380, "tls-protocols": "TLSv1.3"}},
-        '.config.tls-protocols = "TLSv1.3": has no effect without TLS; set networking.tls',
         '.config.tls-port = "6380": is reserved: use `networking.tls`',
+        '.config.tls-protocols = "TLSv1.3": has no effect without TLS; set networking.tls',
     ),
     "TLS without certificates": _bad({"networking": {"tls": {}}}, ".networking.tls.certificate: is required"),
     "TLS at the top level": _bad(
