@@ -31,6 +31,7 @@ from .args.pod import ImagePullSecret, PodDisruptionBudget
 from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs, referenced_sentinel_owner
 from .args.scheduling import NodeScheduling, Scheduling, Spread, SpreadRule, Toleration, ZonePinning, ZoneScheduling
 from .args.sentinel import Sentinel, SentinelArgs, SentinelReference, SentinelResources
+from .args.users import User, UserChannels, UserCommands, UserKeys, UserPasswords
 from .base import Args
 from .cluster import ValkeyCluster
 from .provider import ManagedProvider
@@ -77,6 +78,11 @@ __all__ = [
     "Takeover",
     "Tls",
     "Toleration",
+    "User",
+    "UserChannels",
+    "UserCommands",
+    "UserKeys",
+    "UserPasswords",
     "ValkeyCluster",
     "ValkeyFailover",
     "ValkeyReplica",

@@ -12,9 +12,11 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
+from valkeyctl.agent.config.files import USERS
 from valkeyctl.dataplane.model import CLIENT_PORT, Member
 from valkeyctl.kube.labels import CLUSTER_DOMAIN_VARIABLE, PASSWORD_KEY, WorkloadKind, external_service_name
 from valkeyctl.kube.secrets import system_credentials
+from valkeyctl.kube.serialization import encode
 from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignment, SlotAssignment, SystemPasswords
 from valkeyctl.providers.agent_bundle import agent_bundle
 
@@ -22,6 +24,7 @@ from .args.cluster import ClusterArgs
 from .args.instance import SecretKey, config_warnings, secret_name_problems
 from .args.modules import bundle_warning
 from .args.replication import FailoverArgs, ReplicaArgs
+from .args.users import user_specs
 from .certificate import certificate_objects, create_certificate
 from .config.render import (
     config_data,
@@ -118,7 +121,8 @@ class ValkeyInstance(pulumi.ComponentResource):
             name, args.namespace, self._owner, version_label(args.server_image), architecture=architecture
         )
         self._access = access_of(self, name, args.connection)
-        self._files = config_data(args)
+        self._users = user_specs(name, args.users)
+        self._files = {**config_data(args), USERS: json.dumps(encode(self._users), indent=1)}
         self._tls_secret = args.tls.secret_of(name) if args.tls else None
         #: The resources that provide the TLS Secret, once `_create_prerequisites` has run.
         self._certificate: Sequence[pulumi.Resource] = ()
@@ -198,6 +202,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             storage=statefulset.storage_of(args.persistence),
             persistent=persists_data(args),
             settings=settings_input(args)["live"],
+            users=encode(self._users),
             start=start,
             dry_run_placement=self._dry_run_placement() if start else None,
             pod_templates=self._pod_templates(),
@@ -244,6 +249,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             "settings": settings_input(args),
             "modules": [module.path for module in args.modules or ()] or None,
             "warnings": configuration_warnings(args) or None,
+            "users": encode(self._users),
             "workload_revision": self._revision(),
             "version": version_label(args.server_image),
             "paused": args.paused,
@@ -438,7 +444,10 @@ class ValkeyInstance(pulumi.ComponentResource):
                 names.agent, metadata=metadata, automount_service_account_token=False, opts=opts
             ),
             kubernetes.rbac.v1.Role(
-                names.agent, metadata=metadata, rules=rbac.policy_rules(self._rbac_rules()), opts=opts
+                names.agent,
+                metadata=metadata,
+                rules=rbac.policy_rules((*self._rbac_rules(), *rbac.user_rules(self._users))),
+                opts=opts,
             ),
             kubernetes.rbac.v1.RoleBinding(
                 names.agent,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, Self
 
@@ -24,6 +23,7 @@ from ..config.versions import (
     DEFAULT_VERSION,
     image_of,
     image_problem,
+    is_9_1_or_newer,
     reference_problem,
     settings_of,
     version_of,
@@ -34,12 +34,15 @@ from .modules import Modules, is_module_setting, module_setting_problems
 from .networking import Networking, Tls
 from .pod import PodSettings
 from .scheduling import SCHEDULING_KEYS
+from .users import UserPasswords, Users, aof_replay_problems
 from .validation import (
     MAX_MEMORY,
     MIN_BYTES,
     Model,
     ObjectName,
+    Path,
     Problem,
+    SecretKeyName,
     fail,
     memory_bytes,
     quantity,
@@ -52,7 +55,6 @@ from .validation import (
 
 #: Key that users may expect → error message with the alternative. README.md lists each of them as *Not yet*.
 UNSUPPORTED_KEYS: Mapping[str, str] = {
-    "users": "is not supported yet; all clients authenticate with the same password, see `auth`",
     "metrics": "is not supported yet; deploy your own exporter, which authenticates like any client",
     "backup": "is not supported yet; to copy the data to another instance, see docs/how-to/copy-data.md",
 }
@@ -111,12 +113,6 @@ def _memory(value: object) -> str:
 
 def _volume(value: object) -> str:
     return _bytes(value, lambda _: "Gi")
-
-
-def _secret_key(value: str) -> str:
-    if len(value) > 253 or not re.fullmatch(r"[-._a-zA-Z0-9]+", value):
-        fail("must be a valid Secret key: at most 253 letters, digits, hyphens, dots and underscores")
-    return value
 
 
 def _version(value: object) -> str:
@@ -265,7 +261,7 @@ class SecretKey(Model):
     """A reference to a key in a Kubernetes Secret."""
 
     name: ObjectName = Field(description="Name of a Secret in the instance's namespace.")
-    key: Annotated[str, AfterValidator(_secret_key)] = Field(default="password", description="Key in the Secret.")
+    key: SecretKeyName = Field(default="password", description="Key in the Secret.")
 
 
 class Auth(Model):
@@ -324,6 +320,10 @@ class InstanceSettings(PodSettings):
         "is no limit.",
     )
     auth: Auth = Field(default=Auth(), description="Client authentication.")
+    users: Users = Field(
+        default=(),
+        description="ACL users, in addition to `default`. Changes are applied without a restart.",
+    )
     networking: Networking = Field(default=Networking(), description="Network settings of the servers and Sentinels.")
     agent: Agent = Field(default=Agent(), description="Settings of the agent sidecar in each server Pod.")
     timeout_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
@@ -416,6 +416,9 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
             "instance with persistence"
         )
         yield Problem(("paused",), args.paused, reason)
+    has_aof = args.persistence is not None and str(args.config.get("appendonly", "yes")).lower() == "yes"
+    if has_aof and not is_9_1_or_newer(args.server_image):
+        yield from aof_replay_problems(args.users)
     yield from _config_problems(args, replicas)
 
 
@@ -442,14 +445,16 @@ def config_warnings(args: InstanceSettings) -> Iterator[str]:
 
 def secret_name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
     """Yield a problem if the user's Secret has the name of a generated one, because it would be deleted with that."""
-    own = args.auth.password_secret
     names, sentinels = Names(instance), SentinelNames(instance)
     generated = [names.secret, names.system_secret]
     if not args.cluster_mode:
         generated += [sentinels.set_name, sentinels.system_secret]
-    if own is not None and own.name in generated:
-        reason = f"{own.name} is reserved for a generated Secret; give your Secret another name"
-        yield Problem(("auth", "passwordSecret", "name"), own.name, reason)
+    references: dict[Path, SecretKey | UserPasswords | None] = {("auth",): args.auth.password_secret}
+    references |= {("users", index): user.password_secret for index, user in enumerate(args.users)}
+    for path, own in references.items():
+        if own is not None and own.name in generated:
+            reason = f"{own.name} is reserved for a generated Secret; give your Secret another name"
+            yield Problem((*path, "passwordSecret", "name"), own.name, reason)
 
 
 def _config_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:

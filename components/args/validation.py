@@ -335,7 +335,15 @@ def _object_name(value: str) -> str:
     return value
 
 
+def _secret_key(value: str) -> str:
+    if not re.fullmatch(SECRET_KEY, value):
+        fail("must be a valid Secret key: at most 253 letters, digits, hyphens, dots and underscores")
+    return value
+
+
+SECRET_KEY = r"[-._a-zA-Z0-9]{1,253}"  # noqa: S105 - a pattern
 ObjectName = Annotated[str, AfterValidator(_object_name)]
+SecretKeyName = Annotated[str, AfterValidator(_secret_key)]
 
 
 def _kubernetes_object(value: object) -> dict[str, Any]:

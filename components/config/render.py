@@ -130,12 +130,14 @@ def start_input(args: Settings) -> dict[str, Any] | None:
     """Return the `start` input of `Preflight`, or None if the servers start with the defaults, which need no dry run.
 
     The dry-run Pod lacks the added volumes. If a module is on one, the modules and their settings are not tested.
+    Neither are the users, whose rules may name the modules' commands.
     """
-    if not args.config and not args.modules:
+    if not (args.config or args.modules or args.users):
         return None
     settings, modules = settings_input(args)["restart"], modules_input(args)
     if any(PurePosixPath(path).is_relative_to(mount) for path, *_ in modules for mount in args.added_server_mounts):
-        settings, modules = {name: value for name, value in settings.items() if not is_module_setting(name)}, []
+        settings = {name: value for name, value in settings.items() if not is_module_setting(name)}
+        return {"image": args.server_image, "settings": settings, "lacks_modules": True}
     return {"image": args.server_image, "settings": settings, **({"modules": modules} if modules else {})}
 
 

@@ -57,7 +57,8 @@ _RESERVED: tuple[tuple[str, str], ...] = (
     ("import-mode", "it is meant only for the duration of a data import"),
     # Authentication and ACL.
     ("requirepass primaryauth primaryuser", "passwords do not belong in the stack config; use `auth.passwordSecret`"),
-    ("aclfile user tls-auth-clients-user", "ACL users are not supported yet"),
+    ("aclfile user", "the agents write the ACL file; use `users`"),
+    ("tls-auth-clients-user", "a client certificate could then authenticate as a system user"),
     ("rename-command", "probes and `pulumi up` use the standard command names"),
     (
         "enable-debug-command enable-module-command enable-protected-configs",

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pulumi
 
 from valkeyctl.dataplane.model import Member, pod_name
+from valkeyctl.dataplane.users import UserSpec
 from valkeyctl.kube.labels import (
     WorkloadKind,
     desired_state_name,
@@ -75,6 +76,12 @@ def replication_rules(instance: str, *, replicas: int, config_map: str, secret: 
         _rule("discovery.k8s.io", "endpointslices", "get create patch update", *slices),
         _rule("coordination.k8s.io", "leases", "get create watch update", primary_lease_name(instance)),
     )
+
+
+def user_rules(users: Iterable[UserSpec]) -> tuple[Rule, ...]:
+    """Return the rule that lets the agent read the password Secrets of `users`, if they have any."""
+    secrets = sorted({user.secret for user in users if user.secret})
+    return (_rule("", "secrets", "get watch", *secrets),) if secrets else ()
 
 
 def _rule(group: str, resource: str, verbs: str, *names: str) -> Rule:

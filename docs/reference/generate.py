@@ -58,6 +58,7 @@ from components.args.scheduling import (  # noqa: E402
     ZoneScheduling,
 )
 from components.args.sentinel import Sentinel, SentinelReference  # noqa: E402
+from components.args.users import User, UserChannels, UserCommands, UserKeys, UserPasswords  # noqa: E402
 from components.config.render import NODE_TIMEOUT_MS, base_file, live_file  # noqa: E402
 from components.config.validate import (  # noqa: E402
     LEGACY_NAMES,
@@ -257,6 +258,11 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "resources": partial(keys, Resources),
     "amounts": partial(keys, Amounts),
     "auth": partial(keys, Auth),
+    "user": partial(keys, User),
+    "user-passwords": partial(keys, UserPasswords),
+    "user-commands": partial(keys, UserCommands),
+    "user-keys": partial(keys, UserKeys),
+    "user-channels": partial(keys, UserChannels),
     "secret": partial(keys, SecretKey),
     "access": partial(keys, Access),
     "hostnames": partial(keys, Hostnames),

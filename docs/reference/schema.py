@@ -51,7 +51,10 @@ _NO_CONTROLS = r"^[^\x00-\x1f\x7f]*$"
 _NULL: Schema = {"type": "null"}
 _SOMETHING: Schema = {"$ref": "#/$defs/Something"}
 #: Models whose fields cannot inherit from `valkey:defaults`, so `null` has no default to remove.
-_WITHOUT_DEFAULTS = ("Kubernetes", "Handover", "ImagePullSecret", "Module", "Toleration")
+_WITHOUT_DEFAULTS = (
+    *("Kubernetes", "Handover", "ImagePullSecret", "Module", "Toleration"),
+    *("User", "UserPasswords", "UserCommands", "UserKeys", "UserChannels"),
+)
 #: Settings whose default in this project differs from the server's.
 _OURS = {"save": "", **CLUSTER_DEFAULTS, **SLOT_MIGRATION_DEFAULTS}
 _PRIMITIVES: Mapping[Any, Schema] = {

@@ -14,9 +14,12 @@ from typing import Any
 from components.args.instance import NODE_TIMEOUT_MS
 from components.args.networking import MAX_CLUSTER_DOMAIN
 from components.args.sentinel import SentinelSettings
+from components.args.users import COMMAND
+from components.args.validation import SECRET_KEY
 from components.config.versions import DEFAULT_VERSION, RELEASES, image_of
 from components.names import MAX_INSTANCE_NAME, MAX_SENTINEL_OWNER
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
+from valkeyctl.dataplane.users import MAX_NAME_LENGTH
 
 DIGEST = "sha256:" + "0" * 64
 Schema = dict[str, Any]
@@ -74,6 +77,11 @@ _POD_EXAMPLES: Mapping[str, Any] = {
 _DNS_LABEL: Schema = {"pattern": r"^[a-z]([a-z0-9-]*[a-z0-9])?$"}
 INSTANCE_NAME: Schema = {"maxLength": MAX_INSTANCE_NAME, **_DNS_LABEL}
 
+
+def _strings(pattern: str) -> Schema:
+    return {"type": "array", "items": {"type": "string", "pattern": f"^({pattern})$"}}
+
+
 #: `<model>.<field>` → the schema to use instead of the one derived from the field's type.
 SCHEMAS: Mapping[str, Schema] = {
     "Access.annotations": {"type": "object", "additionalProperties": {"type": ["string", "null"]}},
@@ -89,6 +97,12 @@ SCHEMAS: Mapping[str, Schema] = {
     "Persistence.size": _MEMORY,
     "Persistence.storage_class_name": _OBJECT_NAME,
     "SecretKey.name": _OBJECT_NAME,
+    "User.name": {"type": "string", "maxLength": MAX_NAME_LENGTH, "pattern": r"^[^_\s]\S*$"},
+    "UserPasswords.name": _OBJECT_NAME,
+    "UserPasswords.keys": _strings(SECRET_KEY),
+    **{f"UserCommands.{field}": _strings(COMMAND) for field in ("allow", "deny")},
+    **{f"UserKeys.{field}": _strings(r"\S+") for field in ("read_write", "read_only", "write_only")},
+    "UserChannels.patterns": _strings(r"\S+"),
     "Certificate.secret_name": _OBJECT_NAME,
     "Certificate.dns_names": {"type": "array", "items": {"type": "string", "pattern": r"^(\*\.)?[a-z0-9][a-z0-9.-]*$"}},
     "IssuerReference.name": _OBJECT_NAME,
@@ -294,6 +308,24 @@ EXAMPLES: Mapping[str, Any] = {
     "IssuerReference.group": "cert-manager.io",
     "Tls.client_auth": "required",
     "Tls.certificate": {"secretName": "sessions-tls"},
+    "Instance.users": [{"name": "app", "commands": {"allow": ["@read"]}, "keys": {"readOnly": ["app:*"]}}],
+    "User.name": "app",
+    "User.enabled": False,
+    "User.password_secret": {"name": "app-passwords", "keys": ["current", "previous"]},
+    "User.nopass": True,
+    "User.resetpass": True,
+    "User.commands": {"allow": ["@all"], "deny": ["@dangerous"]},
+    "User.keys": {"readWrite": ["app:*"]},
+    "User.channels": {"patterns": ["notifications:*"]},
+    "User.permissions": "(+get ~shared:*)",
+    "UserPasswords.name": "app-passwords",
+    "UserPasswords.keys": ["current", "previous"],
+    "UserCommands.allow": ["@read", "set", "client|setname"],
+    "UserCommands.deny": ["@dangerous"],
+    "UserKeys.read_write": ["app:*"],
+    "UserKeys.read_only": ["shared:*"],
+    "UserKeys.write_only": ["audit:*"],
+    "UserChannels.patterns": ["notifications:*"],
     "Instance.agent": {"log": "json"},
     "Instance.rollout": {"maxParallelShards": 2},
     "Instance.restart": "2026-11-30",

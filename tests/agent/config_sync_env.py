@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import io
+import json
 import subprocess
 import threading
 import time
@@ -22,7 +23,7 @@ from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.config import render
-from valkeyctl.agent.config.files import AppliedConfig
+from valkeyctl.agent.config.files import USERS, AppliedConfig
 from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.config.passwords import RotationTimeouts
 from valkeyctl.agent.config.sync import ConfigSync
@@ -31,7 +32,9 @@ from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.acl import ADMIN, DEFAULT, OPERATOR
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.users import UserSpec
 from valkeyctl.kube.client import connect
+from valkeyctl.kube.serialization import encode
 
 NAMESPACE, INSTANCE = "valkey", "sessions"
 CONFIG_MAPS = f"/api/v1/namespaces/{NAMESPACE}/configmaps"
@@ -205,6 +208,7 @@ class SyncEnv:
         self.pods = [SyncPod(line, folder / str(n), Member(0, n), addresses) for n in range(members)]
         self.variables: dict[str, str] = {}
         self.data: dict[str, str] = {}
+        self.users: Sequence[UserSpec] = ()
 
     @property
     def pod(self) -> SyncPod:
@@ -249,6 +253,7 @@ class SyncEnv:
         """
         server = {"image": image} if image else {"version": self.line}
         self.data = config_data(ClusterArgs.model_validate({**server, "config": dict(config)}))
+        self.data[USERS] = json.dumps(encode(self.users))
         for name, value in (raw or {}).items():
             self.data["live.conf"] += f'{name} "{value}"\n'
         self.fake.put(f"{CONFIG_MAPS}/sessions-config", {"metadata": {}, "data": self.data})

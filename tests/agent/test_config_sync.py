@@ -102,8 +102,9 @@ def test_manual_change_to_managed_setting_is_reverted(env: SyncEnv) -> None:
     assert env.pod.config_get("cluster-allow-replica-migration") == "no"
     assert env.pod.config_get("slowlog-max-len") == "5", "unmanaged settings must be left alone"
     eventually(lambda: env.pod.config_get("primaryauth") == SYSTEM_PASSWORDS[REPLICATION], lambda: env.logs)
-    assert "reverted a manual change" in env.logs
-    assert SYSTEM_PASSWORDS[REPLICATION] not in env.logs
+    eventually(lambda: all(name in str(env.events()) for name in (POLICY, "primaryauth")), env.events)
+    assert {(event["type"], event["reason"]) for event in env.events()} == {("Warning", "DriftReverted")}
+    assert SYSTEM_PASSWORDS[REPLICATION] not in env.logs + str(env.events())
 
 
 def test_maxmemory_above_pod_limit_is_postponed(env: SyncEnv) -> None:

@@ -47,5 +47,5 @@ def test_replica_does_not_sync_from_server_of_another_instance(pods: GroupPods) 
 
 def test_deleted_replication_user_is_recreated_on_primary(pods: GroupPods) -> None:
     pods.execute(FIRST, "ACL", "DELUSER", REPLICATION)
-    eventually(lambda: f"recreated the replication user {REPLICATION}" in pods.pods[SECOND].log(), pods)
+    eventually(lambda: f"created user {REPLICATION}" in pods.pods[FIRST].log(), pods)
     eventually(lambda: pods.settled(FIRST), pods)

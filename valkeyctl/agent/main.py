@@ -12,6 +12,7 @@ import threading
 import time
 
 from valkeyctl.agent import connectivity
+from valkeyctl.agent.config.users import initialize_users
 from valkeyctl.agent.env import Environment, Log, read_environment
 from valkeyctl.agent.http import AgentHttpServer, probe
 from valkeyctl.agent.metrics.endpoint import metrics_server
@@ -67,15 +68,16 @@ class Agent:
     def run(self) -> bool:
         """Run until SIGTERM or until a thread fails, and return whether none failed. Call it in the main thread."""
         shutdown = ShutdownSignal(self._threads.stopping)
+        env = self._environment
+        lacks_passwords = not initialize_users(env, self._log)
         self._start_server_parts()
         self._start_metrics()
-        env = self._environment
         self._log.info("agent", f"started for {env.member} of {env.instance}", cpu_s=round(time.process_time(), 3))
         config_sync_at: float | None = None
         while not shutdown.wait(0.1):
-            if config_sync_at is None and self._needs_api_parts():
+            if config_sync_at is None and (lacks_passwords or self._needs_api_parts()):
                 self._start_reconcile_parts()
-                config_sync_at = time.monotonic() + CONFIG_SYNC_DELAY_S
+                config_sync_at = time.monotonic() + (0.0 if lacks_passwords else CONFIG_SYNC_DELAY_S)
             if config_sync_at is not None and (time.monotonic() >= config_sync_at or self._appendonly_differs()):
                 self._start_config_sync()
                 break

@@ -13,7 +13,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Protocol
 
 from valkeyctl.agent import client, http, peers
-from valkeyctl.agent.config.acl import ReplicationUserSync, SentinelUserSync
+from valkeyctl.agent.config.acl import SentinelUserSync
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.datadir import NodeTableError
 from valkeyctl.agent.env import Environment, Log
@@ -292,13 +292,11 @@ class ReplicationAgentTopology:
         return {peers.PATH: _peer_route(self._peer_api, self._status.poll_for), **lease_routes}
 
     def start(self, threads: Threads) -> None:
-        """Start the threads that handle failover, the preStop hook and the ACL users of replicas and Sentinels."""
+        """Start the threads that handle failover, the preStop hook and the ACL user of the Sentinels."""
         env, local = self._environment, self.local
-        replication_user = ReplicationUserSync(env, local.monitor, self._desired.member_at, local.connect_to, self._log)
         loops: dict[str, Loop] = {
             "failover": self._mode.run,
             "prestop": self._pre_stop.run,
-            "replication-user": replication_user.run,
         }
         if self._sentinel_mode is not None:
             loops["sentinel-user"] = SentinelUserSync(

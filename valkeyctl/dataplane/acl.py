@@ -123,6 +123,7 @@ MONITORING_COMMANDS = ("config|get", "config|set", "failover", "info", "replconf
 PAUSE_COMMANDS = ("client|pause", "client|unpause", "config|set", "info")
 """The commands that prepare a pause."""
 AGENT_COMMANDS = (
+    "acl|deluser",
     "acl|getuser",
     "acl|list",
     "acl|load",
@@ -178,17 +179,15 @@ SENTINEL_CHANNEL_GUARD: Rules = (
 Only `PUBLISH` moves into a selector. `PSUBSCRIBE` needs `&*`, because the server compares its patterns literally.
 """
 
-DEFAULT_RULES: Rules = (
-    "~*",
-    "&*",
+DEFAULT_COMMAND_RULES: Rules = (
     "+@all",
     "-@admin",
     # It makes the server connect to any address.
     "-migrate",
     # Read-only commands of the admin category that client libraries and job queues use.
     *_allow("role", "lastsave", "client|list", "cluster|replicas", "cluster|slaves", "module|list"),
-    *SENTINEL_CHANNEL_GUARD,
 )
+DEFAULT_RULES: Rules = ("~*", "&*", *DEFAULT_COMMAND_RULES, *SENTINEL_CHANNEL_GUARD)
 """The rules of `DEFAULT`: all data commands, and no administration."""
 
 _REPLICA_RULES = _allow("ping", "replconf", "psync", "sync")

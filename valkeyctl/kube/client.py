@@ -526,6 +526,8 @@ class ObjectWatch:
       same state twice.
     - `failed` receives each error that ends a request early.
     - `on_recovery` is called when a request is accepted after a failure.
+
+    `access_pending` retries a forbidden request as soon as any other, for a permission that is about to be granted.
     """
 
     def __init__(
@@ -539,8 +541,10 @@ class ObjectWatch:
         on_recovery: Callable[[], None] = lambda: None,
         duration_s: tuple[int, int] = WATCH_DURATION_S,
         backoff_s: tuple[float, float] = WATCH_BACKOFF_S,
+        access_pending: bool = False,
     ) -> None:
         self._api, self._collection, self._name = api, collection, name
+        self._access_pending = access_pending
         self._on_change, self._on_error, self._on_recovery = on_change, on_error, on_recovery
         self._request_duration_s, self._backoff_range_s = duration_s, backoff_s
         self._version = ""
@@ -615,7 +619,7 @@ class ObjectWatch:
     def _backoff_s(self, error: KubeError) -> float:
         if isinstance(error, ApiError) and error.status == _GONE:
             self._version = ""
-        if isinstance(error, ApiForbiddenError):
+        if isinstance(error, ApiForbiddenError) and not self._access_pending:
             return FORBIDDEN_BACKOFF_S
         first, longest = self._backoff_range_s
         delay: float = min(longest, first * 2 ** min(self._failures - 1, 10))

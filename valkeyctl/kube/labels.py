@@ -79,6 +79,10 @@ CERT_MANAGER_API = "cert-manager.io/v1"
 MANAGER = "valkeyctl"
 #: The reason of the Event with which an agent reports that its server rejected the desired settings.
 REFUSED_REASON = "ConfigRejected"
+#: The reason of the Event with which an agent reports that it reverted a manual change to its server.
+DRIFT_REASON = "DriftReverted"
+#: The reason of the Event with which an agent reports that a user's Secret has no password.
+SECRET_MISSING_REASON = "PasswordMissing"  # noqa: S105 - not a password
 
 
 #: The architectures, which are the values of `COMPONENT_LABEL` on an instance's objects.

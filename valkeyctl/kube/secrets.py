@@ -11,7 +11,9 @@ from contextlib import suppress
 
 from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.system_secret import decode_data
 from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
+from valkeyctl.dataplane.users import UserSpec, password_hashes
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError, OwnershipError, SecretMissingError
 from valkeyctl.kube.labels import (
@@ -110,6 +112,26 @@ def _decode_key(data: Mapping[str, str], key: str, secret: str, hint: str) -> st
     if not text:
         raise SecretMissingError(f"key '{key}' of {secret} is empty", where=hint, remedy="Set a value for the key.")
     return text
+
+
+def read_user_secret(api: Api, namespace: str, user: UserSpec) -> tuple[str, ...]:
+    """Return the hashes of the passwords in the Secret of a user that has one.
+
+    Raises SecretMissingError if the Secret is missing or has none of the user's keys, or another KubeError.
+    """
+    secret = api.find(path_of("v1", "secrets", namespace, user.secret))
+    values = decode_data(secret)
+    if hashes := password_hashes(user, values):
+        return hashes
+    keys = " or ".join(f"'{key}'" for key in user.keys)
+    raise SecretMissingError(
+        f"user {user.name} has no password",
+        where="users",
+        cause=f"namespace {namespace} has no Secret '{user.secret}'"
+        if secret is None
+        else f"Secret '{user.secret}' has no value for {keys}; available keys: {', '.join(sorted(values)) or 'none'}",
+        remedy=f"Store the password under the key {keys} in Secret '{user.secret}', or change `passwordSecret`.",
+    )
 
 
 def has_key(secret: Object | None, key: str) -> bool:

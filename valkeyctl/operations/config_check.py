@@ -1,19 +1,23 @@
-"""Checks of `valkey.conf`: a dry run before the update, and verification on every server after it."""
+"""Checks of `valkey.conf` and the ACL users: a dry run before the update, and verification on every server after it."""
 
 from __future__ import annotations
 
+import re
 import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, field
+from contextlib import closing, suppress
+from dataclasses import dataclass, field, replace
 from typing import Any, Protocol, cast
 
+from valkeyctl.dataplane.acl import render_users
 from valkeyctl.dataplane.client import Client, Dialer
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.info import changed_settings, directive, loadmodule_directive, parse_config_get
 from valkeyctl.dataplane.model import Endpoint, Member, one_line
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.user_check import RulesRejectedError, rules_rejected, try_rules, user_differences
+from valkeyctl.dataplane.users import UserSpec
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import KubeError
@@ -27,7 +31,7 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.pods import NO_CAPACITY_REASONS, exit_message_of, pod_state_of, read_pod_states
 from valkeyctl.kube.portforward import dialer_for
-from valkeyctl.kube.secrets import read_credentials
+from valkeyctl.kube.secrets import read_credentials, read_user_secret
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.session import kube_client
@@ -47,14 +51,17 @@ _FIRST_RUNTIME_EXIT_CODE = 125
 #: The container's exit code is the server's own. The server exits with an error if it rejects the file, and otherwise
 #: on `SHUTDOWN NOSAVE`. It listens only on a Unix socket, so no client can reach it.
 _SCRIPT = """printf '%s' "$SETTINGS" >valkey.conf
+printf '%s' "$USERS" >users.acl
 (while kill -0 $$ && ! valkey-cli -s ./socket shutdown nosave; do sleep 0.1; done) >/dev/null 2>&1 &
-exec valkey-server valkey.conf --port 0 --unixsocket ./socket
+exec valkey-server valkey.conf --port 0 --unixsocket ./socket --aclfile users.acl
 """
+#: The server's report of the first invalid line in the ACL file.
+_ACL_ERROR = re.compile(r"users\.acl:(?P<line>\d+): (?P<cause>.*?)\s*(users\.acl:\d+:|WARNING: |$)")
 
 
 @dataclass(frozen=True)
 class DryRun:
-    """A dry run of `image` with `text` as its `valkey.conf`.
+    """A dry run of `image` with `text` as its `valkey.conf`, and `acl` as its ACL file.
 
     `placement` holds extra Pod spec fields, so that the Pod is admitted, is scheduled and pulls its image like the
     instance's Pods.
@@ -66,6 +73,7 @@ class DryRun:
     image: str
     text: str
     placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    acl: str = ""
 
 
 @dataclass(frozen=True)
@@ -172,7 +180,10 @@ def _pod(job: DryRun) -> Object:
                 "image": job.image,
                 "command": ["sh", "-c", _escape_dollars(_SCRIPT)],
                 "workingDir": "/dry-run",
-                "env": [{"name": "SETTINGS", "value": _escape_dollars(job.text)}],
+                "env": [
+                    {"name": "SETTINGS", "value": _escape_dollars(job.text)},
+                    {"name": "USERS", "value": _escape_dollars(job.acl)},
+                ],
                 "resources": {"requests": amounts, "limits": amounts},
                 "securityContext": {
                     "allowPrivilegeEscalation": False,
@@ -220,8 +231,12 @@ class ConfigUnderTest:
         image: The image for the dry-run Job, or "" to skip the Job.
         at_start: The directives that need a restart.
         modules: The path and the arguments of each module.
+        lacks_modules: Whether the dry-run Job cannot load the instance's modules. It then skips the users.
         cluster: Whether the dry-run server runs in cluster mode.
         placement: See `DryRun`.
+        users: The users whose rules must be tested.
+        replaces_pods: Whether the update replaces the Pods. The new servers may know commands that the running ones
+            reject, so only the dry-run Job tests the users.
     """
 
     live: Mapping[str, str]
@@ -231,12 +246,15 @@ class ConfigUnderTest:
     image: str = ""
     at_start: Mapping[str, str] = field(default_factory=dict[str, str])
     modules: Sequence[Sequence[str]] = ()
+    lacks_modules: bool = False
     cluster: bool = True
+    users: Sequence[UserSpec] = ()
+    replaces_pods: bool = False
     placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
 
 
 def dry_run(ref: InstanceRef, desired: ConfigUnderTest, *, live: bool, at_start: bool, engine: Engine) -> None:
-    """Test the desired directives, and raise ConfigRejectedError with the server's message if it rejects one.
+    """Test the desired directives and users. Raises ConfigRejectedError or RulesRejectedError.
 
     If the dry-run Job cannot run, that is logged and the update continues.
 
@@ -244,29 +262,37 @@ def dry_run(ref: InstanceRef, desired: ConfigUnderTest, *, live: bool, at_start:
         live: Whether the live directives have changed.
         at_start: Whether the restart-only directives or the image have changed.
     """
-    checked = live and _test_on_running_server(ref, desired)
-    if desired.image and (at_start or (live and not checked)):
+    users = () if desired.replaces_pods else desired.users
+    pending = live or bool(users)
+    checked = pending and _test_on_running_server(ref, desired, desired.live if live else {}, users)
+    if desired.image and (at_start or (pending and not checked) or (desired.users and desired.replaces_pods)):
         _test_in_job(ref, desired, engine)
 
 
-def _test_on_running_server(ref: InstanceRef, desired: ConfigUnderTest) -> bool:
-    """Test the live directives on a running server, and return whether a suitable server was found.
+def _test_on_running_server(
+    ref: InstanceRef, desired: ConfigUnderTest, settings: Mapping[str, str], users: Sequence[UserSpec]
+) -> bool:
+    """Test live directives and users on a running server, and return whether a suitable server completed the test.
 
     The test reverts its changes immediately. If that fails, the server's agent reverts them within seconds.
     """
     api = kube_client(ref)
-    test_server: Endpoint | None = None
-    refusal: ReplyError | None = None
-    with suppress(ValkeyctlError):  # Later steps report unreachable servers.
+    try:
         credentials = read_credentials(api, ref.namespace, desired.credentials, instance=ref.instance)
         endpoints = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)()
         dialer = dialer_for(ref.transport, api, ref.namespace, credentials)
         test_server = _pick_test_server(dialer, list(endpoints.values()), desired.version)
-        if test_server is not None:
-            refusal = _try_on(test_server, dialer, desired.live)
-    if refusal is not None:
-        raise _refused("a running server", refusal.cause, refusal.where)
-    return test_server is not None
+        if test_server is None:
+            return False
+        with closing(Client(test_server, dialer, DRY_RUN_REPLY_TIMEOUT_S)) as session:
+            for user in users:
+                try_rules(session, user)
+            _try_settings(session, settings)
+    except (ConfigRejectedError, RulesRejectedError):
+        raise
+    except ValkeyctlError:
+        return False  # Later steps report unreachable servers.
+    return True
 
 
 def _test_in_job(ref: InstanceRef, desired: ConfigUnderTest, engine: Engine) -> None:
@@ -276,9 +302,13 @@ def _test_in_job(ref: InstanceRef, desired: ConfigUnderTest, engine: Engine) -> 
         *(directive(name, value) for name, value in directives.items()),
     )
     text = "".join(f"{line}\n" for line in lines)
-
-    job = DryRun(ref.namespace, ref.instance, ref.owner, desired.image, text, desired.placement)
+    users = () if desired.lacks_modules else desired.users
+    # Rename the users, because the script needs the server's own `default` to stop it.
+    acl = render_users(replace(user, name=f"user-{index}").to_user() for index, user in enumerate(users))
+    job = DryRun(ref.namespace, ref.instance, ref.owner, desired.image, text, desired.placement, acl)
     outcome = run_dry_run_job(kube_client(ref), job, engine.waiting)
+    if error := _ACL_ERROR.search(outcome.refusal):
+        raise rules_rejected(users[int(error["line"]) - 1], error["cause"])
     if outcome.refusal:
         keys = "`config` or `modules`" if desired.modules else "`config`"
         raise _refused(f"a temporary server with image {desired.image}", outcome.refusal, keys=keys)
@@ -295,26 +325,18 @@ def _refused(server: str, cause: str, where: str = "", keys: str = "`config`") -
     )
 
 
-def _try_on(endpoint: Endpoint, dialer: Dialer, settings: Mapping[str, str]) -> ReplyError | None:
-    """Apply the settings with `CONFIG SET` and revert them. Return the error reply, or None if they are accepted.
-
-    Raises ValkeyctlError if the connection fails.
-    """
-    session = Client(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)
-    try:
-        current = _config_get(session, settings)
-        # A directive that this server lacks belongs to another version. Unknown names are reported elsewhere.
-        testable = {name: value for name, value in settings.items() if name in current and name not in _UNSAFE_TO_TEST}
-        changed = changed_settings(testable, current)
-        if not changed:
-            return None
-        reply = session.execute([("CONFIG", "SET", *_config_args(changed))])[0]
-        if isinstance(reply, ReplyError):
-            return reply
-        session.execute([("CONFIG", "SET", *_config_args({name: current[name] for name in changed}))])
-        return None
-    finally:
-        session.close()
+def _try_settings(session: Client, settings: Mapping[str, str]) -> None:
+    """Apply the settings with `CONFIG SET` and revert them. Raises ConfigRejectedError, or as `Client.execute`."""
+    current = _config_get(session, settings) if settings else {}
+    # A directive that this server lacks belongs to another version. Unknown names are reported elsewhere.
+    testable = {name: value for name, value in settings.items() if name in current and name not in _UNSAFE_TO_TEST}
+    changed = changed_settings(testable, current)
+    if not changed:
+        return
+    reply = session.execute([("CONFIG", "SET", *_config_args(changed))])[0]
+    if isinstance(reply, ReplyError):
+        raise _refused("a running server", reply.cause, reply.where)
+    session.execute([("CONFIG", "SET", *_config_args({name: current[name] for name in changed}))])
 
 
 def _pick_test_server(dialer: Dialer, endpoints: list[Endpoint], version: str) -> Endpoint | None:
@@ -354,7 +376,7 @@ def _config_args(settings: Mapping[str, str]) -> Iterator[str]:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Verification, the last step of an update: every member must report the desired live directives.
+# Verification, the last step of an update: every member must report the desired live directives and users.
 #
 # The agents apply a change within a second or two. A mismatch on an outdated Pod is only a warning, because that Pod
 # may have an older agent or less memory than the directives assume.
@@ -363,7 +385,7 @@ VERIFY_TIMEOUT_S = 20.0
 """Seconds that the agents have to apply the directives."""
 _VERIFY_POLL_S = 0.25
 _MAX_LISTED = 6
-_FIX_SETTING_REMEDY = "Correct the rejected setting under `config`, and run `pulumi up` again."
+_FIX_SETTING_REMEDY = "Correct the rejected entry under `config` or `users`, and run `pulumi up` again."
 _AGENT_LOGS_REMEDY = "Check the agent logs of these Pods with `kubectl logs <pod> -c agent`."
 
 
@@ -377,6 +399,11 @@ class VerifySession(Protocol):
     @property
     def live_settings(self) -> Mapping[str, str]:
         """Return the directives that every running server must have, in the form that `CONFIG GET` returns."""
+        ...
+
+    @property
+    def users(self) -> Sequence[UserSpec]:
+        """Return the ACL users that every running server must have, except the system users."""
         ...
 
     @property
@@ -407,16 +434,13 @@ class VerifySession(Protocol):
 
 @dataclass(frozen=True)
 class Difference:
-    """A directive that differs on one member. `found` is None if the server is unreachable or does not report it."""
+    """A directive or user that differs on one member. `text` names both."""
 
     member: Member
-    name: str
-    desired: str
-    found: str | None
+    text: str
 
     def __str__(self) -> str:
-        actual = "not reported" if self.found is None else repr(self.found)
-        return f"{self.name} on {self.member} is {actual}, expected {self.desired!r}"
+        return self.text
 
 
 def verify_config(
@@ -426,20 +450,19 @@ def verify_config(
     show_progress: Callable[[str], None],
     check_interrupted: Callable[[], None],
 ) -> list[str]:
-    """Wait until every member has the desired live directives. Read-only.
+    """Wait until every member has the desired live directives and users. Leaves the servers unchanged.
 
     Waits at most `VERIFY_TIMEOUT_S` seconds, and not beyond `deadline` (monotonic time). Returns one warning for each
-    mismatch that remains on an outdated Pod. Raises SettingsDiffer for any other mismatch, KubeError, or the errors of
-    `check_interrupted`.
+    mismatch that remains on an outdated Pod. Raises ConfigMismatchError for any other mismatch, KubeError, or the
+    errors of `check_interrupted`.
     """
-    desired = session.live_settings
-    if not desired:
+    if not session.live_settings and not session.users:
         return []
     until = min(time.monotonic() + VERIFY_TIMEOUT_S, deadline)
     with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
         while True:
             check_interrupted()
-            diffs = differences(session, pool, desired)
+            diffs = [*_setting_differences(session, pool), *_user_differences(session, pool)]
             if not diffs:
                 return []
             if time.monotonic() >= until:
@@ -449,10 +472,14 @@ def verify_config(
             time.sleep(_VERIFY_POLL_S)
 
 
-def differences(session: VerifySession, pool: ConnectionPool, desired: Mapping[str, str]) -> list[Difference]:
-    """Run `CONFIG GET` on every member, and return the directives that differ from `desired`."""
+def _endpoints(session: VerifySession) -> dict[Member, Endpoint]:
     endpoints = session.discovery()
-    wanted = {member: endpoints[member] for member in session.members if member in endpoints}
+    return {member: endpoints[member] for member in session.members if member in endpoints}
+
+
+def _setting_differences(session: VerifySession, pool: ConnectionPool) -> list[Difference]:
+    """Run `CONFIG GET` on every member, and return the directives that differ from the desired ones."""
+    desired = session.live_settings
 
     def config_get(connection: Client) -> Mapping[str, str]:
         reply = connection.execute([("CONFIG", "GET", *desired)])[0]
@@ -460,15 +487,29 @@ def differences(session: VerifySession, pool: ConnectionPool, desired: Mapping[s
             raise reply
         return parse_config_get(reply) if isinstance(reply, list) else {}
 
-    replies = pool.each(wanted, config_get)
+    replies = pool.each(_endpoints(session), config_get)
     mismatches: list[Difference] = []
     for member in session.members:
         result = replies.get(member, {})
         actual = {} if isinstance(result, ValkeyctlError) else result
-        mismatches += [
-            Difference(member, name, value, actual.get(name))
-            for name, value in changed_settings(desired, actual).items()
-        ]
+        for name, value in changed_settings(desired, actual).items():
+            found = repr(actual[name]) if name in actual else "not reported"
+            mismatches.append(Difference(member, f"{name} on {member} is {found}, expected {value!r}"))
+    return mismatches
+
+
+def _user_differences(session: VerifySession, pool: ConnectionPool) -> list[Difference]:
+    """Compare the users of every member with the desired ones, and with the current contents of their Secrets."""
+    users, namespace = session.users, session.ref.namespace
+    if not users:
+        return []
+    hashes = {user.name: read_user_secret(session.api, namespace, user) for user in users if user.secret}
+    replies = pool.each(_endpoints(session), lambda connection: user_differences(connection, users, hashes))
+    mismatches: list[Difference] = []
+    for member in session.members:
+        result = replies.get(member, ["the users are not reported"])
+        problems = [result.problem] if isinstance(result, ValkeyctlError) else result
+        mismatches += [Difference(member, f"{member}: {problem}") for problem in problems]
     return mismatches
 
 
@@ -511,7 +552,7 @@ def _report_mismatches(session: VerifySession, found: list[Difference]) -> list[
     deferred = [diff for diff in found if diff.member in states and states[diff.member].outdated]
     wrong = [diff for diff in found if diff not in deferred]
     if not wrong:
-        return [f"{diff}; the Pod is outdated, and gets the setting when it is replaced" for diff in deferred]
+        return [f"{diff}; the Pod is outdated, and gets the change when it is replaced" for diff in deferred]
     shown = "; ".join(str(diff) for diff in wrong[:_MAX_LISTED])
     more = f"; and {len(wrong) - _MAX_LISTED} more" if len(wrong) > _MAX_LISTED else ""
     pods = {states[diff.member].pod for diff in wrong if diff.member in states}

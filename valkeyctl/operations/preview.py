@@ -1,17 +1,20 @@
-"""The lines that `pulumi preview` prints about changes to data, slots and directives. Pure."""
+"""The lines that `pulumi preview` prints about changes to data, slots, directives and users. Pure."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 
+from valkeyctl.dataplane.acl import DEFAULT
 from valkeyctl.dataplane.info import minor_version_tuple
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, one_line
 from valkeyctl.dataplane.progress import SlotSizes, format_bytes
 from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet, moved
+from valkeyctl.dataplane.users import UserSpec
 from valkeyctl.kube.desired_state import layout_of
 from valkeyctl.kube.labels import FAILOVER, REPLICA
-from valkeyctl.operations.props import Props, is_unknown, settings_of
+from valkeyctl.operations.props import Props, is_unknown, settings_of, users_of
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Changes to the topology, the version and the directives.
@@ -20,6 +23,9 @@ NO_LIMIT = 0
 DEFAULT_EVICTION_POLICY = "noeviction"
 """Valkey's default `maxmemory-policy`."""
 _MAX_LISTED = 8
+_RULE = re.compile(r"\(.*?\)(?= |$)|\S+")
+"""An ACL rule, or a selector with its rules."""
+_MAX_RULE_LENGTH = 60
 _VERSION_DEPENDENT_DIRECTIVE = "shutdown-on-sigterm"
 """A directive that the component sets according to the Valkey version. Its changes are not the user's, and are hidden.
 """
@@ -48,6 +54,7 @@ def describe_changes(olds: Props, news: Props) -> Iterator[str]:
             _describe_removed_shards,
         )
         yield from filter(None, (describe(olds, news) for describe in describers))
+        yield from _describe_user_changes(olds, news)
 
 
 def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
@@ -125,6 +132,42 @@ def _announced_addresses(props: Props) -> str:
     if str(Member(0, 0)) not in (access.get("services") or ()):
         return "the addresses of the Pods"
     return f"the {access['type']} Services" + (f" in {access['domain']}" if access.get("domain") else "")
+
+
+def _describe_user_changes(olds: Props, news: Props) -> Iterator[str]:
+    """Yield a line for each user that is added, changed or removed. The records contain no password and no hash."""
+    before, after = ({user.name: user for user in users_of(props)} for props in (olds, news))
+    for name in sorted(before.keys() | after.keys()):
+        old, new = before.get(name), after.get(name)
+        if new is None:
+            yield f"remove user {name}, and close its connections"
+        elif old is None:
+            yield f"add user {name}: {_describe_login(new)}; rules: {one_line(new.rules) or 'none'}"
+        elif old != new:
+            changes = "; ".join(_describe_user_change(old, new))
+            effect = ", and close its connections" if old.enabled and not new.enabled else ""
+            yield f"change user {name}{effect}: {changes}"
+
+
+def _describe_login(user: UserSpec) -> str:
+    if not user.enabled:
+        return "disabled"
+    if user.nopass:
+        return "any password (nopass)"
+    if user.secret is not None:
+        return f"password from Secret {user.secret} ({', '.join(user.keys)})"
+    return "password from `auth`" if user.name == DEFAULT else "no valid password (resetpass)"
+
+
+def _describe_user_change(old: UserSpec, new: UserSpec) -> Iterator[str]:
+    if _describe_login(old) != _describe_login(new):
+        yield f"{_describe_login(old)} -> {_describe_login(new)}"
+    before, after = (_RULE.findall(user.rules) for user in (old, new))
+    for verb, rules, others in (("remove", before, after), ("add", after, before)):
+        if differing := [one_line(rule, _MAX_RULE_LENGTH) for rule in rules if rule not in others]:
+            yield f"{verb} {'rule' if len(differing) == 1 else 'rules'} {' '.join(differing)}"
+    if before != after and set(before) == set(after):
+        yield "reorder the rules"
 
 
 def _join_truncated(names: Sequence[str]) -> str:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
 from valkeyctl.dataplane.model import ExternalAddress, Migration
+from valkeyctl.dataplane.users import UserSpec
 from valkeyctl.kube.desired_state import (
     COMPUTED,
     ClusterSection,
@@ -133,6 +134,7 @@ class AssignmentInputs(DesiredState):
             primary although a missing member may have newer data.
         settings: `{"live": {name: value}, "restart": {…}}`. Previews show them, so they must contain no secret.
         modules: The paths of the modules that every server must have loaded.
+        users: All ACL users except the system users. The agents read them from the ConfigMap with the settings.
         workload_revision: Any string that changes when the Pod templates do.
         version: The Valkey version according to the image, or "" if it is unknown.
         migration: A cluster's slot migration settings.
@@ -156,6 +158,7 @@ class AssignmentInputs(DesiredState):
     allow_data_loss: bool = False
     settings: Mapping[str, Mapping[str, str]] | None = None
     modules: Sequence[str] = ()
+    users: tuple[UserSpec, ...] = ()
     workload_revision: str = ""
     version: str = ""
     migration: Migration = field(default_factory=Migration)
@@ -241,6 +244,11 @@ def parse_switchover(props: Props) -> SwitchoverSpec | None:
         return None
     to = value.get("to", ANY)
     return SwitchoverSpec(None if to in (None, ANY) else int(float(to)), str(value["token"]))
+
+
+def users_of(props: Props) -> tuple[UserSpec, ...]:
+    """Return the `users` property. Raises DecodeError if it has the wrong type."""
+    return decode(tuple[UserSpec, ...], props.get("users") or ())
 
 
 def settings_of(settings: Mapping[str, Mapping[str, str]] | None) -> dict[str, str]:

@@ -15,6 +15,7 @@ from valkeyctl.dataplane.client import Credentials, Dialer
 from valkeyctl.dataplane.errors import AuthFailedError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.dataplane.users import UserSpec
 from valkeyctl.kube.client import Api, connect
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import KubeError
@@ -152,6 +153,11 @@ class Session(Generic[SpecT]):
     def live_settings(self) -> Mapping[str, str]:
         """Return the directives that every running server must have, in the form that `CONFIG GET` returns."""
         return self.desired.live_settings
+
+    @property
+    def users(self) -> Sequence[UserSpec]:
+        """Return the ACL users that every running server must have, except the system users."""
+        return self.desired.users
 
 
 ClusterSession = Session[Spec]

@@ -23,6 +23,7 @@ _UPDATE_KEYS = (
     "storage",
     "sentinel_storage",
     "settings",
+    "users",
     "start",
     "version",
     "replicas",
@@ -48,7 +49,7 @@ class PreflightProvider(Provider):
         the running instance does not allow. If a later resource rejected them, they would already be partly applied.
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
-        from valkeyctl.operations.preflight import checks, pod_templates  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, pod_templates, users  # noqa: PLC0415
 
         refuse_move(olds, news)
         refuse_replaced_provider(olds, news)
@@ -76,6 +77,7 @@ class PreflightProvider(Provider):
                 checks.refuse_unsafe_changes(olds, inputs, running)
                 checks.check_version_change(olds, inputs)
             checks.check_certificate(inputs, engine(), planning=True)
+            users.check_user_secrets(inputs, engine(), planning=True)
             checks.warn_of_missing_classes(olds, inputs, engine())
             pod_templates.check_pod_templates(olds, inputs, engine())
         return inputs
@@ -103,9 +105,10 @@ class PreflightProvider(Provider):
         settings before they reach a ConfigMap. Existing objects are not in Pulumi's state unless this is a replacement
         (`pulumi up --replace`), so their old field managers are released.
         """
-        from valkeyctl.operations.preflight import checks, steps  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, steps, users  # noqa: PLC0415
 
         found = checks.refuse_foreign_objects(props)
+        users.check_user_secrets(props, engine())
         checks.check_certificate(props, engine())
         steps.wait_for_terminating(props, found, engine())
         if not urns.is_in_state(requested_urn()):
@@ -123,9 +126,10 @@ class PreflightProvider(Provider):
         Switchovers away from members to be removed, and the preparation for a pause, must happen here: the workloads
         are updated next, and they stop Pods regardless of role.
         """
-        from valkeyctl.operations.preflight import checks, steps  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, steps, users  # noqa: PLC0415
 
         found = checks.refuse_foreign_objects(news)
+        users.check_user_secrets(news, engine())
         checks.check_certificate(news, engine())
         steps.wait_for_terminating(news, found, engine())
         steps.delete_replaced_budgets(olds, news)
@@ -187,6 +191,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         storage: Mapping[str, Any] | None = None,
         persistent: bool = False,
         settings: Mapping[str, str] | None = None,
+        users: Sequence[Mapping[str, Any]] | None = None,
         start: Mapping[str, Any] | None = None,
         dry_run_placement: Mapping[str, Any] | None = None,
         version: str | None = None,
@@ -220,8 +225,9 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             persistent: Whether the servers keep their data on the volumes when they stop.
             settings: The live settings. A change is tested on a running server of the same minor version as `version`,
                 if one responds, before it is written.
-            start: `{"image", "settings", "modules"}` with what requires a restart, or None if the spec has neither
-                `config` nor `modules`. If it changes, or no running server can test the live settings, a temporary
+            users: The encoded `UserSpec` records. Changed rules are tested like `settings`.
+            start: `{"image", "settings", "modules"}` with what requires a restart, or None if the spec has no `config`,
+                `modules` or `users`. If it changes, or no running server can test the live settings, a temporary
                 server tests all settings.
             dry_run_placement: Scheduling fields of the Pod of that temporary server.
             replicas: Number of replicas per primary.
@@ -245,6 +251,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "storage": dict(storage) if storage is not None else None,
             "persistent": persistent,
             "settings": dict(settings) if settings is not None else None,
+            "users": list(users) if users is not None else None,
             "start": dict(start) if start is not None else None,
             # Not compared in `diff`, because a change to it alone does not require another dry run.
             "dry_run_placement": dict(dry_run_placement) if dry_run_placement is not None else None,

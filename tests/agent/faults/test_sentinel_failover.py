@@ -198,8 +198,12 @@ def test_sentinels_reconnect_after_failed_auth_to_replica() -> None:
         def rejected_count() -> int:
             return sum(report.rejected for report in sentinels.query().replies)
 
-        pods.execute(SECOND, "ACL", "SETUSER", SENTINEL, "resetpass")
-        pods.execute(SECOND, "CLIENT", "KILL", "USER", SENTINEL)
-        eventually(lambda: rejected_count() == 3, pods)
+        def lock_out_all() -> bool:
+            # Repeated, because the agent reverts the change.
+            pods.execute(SECOND, "ACL", "SETUSER", SENTINEL, "resetpass")
+            pods.execute(SECOND, "CLIENT", "KILL", "USER", SENTINEL)
+            return rejected_count() == 3
+
+        eventually(lock_out_all, pods)
         pods.execute(SECOND, "ACL", "SETUSER", SENTINEL, f">{KEY}")
         eventually(lambda: rejected_count() == 0, pods, 90)

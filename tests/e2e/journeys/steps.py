@@ -4,7 +4,7 @@ import signal
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from tests.e2e.harness import direct, probe
+from tests.e2e.harness import direct, probe, users
 from tests.e2e.harness.deployment import Deployment, Instance
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks, passwords, secret_of
@@ -123,15 +123,19 @@ def assert_agents_have_own_user(deployment: Deployment[Any]) -> None:
 
 
 def change_settings(deployment: Deployment[Any]) -> None:
-    """Change one directive and remove another. Both must be live when `up` returns, with no restart or client error."""
+    """Change one directive, remove another, and add a user. All must be live after `up`, with no restart or error."""
     assert config_values(deployment, "hz") == {"20"}
     before = process_ids(deployment)
-    deployment.change(config={"maxmemory-policy": "volatile-ttl"})
-    assert "volatile-ttl" in deployment.stack.run("preview").log.diagnostics()
+    users.create_secret(deployment, blue=users.PASSWORD)
+    deployment.change(config={"maxmemory-policy": "volatile-ttl"}, users=[users.READER])
+    planned = deployment.stack.run("preview").log.diagnostics()
+    assert "volatile-ttl" in planned
+    assert "add user reader" in planned
     with deployment.writing(must_recover=True) as records:
         deployment.apply()
         assert config_values(deployment, "maxmemory-policy") == {"volatile-ttl"}
         assert config_values(deployment, "hz") == {"10"}, "a removed directive returns to the server's default"
+        assert users.accepted(deployment, "reader", users.PASSWORD) == {True}
     assert not any(record.errors for record in records), records
     assert process_ids(deployment) == before
 
@@ -169,6 +173,26 @@ def assert_system_users_were_never_denied(deployment: Deployment[Any]) -> None:
         name = pod["metadata"]["name"]
         logs[name] = probe.command(kube, namespace, name, "ACL LOG 128", direct.SENTINEL)
     assert {pod: log for pod, log in logs.items() if "username\n_" in log} == {}
+
+
+def exercise_users(deployment: Deployment[Any]) -> None:
+    """Check the user from `change_settings`, add a password to its Secret, and create another user by hand."""
+    kube, namespace = deployment.instances[0].kube, deployment.stack.namespace
+    for command, allowed in (("DBSIZE", True), ("FLUSHALL", False), ("GET other", False), ("CONFIG GET hz", False)):
+        assert users.permitted(deployment, "reader", users.PASSWORD, command) == {allowed}, command
+    kube.patch("secrets", namespace, users.SECRET, {"stringData": {"green": users.SECOND_PASSWORD}})
+    pods = set(on_every_server(deployment, "ACL SETUSER extra on nopass ~* &* +@all"))
+    eventually(
+        "every server accepts the added password",
+        lambda: users.accepted(deployment, "reader", users.SECOND_PASSWORD) == {True},
+        timeout_s=TIMEOUT_S,
+    )
+    eventually("the user is removed", lambda: users.accepted(deployment, "extra", "") == {False}, timeout_s=TIMEOUT_S)
+    eventually(
+        "every agent has reported the drift",
+        lambda: users.pods_with_warning(deployment, "DriftReverted", "removed user extra") == pods,
+        timeout_s=TIMEOUT_S,
+    )
 
 
 def change_password(deployment: Deployment[Any]) -> None:
@@ -243,6 +267,7 @@ def upgrade(deployment: Deployment[Any]) -> Result:
     after = deployment.pod_uids()
     assert after.keys() == before.keys()
     assert set(after.values()).isdisjoint(before.values())
+    assert users.accepted(deployment, "reader", users.PASSWORD) == {True}
     return result
 
 

@@ -76,6 +76,10 @@ def test_settings_change_without_a_restart(deployment: Deployment[Cluster]) -> N
     deployment.assert_nothing_lost()
 
 
+def test_users_follow_the_spec_and_their_secret(deployment: Deployment[Cluster]) -> None:
+    steps.exercise_users(deployment)
+
+
 def test_password_changes_without_a_restart(deployment: Deployment[Cluster], cluster: Cluster) -> None:
     steps.assert_application_is_unprivileged(deployment)
     steps.change_password(deployment)

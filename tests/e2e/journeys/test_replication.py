@@ -71,6 +71,10 @@ def test_settings_change_without_a_restart(deployment: GroupPair) -> None:
     deployment.assert_nothing_lost()
 
 
+def test_users_follow_the_spec_and_their_secret(deployment: GroupPair) -> None:
+    steps.exercise_users(deployment)
+
+
 def test_password_changes_without_a_restart(deployment: GroupPair) -> None:
     steps.assert_application_is_unprivileged(deployment)
     steps.change_password(deployment)

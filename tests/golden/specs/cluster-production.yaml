@@ -15,6 +15,9 @@ valkey:instances:
     networking: {tls: {certificate: {secretName: catalog-tls}}}
     auth:
       passwordSecret: {name: catalog-credentials, key: valkey}
+    users:
+      - {name: default, commands: {deny: [flushall]}}
+      - {name: reports, commands: {allow: ["@read"]}, keys: {readOnly: ["catalog:*"]}}
     agent: {log: json}
     scheduling:
       nodeSelector: {disk: ssd}

@@ -195,7 +195,7 @@ def test_published_architecture(config_map: dict[str, object] | None, architectu
 
 
 @dataclass(frozen=True)
-class User:
+class Tenant:
     name: str
     rules: tuple[str, ...] = ()
     quotas: Mapping[str, int] | None = None
@@ -205,28 +205,28 @@ def test_new_field_is_an_input_and_reaches_agents(api: Api, monkeypatch: pytest.
     """A new spec key needs no change to the resources, their diff, the ConfigMap or the status."""
 
     @dataclass(frozen=True, kw_only=True)
-    class WithUsers(DesiredState):
-        users: tuple[User, ...] = ()
+    class WithTenants(DesiredState):
+        tenants: tuple[Tenant, ...] = ()
 
     @dataclass(frozen=True, kw_only=True)
-    class InputsWithUsers(AssignmentInputs, WithUsers):
+    class InputsWithTenants(AssignmentInputs, WithTenants):
         pass
 
     olds = {"instance": "sessions", "architecture": "replica", "replicas": 1.0}
-    news = {**olds, "users": [{"name": "ann", "rules": ["+get"], "quotas": {"keys": 5.0}}]}
-    with pytest.raises(TypeError, match="users"):
+    news = {**olds, "tenants": [{"name": "ann", "rules": ["+get"], "quotas": {"keys": 5.0}}]}
+    with pytest.raises(TypeError, match="tenants"):
         props.checked_inputs(news)
-    monkeypatch.setattr(desired_state, "DesiredState", WithUsers)
-    monkeypatch.setattr(status, "DesiredState", WithUsers)
-    monkeypatch.setattr(props, AssignmentInputs.__name__, InputsWithUsers)
+    monkeypatch.setattr(desired_state, "DesiredState", WithTenants)
+    monkeypatch.setattr(status, "DesiredState", WithTenants)
+    monkeypatch.setattr(props, AssignmentInputs.__name__, InputsWithTenants)
 
-    assert props.changed(olds, props.checked_inputs(news), props.input_keys()) == ["users"]
+    assert props.changed(olds, props.checked_inputs(news), props.input_keys()) == ["tenants"]
     published = props.parse_inputs(news).published(formed=False)
     write_desired_state(api, "valkey", published)
     status.write_status(api, "valkey", "sessions", OWNER, status.InstanceStatus("Ready", desired=published))
 
     found, recorded = read_desired_state(api, "valkey", "sessions"), status.read_status(api, "valkey", "sessions")
-    assert isinstance(found, WithUsers)
-    assert found.users == (User("ann", ("+get",), {"keys": 5}),)
+    assert isinstance(found, WithTenants)
+    assert found.tenants == (Tenant("ann", ("+get",), {"keys": 5}),)
     assert recorded is not None
     assert recorded.desired == found

@@ -87,9 +87,9 @@ BAD: dict[str, Bad] = {
     "paused as a string": _bad({"paused": "yes", "persistence": VOLUME}, '.paused = "yes": must be true or false'),
     "unknown pause key": _bad({"pausedUntil": 1}, ".pausedUntil = 1: unknown key, did you mean paused?"),
     # Unsupported keys and their alternatives.
-    "unsupported key": _bad(
-        {"users": [{"name": "app"}]},
-        ".users = (hidden): is not supported yet; all clients authenticate with the same password, see `auth`",
+    "system user": _bad(
+        {"users": [{"name": "_app"}]},
+        ".users[0].name = (hidden): must not start with _, which is reserved for system users",
     ),
     "service instead of networking.access": _bad(
         {"service": {"type": "LoadBalancer"}},

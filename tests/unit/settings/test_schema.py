@@ -59,6 +59,8 @@ PROGRAM_ONLY = {
 
 #: Instance keys without a default. They are required unless `valkey:defaults` can supply them.
 REQUIRED = ("size", "name", "afterSeconds", "token", "zones", "certificate")
+#: Keys that have one of those names, but a default.
+OPTIONAL = ("/$defs/UserPasswords.name",)
 
 
 def generator() -> ModuleType:
@@ -82,7 +84,8 @@ def keys(schema: Any, path: str = "") -> Iterator[tuple[str, dict[str, Any], boo
     """Yield the path, the definition and the required flag of every key in the schema."""
     if isinstance(schema, dict):
         for name, value in (schema.get("properties") or {}).items():
-            yield f"{path}.{name}", value, name in REQUIRED or name in (schema.get("required") or [])
+            required = name in REQUIRED and f"{path}.{name}" not in OPTIONAL
+            yield f"{path}.{name}", value, required or name in (schema.get("required") or [])
         for name, value in schema.items():
             yield from keys(value, f"{path}/{name}")
     elif isinstance(schema, list):

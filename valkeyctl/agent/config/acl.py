@@ -1,4 +1,4 @@
-"""ACL users of the local server: the ACL file, the Sentinels' passwords, and the repair of the replication user."""
+"""ACL users of the local server: the ACL file, and the Sentinels' passwords."""
 
 from __future__ import annotations
 
@@ -9,10 +9,9 @@ from typing import TypeVar
 
 from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, read_system_secret, replace_file
+from valkeyctl.agent.config.users import with_application_users
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.monitor import ServerPoller, replication_state
 from valkeyctl.dataplane.acl import (
-    REPLICATION,
     SENTINEL,
     SENTINEL_RULES_ON_SERVERS,
     User,
@@ -20,7 +19,6 @@ from valkeyctl.dataplane.acl import (
     render_users,
     server_rules,
 )
-from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -42,10 +40,17 @@ def server_users(environment: Environment) -> dict[str, User]:
     return users
 
 
-def write_acl_file(environment: Environment) -> None:
-    """Write the ACL file from the `AppliedConfig`. Idempotent and thread-safe. Raises OSError or ValueError."""
+def render_acl_file(environment: Environment) -> str:
+    """Return the ACL file with the built-in users and those of the spec. Raises OSError or ValueError."""
+    return render_users(with_application_users(environment, server_users(environment)))
+
+
+def write_acl_file(environment: Environment) -> str:
+    """Write the ACL file, and return its text. Idempotent and thread-safe. Raises OSError or ValueError."""
     with _file_lock:
-        replace_file(environment.run / ACL_FILE, render_users(server_users(environment).values()).encode())
+        text = render_acl_file(environment)
+        replace_file(environment.run / ACL_FILE, text.encode())
+    return text
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -175,65 +180,3 @@ class SentinelUserSync:
             self._log.warning("sentinels", f"ACL LOAD failed: {reply.text}")
             return False
         return True
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Repair of the replication user (ADR 0013) on the primary.
-#
-# After an `ACL DELUSER` on the primary, its replicas could never authenticate again, and a rolling update, which
-# replaces the primary last, could not proceed.
-
-REPLICATION_USER_POLL_S = 1.0
-
-
-class ReplicationUserSync:
-    """The loop in which a disconnected replica's agent recreates the replication user on the primary."""
-
-    def __init__(
-        self,
-        environment: Environment,
-        monitor: ServerPoller,
-        member_at: Callable[[str], Member | None],
-        server_at: Callable[[str, int], ServerConnection],
-        log: Log,
-    ) -> None:
-        """Create the loop. `server_at` returns a connection as `OPERATOR`, or raises OSError."""
-        self._environment = environment
-        self._monitor = monitor
-        self._member_at = member_at
-        self._server_at = server_at
-        self._log = log
-
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `sync` periodically until `stopping` is set."""
-        while not stopping.wait(REPLICATION_USER_POLL_S):
-            beat()
-            self.sync()
-
-    def sync(self) -> None:
-        """Create the user on the primary if the replication link is down and the user is missing.
-
-        Connection errors are ignored.
-        """
-        live = replication_state(self._monitor.state)
-        if live is None or live.upstream is None or live.link_up:
-            return
-        primary = self._member_at(live.upstream.host)
-        if primary in (None, self._environment.member):
-            return
-        try:
-            # Use the host name that the local server uses, since the agent may not know the address yet.
-            with self._server_at(live.upstream.host, live.upstream.port) as link:
-                self._ensure_user(primary, link)
-        except (OSError, MalformedReplyError):
-            pass  # The server is down or belongs to another instance. The next pass retries.
-
-    def _ensure_user(self, primary: Member, link: ServerConnection) -> None:
-        user = REPLICATION
-        if link.execute(("ACL", "GETUSER", user))[0]:
-            return
-        reply = link.execute(("ACL", "SETUSER", user, *server_users(self._environment)[user].arguments))[0]
-        if isinstance(reply, RawErrorReply):
-            self._log.warning("replication", f"ACL SETUSER {user} failed on {primary}: {reply.text}")
-        else:
-            self._log.info("replication", f"recreated the replication user {user} on {primary}: it was missing")

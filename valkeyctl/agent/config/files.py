@@ -77,6 +77,8 @@ Attributes:
     NEWER: A map from minor version to the space-separated LIVE directives that the version does not support.
     MEMORY: The memory limit in bytes that the directives assume, or "" for no limit.
 """
+USERS = "users.json"
+"""The key of the ConfigMap that lists the ACL users, as `UserSpec` records."""
 
 _BASE, _LIVE = "base.conf", LIVE
 _ISOLATED = "isolated"
@@ -128,30 +130,30 @@ class AppliedConfig:
                 # A Pod that starts during a rotation must accept the same passwords as the others.
                 previous = tuple({system.previous(user)} - {password, b""})
                 self.write_passwords(user, Passwords(password, previous, password, system.staged(user)))
-        if not (self._settings / _BASE).exists():
+        if not (self.kept / _BASE).exists():
             settings = read_consistent((config / LIVE, config / BASE))
             self.write_live(settings[config / LIVE].decode())
             # Written last, because its existence marks both files as complete.
-            replace_file(self._settings / _BASE, settings[config / BASE], durable=True)
+            replace_file(self.kept / _BASE, settings[config / BASE], durable=True)
 
     @property
-    def _settings(self) -> Path:
-        """Return the directives' directory, on a volume that survives a restart of the Kubernetes node."""
+    def kept(self) -> Path:
+        """Return the directory of the directives and users. It survives a restart of the Kubernetes node."""
         return self.run.with_name(f"{self.run.name}-kept")
 
     @property
     def base(self) -> str:
         """Return the directives that require a restart, as they were when this Pod was created."""
-        return read_shared(self._settings / _BASE).decode()
+        return read_shared(self.kept / _BASE).decode()
 
     @property
     def live(self) -> str:
         """Return the live directives that were last applied."""
-        return read_shared(self._settings / _LIVE).decode()
+        return read_shared(self.kept / _LIVE).decode()
 
     def write_live(self, text: str) -> None:
         """Durably store the live directives that the server has accepted."""
-        replace_file(self._settings / _LIVE, text.encode(), durable=True)
+        replace_file(self.kept / _LIVE, text.encode(), durable=True)
 
     def password_file(self, user: str) -> Path:
         """Return the file with the user's current password. `cli.sh` and `probe.sh` use the same name."""

@@ -180,13 +180,16 @@ class PasswordSync:
         for rotation in self._rotations.values():
             rotation.advance()
 
-    def revert_replication_auth(self, link: ServerConnection) -> None:
-        """Revert manual changes to `primaryuser` and `primaryauth`, without which a replica cannot reconnect."""
+    def revert_replication_auth(self, link: ServerConnection) -> list[str]:
+        """Revert manual changes to `primaryuser` and `primaryauth`, and return the names of those that had changed."""
+        changed: list[str] = []
         for name, value in self._applied.replication_auth.items():
             reply = link.execute(("CONFIG", "GET", name))[0]
             if isinstance(reply, list) and value not in reply:
-                link.execute(self._applied.replication_auth_command)
-                self._runtime.log.warning(SOURCE, f"reverted a manual change: {name}")
+                changed.append(name)
+        if changed:
+            link.execute(self._applied.replication_auth_command)
+        return changed
 
     def _rotation(self, user: str) -> Rotation:
         if user not in self._rotations:

@@ -23,7 +23,7 @@ from valkeyctl.agent.client import (
     info_fields,
 )
 from valkeyctl.agent.config import render
-from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, AppliedConfig
+from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, AppliedConfig
 from valkeyctl.agent.config.live import (
     CertificateReloader,
     ConfigSetError,
@@ -37,6 +37,7 @@ from valkeyctl.agent.config.live import (
     version_of,
 )
 from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
+from valkeyctl.agent.config.user_sync import UserSync
 from valkeyctl.agent.metrics import counters
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.acl import OPERATOR
@@ -45,7 +46,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.system_secret import SystemSecret, decode_data
 from valkeyctl.kube.client import Api, ObjectWatch, connect, path_of
 from valkeyctl.kube.errors import ApiForbiddenError, KubeError
-from valkeyctl.kube.labels import CLUSTER, REFUSED_REASON, config_name, system_secret_name
+from valkeyctl.kube.labels import CLUSTER, DRIFT_REASON, REFUSED_REASON, config_name, system_secret_name
 from valkeyctl.kube.status import WARNING, record_event
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -76,7 +77,7 @@ def force_full_sync(link: ServerConnection) -> bool:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The sync loop for directives, passwords and certificates.
+# The sync loop for directives, users, passwords and certificates.
 
 SOURCE = "config"
 INTERVAL_S = 0.5
@@ -85,6 +86,8 @@ CHECK_S = 5.0
 """Seconds between checks for configuration drift and changed certificates."""
 RETRY_S = 60.0
 """Seconds before rejected directives are retried. Whether they are valid may depend on other changes."""
+EVENT_INTERVAL_S = 60.0
+"""Seconds before the same Event is recorded again, in case a program keeps repeating a manual change."""
 REPLY_TIMEOUT_S = 2.0
 RECONNECT_S = 30.0
 DEFAULT_TIMEOUTS = RotationTimeouts()
@@ -119,6 +122,7 @@ class ConfigSync:
         self._password = b""
         self._system_secret: SystemSecret | None = None
         self._passwords = PasswordSync(runtime, self._link, self._is_removed, timeouts)
+        self._users = UserSync(self._environment, runtime.log, self._warn, self._changed.set)
         self._certificates = CertificateReloader()
         self._tried: dict[str, str] | None = None
         self._tried_at = self._checked_at = float("-inf")
@@ -126,6 +130,7 @@ class ConfigSync:
         self._awaited_replicas = 0  # See `DesiredConfig.awaited_replicas`.
         self._run_id = ""
         self._last_logged: dict[str, str] = {}
+        self._recent_events: dict[str, float] = {}  # The time of each, by message.
 
     def run(self) -> None:
         """Apply changes until the agent stops."""
@@ -142,6 +147,7 @@ class ConfigSync:
                 self._changed.wait(INTERVAL_S)
                 self._changed.clear()
         finally:
+            self._users.stop()
             for watch in watches:
                 watch.stop()
 
@@ -182,6 +188,7 @@ class ConfigSync:
         data: dict[str, str] = (resource or {}).get("data") or {}
         if LIVE in data:  # Ignore a ConfigMap that was deleted or emptied.
             self._config_map = data
+            self._users.set_desired(data.get(USERS))
             self._changed.set()
 
     def _on_secret(self, resource: dict[str, Any] | None) -> None:
@@ -224,8 +231,11 @@ class ConfigSync:
                         self._resync_if_needed(link)
                     if check_due:
                         self._checked_at = now
-                        self._passwords.revert_replication_auth(link)
+                        self._report_drift(self._passwords.revert_replication_auth(link))
                         self._reload_certificates(link)
+            if check_due or self._users.has_changes:
+                with self._link() as link:
+                    self._users.sync(link, self._api, periodic=check_due)
         except (OSError, MalformedReplyError) as error:
             # The server has exited or is busy. The monitor reports which, and the next pass retries.
             self._log_once("server", f"cannot query the server: {error}", warning=True)
@@ -292,12 +302,11 @@ class ConfigSync:
                 changed = config_set(link, applied)
                 self._drifted = False
                 self._note_writable(changed)
-                names = ", ".join(f"{name} {value!r}" for name, value in changed.items())
-                if changed and started:
-                    self._runtime.log.info(SOURCE, f"applied after the server started: {names}")
-                elif changed:
-                    counters.DRIFT_REVERTED.labels(counters.Drift.CONFIG).inc()
-                    self._runtime.log.warning(SOURCE, f"reverted a manual change: {names}")
+                restored = [f"{name} {value!r}" for name, value in changed.items()]
+                if not started:
+                    self._report_drift(restored)
+                elif restored:
+                    self._runtime.log.info(SOURCE, f"applied after the server started: {', '.join(restored)}")
             else:
                 self._drifted = bool(changed_settings(applied, config_get(link, applied)))
         except ConfigSetError as error:
@@ -354,13 +363,30 @@ class ConfigSync:
         if self._last_logged.get(topic) == line:
             return
         self._log_once(topic, line, warning=True)
+        self._record_event(REFUSED_REASON, line)
+
+    def _report_drift(self, restored: Collection[str]) -> None:
+        if restored:
+            counters.DRIFT_REVERTED.labels(counters.Drift.CONFIG).inc()
+            self._warn(DRIFT_REASON, f"reverted a manual change: {', '.join(restored)}")
+
+    def _warn(self, reason: str, line: str) -> None:
+        """Log a warning, and record it as a Pod Event unless the same one is less than `EVENT_INTERVAL_S` old."""
+        self._runtime.log.warning(SOURCE, line)
+        now = time.monotonic()
+        self._recent_events = {text: at for text, at in self._recent_events.items() if now - at < EVENT_INTERVAL_S}
+        if line not in self._recent_events:
+            self._recent_events[line] = now
+            self._record_event(reason, f"{self._environment.member}: {line}")
+
+    def _record_event(self, reason: str, line: str) -> None:
         api = self._api
         if api is None:
             return
         path = path_of("v1", "pods", self._environment.namespace, self._environment.pod)
         try:
             pod = {"apiVersion": "v1", "kind": "Pod", **api.get(path)}
-            record_event(api, pod, kind=WARNING, reason=REFUSED_REASON, message=line, create_only=True)
+            record_event(api, pod, kind=WARNING, reason=reason, message=line, create_only=True)
         except KubeError as error:
             self._log_once("event", f"cannot record the Event: {error.problem}", warning=True)
 

@@ -28,7 +28,7 @@ from valkeyctl.operations.preflight.checks import (
 )
 from valkeyctl.operations.preflight.immutable import owners
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import WRITE_RETRY_S, Props, changed, instance_ref_of
+from valkeyctl.operations.props import WRITE_RETRY_S, Props, changed, instance_ref_of, users_of
 from valkeyctl.operations.scale_in import ReplicaScaleIn, ShardScaleIn, require_shard_capacity
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.teardown import read_retained_state
@@ -87,10 +87,12 @@ def delete_replaced_budgets(olds: Props, news: Props) -> None:
 
 
 def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
-    """Dry-run the settings if they or the image changed. Raises ConfigRejectedError if a server rejects one."""
+    """Dry-run the settings and users if they or the image changed. Raises ConfigRejectedError or RulesRejectedError."""
     start: Mapping[str, Any] = news.get("start") or {}
     live, at_start = (bool(news.get(key) and changed(olds, news, (key,))) for key in ("settings", "start"))
-    if not live and not at_start:
+    tested = () if at_start else users_of(olds)
+    users = [user for user in users_of(news) if user not in tested]
+    if not live and not at_start and not users:
         return
     spec = ConfigUnderTest(
         live=settings_of(news),
@@ -101,6 +103,9 @@ def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
         at_start=settings_of(start),
         modules=start.get("modules") or (),
         cluster=not is_replication_group(news),
+        lacks_modules=bool(start.get("lacks_modules")),
+        users=users,
+        replaces_pods=bool(changed(olds, news, ("workload_revision",))),
         placement=news.get("dry_run_placement") or {},
     )
     dry_run(instance_ref_of(news), spec, live=live, at_start=at_start, engine=engine)

@@ -1,0 +1,219 @@
+"""The spec key `users`: ACL users, their validation, and their translation into ACL rules."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+from typing import Annotated, Self
+
+from pydantic import AfterValidator, Field, model_validator
+
+from valkeyctl.dataplane.acl import DEFAULT, DEFAULT_COMMAND_RULES, SENTINEL_CHANNEL_GUARD
+from valkeyctl.dataplane.users import UserSpec, name_problem, rules_problem, word_problem
+
+from .validation import SECRET_KEY, Model, ObjectName, Problem, SecretKeyName, fail, list_of, raise_problems
+
+#: A category, or a command with an optional subcommand. The server decides whether it exists.
+COMMAND = r"@[\w-]+|\w[\w.-]*(\|[\w.-]+)?"
+
+
+def _checked(problem_of: Callable[[str], str]) -> AfterValidator:
+    return AfterValidator(lambda value: fail(problem) if (problem := problem_of(value)) else value)
+
+
+def _command_problem(value: str) -> str:
+    if re.fullmatch(COMMAND, value, re.ASCII):
+        return ""
+    return 'must be one command, subcommand or category without + or -, such as get, "client|setname" or "@read"'
+
+
+CommandList = Annotated[Sequence[Annotated[str, _checked(_command_problem)]], list_of('["@read", set]')]
+PatternList = Annotated[Sequence[Annotated[str, _checked(word_problem)]], list_of('["app:*"]')]
+
+
+class UserPasswords(Model):
+    """A reference to a user's passwords in a Kubernetes Secret."""
+
+    name: ObjectName | None = Field(
+        default=None, description="Name of a Secret in the instance's namespace. Defaults to `<instance>-users`."
+    )
+    keys: Annotated[Sequence[SecretKeyName], list_of("[current, previous]")] = Field(
+        default=(),
+        description="Keys in the Secret, of which at least one must exist. Defaults to the user's name. Each value is "
+        "a valid password, or `#` followed by the SHA-256 hash of one in hexadecimal.",
+    )
+
+
+class UserCommands(Model):
+    """The commands that a user may run."""
+
+    allow: CommandList = Field(default=(), description="Commands, subcommands and categories to allow.")
+    deny: CommandList = Field(
+        default=(), description="Commands, subcommands and categories to deny. Takes precedence over `allow`."
+    )
+
+
+class UserKeys(Model):
+    """The keys that a user may access, as glob patterns."""
+
+    read_write: PatternList = Field(default=(), description="Patterns of keys that the user may read and write.")
+    read_only: PatternList = Field(default=(), description="Patterns of keys that the user may read.")
+    write_only: PatternList = Field(default=(), description="Patterns of keys that the user may write.")
+
+
+class UserChannels(Model):
+    """The Pub/Sub channels that a user may access."""
+
+    patterns: PatternList = Field(
+        default=(), description="Glob patterns of channels on which the user may publish and subscribe."
+    )
+
+
+class User(Model):
+    """An ACL user. It has only the permissions that its entry grants, except for `default`."""
+
+    name: Annotated[str, _checked(name_problem)] = Field(
+        description="User name. Names that start with `_` are reserved. An entry for `default` changes the built-in "
+        "user: `commands.allow`, `keys` and `channels` each replace that part of its permissions."
+    )
+    enabled: bool = Field(
+        default=True, description="Whether the user can authenticate. Disabling a user closes its connections."
+    )
+    password_secret: UserPasswords | None = Field(
+        default=None,
+        description="Secret with the user's passwords. Changes to the Secret take effect without `pulumi up`. "
+        "Defaults to the key with the user's name in the Secret `<instance>-users`. For `default`, use `auth`.",
+    )
+    nopass: bool = Field(default=False, description="Lets anyone authenticate as this user, with any password.")
+    resetpass: bool = Field(
+        default=False, description="Gives the user no password, so that no client can authenticate as it."
+    )
+    commands: UserCommands = Field(default=UserCommands(), description="Commands that the user may run.")
+    keys: UserKeys | None = Field(default=None, description="Keys that the user may access.")
+    channels: UserChannels | None = Field(default=None, description="Pub/Sub channels that the user may access.")
+    permissions: Annotated[str, _checked(lambda value: rules_problem(value.split()))] = Field(
+        default="",
+        description="Additional [ACL rules](https://valkey.io/topics/acl/), which are applied last. They may include "
+        "selectors, but no passwords.",
+    )
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        raise_problems(_password_problems(self))
+        return self
+
+    @property
+    def reads_secret(self) -> bool:
+        """Whether the user's passwords come from `passwordSecret`, or from its default."""
+        return self.enabled and not (self.nopass or self.resetpass or self.name == DEFAULT)
+
+
+def _password_problems(user: User) -> Iterator[Problem]:
+    sources = {"passwordSecret": user.password_secret, "nopass": user.nopass, "resetpass": user.resetpass}
+    chosen = [key for key, value in sources.items() if value]
+    name_is_key = user.reads_secret and not (user.password_secret or UserPasswords()).keys
+    if len(chosen) > 1:
+        yield Problem((chosen[-1],), sources[chosen[-1]], f"{' and '.join(chosen)} are mutually exclusive; keep one")
+    elif user.name == DEFAULT and user.password_secret:
+        yield Problem(("passwordSecret",), None, "the password of default is set by auth.passwordSecret")
+    elif user.name == DEFAULT and user.resetpass:
+        yield Problem(("resetpass",), user.resetpass, "is not supported for default; set enabled: false")
+    elif name_is_key and not re.fullmatch(SECRET_KEY, user.name):
+        yield Problem(("name",), user.name, "is not a valid Secret key; set passwordSecret.keys")
+
+
+def _unique_names(users: Sequence[User]) -> Sequence[User]:
+    names = [user.name for user in users]
+    raise_problems(
+        Problem((index, "name"), name, f"user {name} is listed twice")
+        for index, name in enumerate(names)
+        if name in names[:index]
+    )
+    return users
+
+
+Users = Annotated[Sequence[User], list_of("[{name: app}]"), AfterValidator(_unique_names)]
+
+#: Commands that `default` may be denied without affecting how Valkey 8 loads an AOF. See `aof_replay_problems`.
+_SAFE_TO_DENY = ("flushall", "flushdb", "keys")
+
+
+def aof_replay_problems(users: Sequence[User]) -> Iterator[Problem]:
+    """Yield a problem if `default` is restricted in a way that loses data when Valkey 8 loads an AOF.
+
+    That version checks each transaction in the AOF against the permissions of `default`, whichever user wrote it, and
+    silently skips the commands that they deny. Scripts are stored as transactions too. A disabled `default` is safe.
+    """
+    for index, user in enumerate(users):
+        denies_writes = any(command.lower() not in _SAFE_TO_DENY for command in user.commands.deny)
+        if user.name == DEFAULT and (denies_writes or user.commands.allow or user.keys or user.permissions):
+            reason = (
+                "restricting default requires Valkey 9.1 or later, by version or image tag: older servers lose the "
+                "transactions in their AOF that default may not run. Upgrade first, or disable default and add a "
+                f"restricted user, or deny only {', '.join(_SAFE_TO_DENY)}"
+            )
+            yield Problem(("users", index), user, reason)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Translation into ACL rules.
+
+_RESTRICT_PUBLISH = ("-publish", "-@pubsub", "-@fast", "-@all", "nocommands", "resetchannels", "clearselectors")
+
+
+def user_specs(instance: str, users: Sequence[User]) -> tuple[UserSpec, ...]:
+    """Return the records of all users except the system users, sorted by name. They always include `default`."""
+    by_name = {DEFAULT: User(name=DEFAULT)} | {user.name: user for user in users}
+    return tuple(_user_spec(instance, user) for _, user in sorted(by_name.items()))
+
+
+def _user_spec(instance: str, user: User) -> UserSpec:
+    passwords = user.password_secret or UserPasswords()
+    generated = _default_rules(user) if user.name == DEFAULT else _rules(user)
+    return UserSpec(
+        name=user.name,
+        enabled=user.enabled,
+        nopass=user.nopass,
+        secret=(passwords.name or f"{instance}-users") if user.reads_secret else None,
+        keys=tuple(passwords.keys or (user.name,)) if user.reads_secret else (),
+        rules=" ".join((*generated, *user.permissions.split())),
+    )
+
+
+def _rules(user: User) -> list[str]:
+    return [
+        *_key_rules(user.keys or UserKeys()),
+        *_channel_rules(user.channels or UserChannels()),
+        *_prefixed("+", user.commands.allow),
+        *_prefixed("-", user.commands.deny),
+    ]
+
+
+def _default_rules(user: User) -> list[str]:
+    """Return the built-in rules of `default`, with the parts that its entry replaces."""
+    denied = _prefixed("-", user.commands.deny)
+    # The guard allows `PUBLISH` in a selector, which no later rule would restrict.
+    restricts_publish = any(rule.lower() in _RESTRICT_PUBLISH for rule in (*denied, *user.permissions.split()))
+    guarded = not (user.commands.allow or user.channels or restricts_publish)
+    return [
+        *(_key_rules(user.keys) if user.keys else ["~*"]),
+        *(_channel_rules(user.channels) if user.channels else ["&*"]),
+        *(_prefixed("+", user.commands.allow) or DEFAULT_COMMAND_RULES),
+        *(SENTINEL_CHANNEL_GUARD if guarded else ()),
+        *denied,
+    ]
+
+
+def _key_rules(keys: UserKeys) -> list[str]:
+    # The server rejects any pattern after `~*`.
+    if "*" in keys.read_write:
+        return ["~*"]
+    return [*_prefixed("~", keys.read_write), *_prefixed("%R~", keys.read_only), *_prefixed("%W~", keys.write_only)]
+
+
+def _channel_rules(channels: UserChannels) -> list[str]:
+    return ["&*"] if "*" in channels.patterns else _prefixed("&", channels.patterns)
+
+
+def _prefixed(prefix: str, values: Sequence[str]) -> list[str]:
+    return [f"{prefix}{value}" for value in values]

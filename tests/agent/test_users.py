@@ -1,0 +1,220 @@
+"""ACL users on real servers: the agent applies the spec and the Secrets without a restart, and reverts ACL drift."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+import valkey
+
+from tests.agent.config_sync_env import CONFIG_MAPS, NAMESPACE, SyncEnv, SyncPod, eventually
+from tests.core import core_on
+from tests.dataplane.servers import PORT, VERSIONS
+from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.agent.config.files import USERS, AppliedConfig
+from valkeyctl.agent.config.users import initialize_users
+from valkeyctl.agent.env import Log
+from valkeyctl.dataplane.acl import ADMIN, DEFAULT_RULES, REPLICATION, password_hash
+from valkeyctl.dataplane.users import UserSpec
+from valkeyctl.kube import client as kube_client
+
+APP = UserSpec(name="app", secret="logins", keys=("blue", "green"), rules="~app:* +get +set +ping")  # noqa: S106
+OPEN = UserSpec(name="open", nopass=True, rules="+ping")
+DEFAULT = UserSpec(name="default", rules=" ".join(DEFAULT_RULES))
+
+
+@pytest.fixture(params=VERSIONS)
+def version(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture
+def fake() -> Iterator[FakeApi]:
+    server = FakeApi()
+    yield server
+    server.close()
+
+
+@pytest.fixture
+def env(fake: FakeApi, tmp_path: Path, version: str) -> Iterator[SyncEnv]:
+    """A running server with the user `APP`, whose password is `one`."""
+    with SyncEnv(fake, tmp_path, version) as created:
+        created.users = [APP, DEFAULT]
+        write_secret(created, blue="one")
+        created.start({})
+        eventually(lambda: accepts(created.pod, "app", "one"), lambda: created.logs)
+        yield created
+
+
+def write_secret(env: SyncEnv, **values: str) -> None:
+    data = {key: base64.b64encode(value.encode()).decode() for key, value in values.items()}
+    env.fake.put(f"/api/v1/namespaces/{NAMESPACE}/secrets/logins", {"metadata": {}, "data": data})
+
+
+def write_users(env: SyncEnv, *users: UserSpec) -> None:
+    env.users = users
+    env.write_config_map({})
+
+
+def connect(pod: SyncPod, user: str, password: str) -> valkey.Valkey:
+    options: dict[str, Any] = {"lib_name": None, "lib_version": None, "single_connection_client": True}
+    return valkey.Valkey(pod.address, PORT, username=user, password=password, decode_responses=True, **options)
+
+
+def accepts(pod: SyncPod, user: str, password: str) -> bool:
+    try:
+        connect(pod, user, password).close()
+    except valkey.AuthenticationError:
+        return False
+    return True
+
+
+def as_admin(pod: SyncPod, command: str) -> Any:
+    password = AppliedConfig(pod.environment.run).passwords(ADMIN).current.decode()
+    with connect(pod, ADMIN, password) as client:
+        client.response_callbacks.clear()
+        return client.execute_command(*command.split())
+
+
+def messages(env: SyncEnv, reason: str) -> list[str]:
+    return [event["message"] for event in env.events() if (event["type"], event["reason"]) == ("Warning", reason)]
+
+
+@core_on("9.1")
+def test_users_are_added_changed_and_removed_live(env: SyncEnv) -> None:
+    pod = env.pod
+    with connect(pod, "app", "one") as app:
+        assert app.set("app:key", "value")
+        with pytest.raises(valkey.exceptions.NoPermissionError):
+            app.get("other")
+        write_users(env, replace(APP, rules="~* +get"), DEFAULT, OPEN)
+        eventually(lambda: accepts(pod, "open", "anything"), lambda: env.logs)
+        assert app.get("other") is None
+        assert as_admin(pod, "CLIENT LIST").count("user=app") == 1
+    pod.restart()
+    assert accepts(pod, "app", "one"), "the server must start with its users"
+    write_users(env, DEFAULT, OPEN)
+    eventually(lambda: not accepts(pod, "app", "one"), lambda: env.logs)
+    assert env.events() == [], "a change of the spec is not drift"
+
+
+@core_on("9.1")
+def test_changed_secret_is_applied_and_an_emptied_one_is_reported(env: SyncEnv) -> None:
+    pod, hashed = env.pod, f"#{password_hash(b'two').upper()}\n"
+    write_secret(env, blue="one", green=hashed)
+    eventually(lambda: accepts(pod, "app", "two"), lambda: env.logs)
+    assert accepts(pod, "app", "one")
+    assert not accepts(pod, "app", hashed)
+
+    injection = "x\nuser intruder on nopass +@all"
+    write_secret(env, green=injection)
+    eventually(lambda: accepts(pod, "app", injection), lambda: env.logs)
+    assert not any(accepts(pod, *login) for login in (("app", "one"), ("app", "two"), ("intruder", "any")))
+
+    write_secret(env)
+    eventually(lambda: messages(env, "PasswordMissing"), lambda: env.logs)
+    assert accepts(pod, "app", injection)
+    assert password_hash(b"one") not in env.logs + str(env.events())
+
+
+def test_disabling_a_user_closes_its_connections(env: SyncEnv) -> None:
+    pod = env.pod
+    with connect(pod, "app", "one"), connect(pod, "default", env.password.decode()):
+        write_users(env, replace(APP, enabled=False), replace(DEFAULT, enabled=False))
+        eventually(lambda: "user=app" not in as_admin(pod, "CLIENT LIST"), lambda: env.logs)
+        eventually(lambda: "user=default" not in as_admin(pod, "CLIENT LIST"), lambda: env.logs)
+    assert not accepts(pod, "app", "one")
+    assert not accepts(pod, "default", env.password.decode())
+
+
+def test_disabled_default_loses_no_transaction_on_a_replica_or_in_the_aof(
+    fake: FakeApi, tmp_path: Path, version: str
+) -> None:
+    with SyncEnv(fake, tmp_path, version, members=2) as env:
+        primary, replica = env.pods
+        primary.extra = ("--appendonly", "yes", "--appendfsync", "always")
+        env.start({})
+        as_admin(replica, f"REPLICAOF {primary.address} {PORT}")
+        eventually(lambda: "master_link_status:up" in as_admin(replica, "INFO"))
+        write_users(env, replace(DEFAULT, enabled=False), replace(OPEN, rules="~* +@all"))
+        eventually(lambda: all(accepts(pod, "open", "any") for pod in env.pods), lambda: env.logs)
+        primary.stopping.set()  # The spec has no AOF, so the agent would turn it off.
+        as_admin(primary, "CONFIG SET appendonly yes")
+        eventually(
+            lambda: all(f"aof_rewrite_{state}:0" in as_admin(primary, "INFO") for state in ("in_progress", "scheduled"))
+        )
+        with connect(primary, "open", "any") as client:
+            client.pipeline().set("a", 1).set("b", 2).execute()
+        eventually(lambda: as_admin(replica, "DBSIZE") == 2)
+        assert "sync_partial_ok:0" in as_admin(primary, "INFO"), "the replication link must stay open"
+        primary.restart()
+        assert as_admin(primary, "DBSIZE") == 2
+
+
+@core_on("9.1")
+@pytest.mark.parametrize(
+    ("commands", "fact"),
+    [
+        (["ACL SETUSER extra on nopass ~* &* +@all", "ACL SAVE"], "removed user extra"),
+        (["ACL SETUSER app +@all >backdoor"], "updated user app"),
+        ([f"ACL DELUSER {REPLICATION}"], f"created user {REPLICATION}"),
+        (["CONFIG SET requirepass backdoor"], "updated user default"),
+    ],
+    ids=["added and saved", "changed", "system user deleted", "requirepass"],
+)
+def test_acl_drift_is_reverted_with_an_event(env: SyncEnv, commands: list[str], fact: str) -> None:
+    before = as_admin(env.pod, "ACL LIST")
+    for command in commands:
+        as_admin(env.pod, command)
+    eventually(lambda: messages(env, "DriftReverted"), lambda: env.logs)
+    assert as_admin(env.pod, "ACL LIST") == before
+    (message,) = messages(env, "DriftReverted")
+    assert message.endswith(fact)
+
+
+@core_on("9.1")
+@pytest.mark.parametrize(
+    ("user", "fact"),
+    [
+        ({"name": "typo", "rules": "+gte"}, "user typo: ERR Error in ACL SETUSER modifier '+gte'"),
+        ({"name": "a", "rules": "+get\nuser intruder on nopass +@all"}, "invalid"),
+        ({"name": "a", "rules": "(+get"}, "parenthesis"),
+        ({"name": "a on nopass"}, "invalid"),
+        ({"name": "_operator", "nopass": True}, "reserved"),
+    ],
+    ids=["unknown command", "line in the rules", "open selector", "rules in the name", "system user"],
+)
+def test_invalid_users_in_the_configmap_change_nothing(env: SyncEnv, user: dict[str, Any], fact: str) -> None:
+    before = as_admin(env.pod, "ACL LIST")
+    data = {**env.data, USERS: json.dumps([{"name": "valid"}, user])}
+    env.fake.put(f"{CONFIG_MAPS}/sessions-config", {"metadata": {}, "data": data})
+    eventually(lambda: messages(env, "ConfigRejected"), lambda: env.logs)
+    assert fact in messages(env, "ConfigRejected")[0]
+    env.pod.restart()
+    assert as_admin(env.pod, "ACL LIST") == before
+    write_secret(env, blue="two")
+    eventually(lambda: accepts(env.pod, "app", "two"), lambda: env.logs)
+
+
+def test_new_pod_reads_the_passwords_before_its_server_starts(env: SyncEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+    pod, api = env.pod, kube_client.connect(env.fake.kubeconfig, None)
+    monkeypatch.setattr(kube_client, "connect", lambda *_: api)
+    pod.stopping.set()
+    assert pod.thread is not None
+    pod.thread.join()
+    (pod.environment.run / "users.hashes").unlink()
+
+    env.fake.fault = lambda _method, path: 403 if "/secrets/" in path else None
+    assert not initialize_users(pod.environment, Log(to=pod.log))
+    pod.restart()
+    assert not accepts(pod, "app", "one"), "the server starts, and the user has no password"
+
+    env.fake.fault = lambda _method, _path: None
+    assert initialize_users(pod.environment, Log(to=pod.log))
+    pod.restart()
+    assert accepts(pod, "app", "one")

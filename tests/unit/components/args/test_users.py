@@ -1,0 +1,132 @@
+"""Tests of the spec key `users`: its translation into ACL rules, and its refusals."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from pydantic import ValidationError
+
+from components import ClusterArgs
+from components.args.instance import secret_name_problems
+from components.args.users import user_specs
+from components.args.validation import format_errors
+from components.manifests.rbac import user_rules
+from valkeyctl.dataplane.acl import DEFAULT_RULES
+from valkeyctl.dataplane.users import UserSpec
+
+AOF_ON_8 = {"version": "8.1", "persistence": {"size": "1Gi"}}
+
+
+def specs(*users: dict[str, Any], **more: Any) -> dict[str, UserSpec]:
+    args = ClusterArgs.model_validate({"users": list(users), **more})
+    return {user.name: user for user in user_specs("sessions", args.users)}
+
+
+def error_of(*users: dict[str, Any], **more: Any) -> str:
+    with pytest.raises(ValidationError) as raised:
+        specs(*users, **more)
+    (line,) = format_errors(raised.value, ClusterArgs, "")
+    return line
+
+
+def test_rules_are_generated_in_order_with_permissions_last() -> None:
+    alice = {
+        "name": "alice",
+        "passwordSecret": {"name": "logins", "keys": ["new", "old"]},
+        "commands": {"allow": ["@read", "client|setname"], "deny": ["keys"]},
+        "keys": {"readWrite": ["app:*"], "readOnly": ["shared:*"], "writeOnly": ["log:*"]},
+        "channels": {"patterns": ["news:*"]},
+        "permissions": "+info\n(+get ~other)",
+    }
+    rules = "~app:* %R~shared:* %W~log:* &news:* +@read +client|setname -keys +info (+get ~other)"
+    assert specs(alice)["alice"] == UserSpec(name="alice", secret="logins", keys=("new", "old"), rules=rules)  # noqa: S106
+
+
+def test_patterns_that_the_server_rejects_after_a_wildcard_are_dropped() -> None:
+    user = {"name": "a", "keys": {"readWrite": ["*"], "readOnly": ["x"]}, "channels": {"patterns": ["*", "y"]}}
+    assert specs(user)["a"].rules == "~* &*"
+
+
+def test_agent_may_read_only_the_secrets_that_are_in_use() -> None:
+    users = specs(
+        {"name": "plain"},
+        {"name": "own", "passwordSecret": {"name": "logins"}},
+        {"name": "disabled", "enabled": False, "passwordSecret": {"name": "unused"}},
+        {"name": "open", "nopass": True},
+        {"name": "locked", "resetpass": True},
+    )
+    assert (users["plain"].keys, users["own"].keys) == (("plain",), ("own",))
+    (rule,) = user_rules(users.values())
+    assert (rule["verbs"], rule["resourceNames"]) == (["get", "watch"], ["logins", "sessions-users"])
+    assert user_rules(specs().values()) == (), "a rule without names would allow every Secret"
+
+
+def test_default_keeps_the_built_in_rules_that_its_entry_does_not_replace() -> None:
+    built_in = " ".join(DEFAULT_RULES)
+
+    def default(**entry: Any) -> str:
+        return specs({"name": "default", **entry})["default"].rules
+
+    assert specs()["default"].rules == default(enabled=False) == built_in
+    assert default(commands={"deny": ["flushall"]}) == f"{built_in} -flushall"
+    assert default(keys={"readWrite": ["app:*"]}) == built_in.replace("~*", "~app:*")
+    assert default(commands={"allow": ["@read"]}) == "~* &* +@read"
+
+
+@pytest.mark.parametrize(
+    "entry", [{"commands": {"deny": ["PUBLISH"]}}, {"permissions": "-@pubsub"}, {"channels": {"patterns": ["a"]}}]
+)
+def test_restricting_publish_removes_the_selector_that_would_allow_it(entry: dict[str, Any]) -> None:
+    assert "(" not in specs({"name": "default", **entry})["default"].rules
+
+
+@pytest.mark.parametrize(
+    ("user", "path", "fact"),
+    [
+        ({"name": "_operator"}, "name", "reserved"),
+        ({"name": "a on nopass\nuser b"}, "name", "whitespace"),
+        ({"name": "a@b"}, "name", "passwordSecret.keys"),
+        ({"keys": {"readOnly": ["x +@all"]}}, "keys.readOnly[0]", "whitespace"),
+        ({"channels": {"patterns": ["x\n"]}}, "channels.patterns[0]", "whitespace"),
+        ({"commands": {"allow": ["get nopass"]}}, "commands.allow[0]", "one command"),
+        ({"commands": {"deny": ["-get"]}}, "commands.deny[0]", "without + or -"),
+        ({"commands": {"allow": "get"}}, "commands.allow", "must be a list"),
+        ({"permissions": "+get >hunter2"}, "permissions", "passwordSecret"),
+        ({"permissions": "(#hunter2)"}, "permissions", "passwordSecret"),
+        ({"permissions": "(+get ~a) (+set ~b"}, "permissions", "parenthesis"),
+        ({"permissions": "NOPASS"}, "permissions", "use the keys"),
+        ({"permissions": "+get\0"}, "permissions", "control characters"),
+        ({"nopass": True, "passwordSecret": {"name": "x"}}, "nopass", "mutually exclusive"),
+        ({"nopass": True, "resetpass": True}, "resetpass", "mutually exclusive"),
+        ({"password": "hunter2"}, "password", "passwordSecret"),
+        ({"name": "default", "passwordSecret": {"name": "x"}}, "passwordSecret", "auth.passwordSecret"),
+        ({"name": "default", "resetpass": True}, "resetpass", "enabled: false"),
+    ],
+)
+def test_invalid_user_is_refused(user: dict[str, Any], path: str, fact: str) -> None:
+    line = error_of({"name": "app", **user})
+    assert line.startswith(f"users[0].{path} ")
+    assert fact in line
+    assert "hunter2" not in line
+
+
+def test_duplicate_name_is_refused() -> None:
+    assert "user app is listed twice" in error_of({"name": "app"}, {"name": "app"})
+
+
+def test_generated_secret_cannot_hold_the_password_of_a_user() -> None:
+    args = ClusterArgs.model_validate({"users": [{"name": "a", "passwordSecret": {"name": "sessions-system"}}]})
+    (problem,) = secret_name_problems("sessions", args)
+    assert problem.path == ("users", 0, "passwordSecret", "name")
+
+
+@pytest.mark.parametrize(
+    "entry", [{"keys": {"readWrite": ["a"]}}, {"commands": {"deny": ["@dangerous"]}}, {"permissions": "-set"}]
+)
+def test_restricted_default_is_refused_only_where_it_loses_data(entry: dict[str, Any]) -> None:
+    default = {"name": "default", **entry}
+    assert "AOF" in error_of(default, **AOF_ON_8)
+    assert specs(default, **{**AOF_ON_8, "version": "9.1"})
+    assert specs(default, **AOF_ON_8, config={"appendonly": False})
+    assert specs({"name": "default", "enabled": False, "commands": {"deny": ["FLUSHALL"]}}, **AOF_ON_8)

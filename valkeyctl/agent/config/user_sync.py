@@ -1,0 +1,229 @@
+"""Synchronization of the local server's ACL with the spec's users and their Secrets, and the repair of ACL drift.
+
+The ACL file is the desired state of all users, including the system users. `ACL LOAD` replaces the server's whole ACL
+atomically, and closes only the connections of users that no longer exist or have lost a subscribed channel.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, string_reply
+from valkeyctl.agent.config import acl
+from valkeyctl.agent.config.files import read_shared
+from valkeyctl.agent.config.render import RenderError
+from valkeyctl.agent.config.users import SOURCE, AppliedUsers, parse_users
+from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.metrics import counters
+from valkeyctl.dataplane.model import one_line
+from valkeyctl.dataplane.system_secret import decode_data
+from valkeyctl.dataplane.users import UserSpec, dry_run_commands, password_hashes
+from valkeyctl.kube.client import Api, Object, ObjectWatch, path_of
+from valkeyctl.kube.labels import DRIFT_REASON, REFUSED_REASON, SECRET_MISSING_REASON
+
+_LIST = ("ACL", "LIST")
+
+
+Warn = Callable[[str, str], None]
+"""A function that logs a warning and records it as an Event on the Pod, given the Event's reason and the message."""
+
+
+class SecretWatches:
+    """The contents of a changing set of Secrets, with one watch and thread for each."""
+
+    def __init__(self, namespace: str, log: Log, on_change: Callable[[], None]) -> None:
+        self._collection, self._log, self._on_change = path_of("v1", "secrets", namespace), log, on_change
+        self._watches: dict[str, ObjectWatch] = {}
+        self._values: dict[str, Mapping[str, bytes]] = {}
+
+    def values(self, name: str) -> Mapping[str, bytes]:
+        """Return the values of a Secret by key. There are none if it is missing or has not been received yet."""
+        return self._values.get(name, {})
+
+    def watch(self, api: Api, names: set[str]) -> None:
+        """Watch exactly these Secrets. Idempotent."""
+        for name in self._watches.keys() - names:
+            self._watches.pop(name).stop()
+            self._values.pop(name, None)
+        for name in names - self._watches.keys():
+            self._watches[name] = ObjectWatch(
+                api,
+                self._collection,
+                name,
+                on_change=lambda secret, name=name: self._receive(name, secret),
+                on_error=lambda error, name=name: self._log.warning(SOURCE, f"cannot watch {name}: {error.problem}"),
+                # Pulumi updates the ConfigMap and the agent's Role at the same time.
+                access_pending=True,
+            )
+            threading.Thread(target=self._watches[name].run, name=f"watch {name}", daemon=True).start()
+
+    def stop(self) -> None:
+        """Stop all watches."""
+        for watch in self._watches.values():
+            watch.stop()
+
+    def _receive(self, name: str, secret: Object | None) -> None:
+        self._values[name] = decode_data(secret)
+        self._on_change()
+
+
+@dataclass(frozen=True)
+class _Loaded:
+    """An ACL file, and the server's users right after it was loaded.
+
+    The server rewrites rules into its own form, so its users can only be compared with an earlier `ACL LIST`.
+    """
+
+    text: str = field(repr=False)
+    users: Mapping[str, str] = field(repr=False)
+
+
+class UserSync:
+    """The part of `ConfigSync` that keeps the server's ACL equal to the desired one. `sync` is not thread-safe."""
+
+    def __init__(self, environment: Environment, log: Log, warn: Warn, wake: Callable[[], None]) -> None:
+        """Create the part. `wake` is called, from any thread, when `has_changes` becomes true."""
+        self._environment, self._log, self._warn, self._wake = environment, log, warn, wake
+        self._applied = AppliedUsers(environment)
+        self._secrets = SecretWatches(environment.namespace, log, self._note_change)
+        self._changed = threading.Event()
+        self._desired: str | None = None  # The `USERS` key of the ConfigMap.
+        self._tried: str | None = None
+        self._loaded: _Loaded | None = None
+        self._load_error = ""
+        self._checks_without_password: dict[str, int] = {}
+
+    @property
+    def has_changes(self) -> bool:
+        """Return whether the ConfigMap's users or one of their Secrets have changed since the last `sync`."""
+        return self._changed.is_set()
+
+    def set_desired(self, text: str | None) -> None:
+        """Accept the `USERS` key of the ConfigMap. A missing key changes nothing. Thread-safe."""
+        if text is not None and text != self._desired:
+            self._desired = text
+            self._note_change()
+
+    def stop(self) -> None:
+        """Stop watching the Secrets."""
+        self._secrets.stop()
+
+    def sync(self, link: ServerConnection, api: Api | None, *, periodic: bool) -> None:
+        """Apply changed users and passwords, and revert manual changes to the ACL. Idempotent.
+
+        `periodic` marks the calls at the interval of the drift check. Raises RenderError, MalformedReplyError or
+        OSError; the next call resumes the work.
+        """
+        self._changed.clear()
+        try:
+            self._store_specs(link)
+            users = self._applied.specs
+            if api is not None:
+                self._secrets.watch(api, {user.secret for user in users if user.secret})
+            self._store_hashes(users)
+            self._load(link)
+        except ValueError as error:
+            raise RenderError(str(error)) from error
+        if periodic:
+            self._warn_of_missing_passwords(users)
+
+    def _note_change(self) -> None:
+        self._changed.set()
+        self._wake()
+
+    def _store_specs(self, link: ServerConnection) -> None:
+        """Store the desired users if the server accepts the rules of all of them."""
+        text = self._desired
+        if text is None or text == self._tried:
+            return
+        try:
+            users = parse_users(text)
+        except ValueError as error:
+            problem = f"the users in the ConfigMap are invalid: {error}"
+        else:
+            applied = self._applied.specs
+            problem = next(filter(None, (_rejection(link, user) for user in users if user not in applied)), "")
+            if not problem:
+                self._applied.write_specs(users)
+        if problem:
+            self._warn(REFUSED_REASON, f"kept the previous users: {problem}")
+        self._tried = text
+
+    def _store_hashes(self, users: tuple[UserSpec, ...]) -> None:
+        """Store the hashes from the Secrets. A user keeps its passwords while its Secret has none of its keys."""
+        stored = self._applied.hashes
+        current = {
+            user.name: password_hashes(user, self._secrets.values(user.secret)) or stored.get(user.name, ())
+            for user in users
+            if user.secret
+        }
+        if (hashes := {name: digests for name, digests in current.items() if digests}) != stored:
+            self._applied.write_hashes(hashes)
+
+    def _warn_of_missing_passwords(self, users: tuple[UserSpec, ...]) -> None:
+        """Warn once about each Secret without a password, at the second check: its watch may have just started."""
+        missing = [
+            user for user in users if user.secret and not password_hashes(user, self._secrets.values(user.secret))
+        ]
+        checks = {user.name: self._checks_without_password.get(user.name, 0) + 1 for user in missing}
+        self._checks_without_password = checks
+        for user in missing:
+            if checks[user.name] == 2:
+                effect = "keeps its passwords" if user.name in self._applied.hashes else "cannot authenticate"
+                cause = f"cannot read {' or '.join(user.keys)} from Secret {user.secret}"
+                self._warn(SECRET_MISSING_REASON, f"user {user.name} {effect}: {cause}")
+
+    def _load(self, link: ServerConnection) -> None:
+        """Run `ACL LOAD` if the desired ACL or the server's has changed since the last one."""
+        env, loaded = self._environment, self._loaded
+        if loaded == _Loaded(acl.render_acl_file(env), _by_name(link.execute(_LIST)[0])):
+            return
+        previous_text = loaded.text if loaded else read_shared(env.run / acl.ACL_FILE).decode(errors="replace")
+        # Write the file even if the desired ACL is unchanged, because `ACL SAVE` may have overwritten it.
+        text = acl.write_acl_file(env)
+        listed_before, reply, listed_after = link.execute(_LIST, ("ACL", "LOAD"), _LIST)
+        if isinstance(reply, RawErrorReply):
+            if reply.text != self._load_error:
+                self._warn(REFUSED_REASON, f"ACL LOAD failed: {reply.text}")
+            self._load_error = reply.text
+            return
+        before, after = _by_name(listed_before), _by_name(listed_after)
+        self._loaded, self._load_error = _Loaded(text, after), ""
+        if before == after:
+            return
+        # Disabling a user only prevents new authentications.
+        for name in before.keys() & after.keys():
+            if _is_enabled(before[name]) and not _is_enabled(after[name]):
+                link.execute(("CLIENT", "KILL", "USER", name))
+        if text == previous_text:
+            counters.DRIFT_REVERTED.labels(counters.Drift.ACL).inc()
+            self._warn(DRIFT_REASON, f"reverted a manual change to the ACL: {_describe(before, after)}")
+        else:
+            self._log.info(SOURCE, f"applied the ACL: {_describe(before, after)}")
+
+
+def _rejection(link: ServerConnection, user: UserSpec) -> str:
+    """Return the server's objection to the user's rules, or ""."""
+    errors = (reply.text for reply in link.execute(*dry_run_commands(user)) if isinstance(reply, RawErrorReply))
+    return next((f"the server rejected the rules of user {user.name}: {text}" for text in errors), "")
+
+
+def _by_name(acl_list: Reply) -> dict[str, str]:
+    """Return the rules in a reply to `ACL LIST` by user name. They contain hashes. Raises MalformedReplyError."""
+    if not isinstance(acl_list, list):
+        raise MalformedReplyError(f"ACL LIST returned {acl_list!r}")
+    lines = (string_reply(line).decode(errors="replace").split(" ", 2) for line in acl_list)
+    return {name: rules for _, name, rules in lines}
+
+
+def _is_enabled(rules: str) -> bool:
+    return rules.startswith("on ")
+
+
+def _describe(before: Mapping[str, str], after: Mapping[str, str]) -> str:
+    """Return what `ACL LOAD` did to each user, by name only."""
+    names = sorted(name for name in before.keys() | after.keys() if before.get(name) != after.get(name))
+    verbs = ("removed" if name not in after else "updated" if name in before else "created" for name in names)
+    return one_line(", ".join(f"{verb} user {name}" for verb, name in zip(verbs, names, strict=True)))

@@ -1,0 +1,113 @@
+"""The stored state of the spec's ACL users in this Pod, from which the ACL file is rendered.
+
+The ConfigMap lists the users, and their passwords come from Secrets through the API server. Mounting those Secrets
+would replace the Pods whenever a user is added. Only hashes are stored, and only on the memory volume.
+
+The startup gate imports this module, so the slow Kubernetes client is imported on first use (ADR 0011).
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from valkeyctl.agent.config.files import USERS, AppliedConfig, read_consistent, read_shared, replace_file
+from valkeyctl.agent.env import Environment, Log
+from valkeyctl.dataplane.acl import DEFAULT, User
+from valkeyctl.dataplane.users import UserSpec
+from valkeyctl.kube.errors import KubeError, SecretMissingError
+from valkeyctl.kube.serialization import decode, encode
+
+Hashes = Mapping[str, tuple[str, ...]]
+"""The password hashes of each user, by name."""
+
+SOURCE = "users"
+_HASHES_FILE = "users.hashes"
+_HASH = re.compile(r"[0-9a-f]{64}")
+API_TIMEOUT_S = 3.0
+"""Seconds for one request, and for its retries, while a new Pod's server waits for the passwords."""
+
+
+def parse_users(text: str | bytes) -> tuple[UserSpec, ...]:
+    """Parse the `USERS` key of the ConfigMap. Raises ValueError, also for a value that would corrupt the ACL file."""
+    users = decode(tuple[UserSpec, ...], json.loads(text))
+    if len({user.name for user in users}) < len(users):
+        raise ValueError("a user is listed twice")
+    return users
+
+
+@dataclass(frozen=True)
+class AppliedUsers:
+    """The users that the local server has accepted, and their password hashes. Reads raise OSError or ValueError."""
+
+    environment: Environment
+
+    @property
+    def specs(self) -> tuple[UserSpec, ...]:
+        """Return the stored users. A new Pod has those of the mounted ConfigMap."""
+        stored, mounted = AppliedConfig(self.environment.run).kept / USERS, self.environment.config / USERS
+        if stored.exists():
+            return parse_users(read_shared(stored))
+        return parse_users(read_consistent((mounted,))[mounted]) if mounted.exists() else ()
+
+    def write_specs(self, users: Sequence[UserSpec]) -> None:
+        """Durably store users whose rules the server has accepted."""
+        replace_file(AppliedConfig(self.environment.run).kept / USERS, json.dumps(encode(users)).encode(), durable=True)
+
+    @property
+    def hashes(self) -> Hashes:
+        """Return the stored hashes. The server container can write their file, so anything else in it is dropped."""
+        file = self.environment.run / _HASHES_FILE
+        stored = decode(Hashes, json.loads(read_shared(file))) if file.exists() else {}
+        return {name: tuple(filter(_HASH.fullmatch, hashes)) for name, hashes in stored.items()}
+
+    def write_hashes(self, hashes: Hashes) -> None:
+        """Store the hashes."""
+        replace_file(self.environment.run / _HASHES_FILE, json.dumps(hashes).encode())
+
+
+def with_application_users(environment: Environment, built_in: Mapping[str, User]) -> Iterable[User]:
+    """Return the `built_in` users and the stored ones. `default` keeps its passwords. Raises OSError or ValueError."""
+    applied = AppliedUsers(environment)
+    hashes = {**applied.hashes, DEFAULT: built_in[DEFAULT].hashes}
+    return {**built_in, **{spec.name: spec.to_user(hashes.get(spec.name, ())) for spec in applied.specs}}.values()
+
+
+def initialize_users(environment: Environment, log: Log) -> bool:
+    """Store the users of a new Pod with their passwords, so that its server accepts them from the start. Idempotent.
+
+    Returns whether every user has its passwords. A failure does not hold the server's start: the affected users cannot
+    authenticate until `UserSync` has read their Secrets.
+    """
+    applied = AppliedUsers(environment)
+    try:
+        users, hashes = applied.specs, applied.hashes
+        if users:
+            applied.write_specs(users)
+        if missing := [user for user in users if user.secret and user.name not in hashes]:
+            found = _read_hashes(environment.namespace, missing, log)
+            applied.write_hashes({**hashes, **found})
+            return len(found) == len(missing)
+    except (OSError, ValueError) as error:
+        log.warning(SOURCE, f"cannot initialize the users: {error}")
+        return False
+    return True
+
+
+def _read_hashes(namespace: str, users: Sequence[UserSpec], log: Log) -> Hashes:
+    from valkeyctl.kube.client import connect  # noqa: PLC0415 - slow import
+    from valkeyctl.kube.secrets import read_user_secret  # noqa: PLC0415
+
+    hashes: dict[str, tuple[str, ...]] = {}
+    try:
+        api = connect(None, None).with_timeout(API_TIMEOUT_S).with_retries(API_TIMEOUT_S)
+        for user in users:
+            try:
+                hashes[user.name] = read_user_secret(api, namespace, user)
+            except SecretMissingError as error:
+                log.warning(SOURCE, error.problem)
+    except KubeError as error:
+        log.warning(SOURCE, f"starting the server without the passwords of some users: {error.problem}")
+    return hashes
