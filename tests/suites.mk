@@ -5,7 +5,7 @@ SUITES := unit core journeys node-loss
 # `make test-full` runs these. Together they contain every test that is not in `make test`.
 E2E_PARTS := deployment config rollouts scaling storage kills recovery replication security customization monitoring
 EXCLUSIVE_PARTS := outages platform
-PARTS := properties integration dataplane dataplane-large agent agent-faults $(E2E_PARTS) $(EXCLUSIVE_PARTS)
+PARTS := properties integration dataplane dataplane-large agent agent-faults clients $(E2E_PARTS) $(EXCLUSIVE_PARTS)
 
 PYTEST = $(PY) -m pytest --durations=10 --junit-xml=tests/.results/$(@:test-%=%).xml
 # A stuck end-to-end test should hit its own timeout first, because that one names what it waited for.
@@ -64,6 +64,10 @@ test-agent:
 
 test-agent-faults:
 	$(PYTEST) -n 2 --dist worksteal -m 'not core' tests/agent/faults
+
+# Installs the client libraries that the lock files in tests/clients pin.
+test-clients:
+	$(PYTEST) tests/clients
 
 # Tests that share a deployment are in one xdist group.
 $(addprefix test-,$(E2E_PARTS)): test-%: local-cluster

@@ -1,0 +1,1 @@
+"""Real client libraries against the built-in ACL rules."""

@@ -1,0 +1,44 @@
+"""Ordinary use of real client libraries as `default`, on the servers and on a Sentinel."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+
+import pytest
+import valkey
+
+from tests.clients.deployment import PASSWORD, Deployment
+from tests.dataplane.servers import PORT
+
+CHECK_TIMEOUT_S = 90
+TOPOLOGIES = ("standalone", "cluster", "sentinel")
+CLIENTS = {
+    "valkey_py": TOPOLOGIES,
+    "valkey_glide": ("standalone", "cluster"),
+    "ioredis_with_bullmq": TOPOLOGIES,
+    "go_redis": TOPOLOGIES,
+}
+
+
+@pytest.mark.parametrize(("client", "topology"), [(client, one) for client in CLIENTS for one in CLIENTS[client]])
+def test_client_works_and_is_denied_nothing(
+    request: pytest.FixtureRequest, deployment: Deployment, client: str, topology: str
+) -> None:
+    """Clients ignore some errors and continue without a feature, so `ACL LOG` must be empty too."""
+    result = subprocess.run(
+        [*request.getfixturevalue(client), topology, deployment.entry_points[topology], str(PORT)],
+        env={**os.environ, "PASSWORD": PASSWORD},
+        capture_output=True,
+        text=True,
+        timeout=CHECK_TIMEOUT_S,
+        check=False,
+    )
+    assert (deployment.take_denials(), result.returncode) == ([], 0), result.stdout + result.stderr
+
+
+def test_denied_command_is_noticed(deployment: Deployment) -> None:
+    with valkey.Valkey(deployment.entry_points["standalone"], PORT, password=PASSWORD) as client:
+        with pytest.raises(valkey.exceptions.NoPermissionError):
+            client.config_get("maxmemory")
+        assert deployment.take_denials() == ["default: command config|get"]
