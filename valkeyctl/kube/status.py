@@ -394,7 +394,7 @@ class EventRecorder:
         self._record(shards, WARNING if warning else NORMAL, phase, message, always=True)
 
     def warning(self, reason: str, message: str) -> None:
-        """Record a Warning about the whole instance, on the StatefulSet of shard 0."""
+        """Record a Warning about the whole instance, on the workload of shard 0."""
         self._record([0], WARNING, reason, message, always=True)
 
     def _record(self, shards: Iterable[int], kind: str, reason: str, message: str, *, always: bool = False) -> None:
