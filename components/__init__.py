@@ -16,8 +16,19 @@ from valkeyctl.providers import Connection, Namespace
 
 from .args.access import Access, Hostnames
 from .args.cluster import ClusterArgs, Migration, Rollout, Takeover
-from .args.instance import Agent, AgentResources, Amounts, Auth, Persistence, Resources, SecretKey
+from .args.instance import (
+    Agent,
+    AgentResources,
+    Amounts,
+    Auth,
+    Exporter,
+    ExporterResources,
+    Persistence,
+    Resources,
+    SecretKey,
+)
 from .args.modules import Module
+from .args.monitoring import Monitoring, SentinelMonitoring
 from .args.networking import (
     ApiServerEgress,
     Certificate,
@@ -49,6 +60,8 @@ __all__ = [
     "Certificate",
     "ClusterArgs",
     "Connection",
+    "Exporter",
+    "ExporterResources",
     "FailoverArgs",
     "Handover",
     "Hostnames",
@@ -57,6 +70,7 @@ __all__ = [
     "ManagedProvider",
     "Migration",
     "Module",
+    "Monitoring",
     "Namespace",
     "NetworkPolicy",
     "NetworkPolicyPeer",
@@ -71,6 +85,7 @@ __all__ = [
     "SecretKey",
     "Sentinel",
     "SentinelArgs",
+    "SentinelMonitoring",
     "SentinelReference",
     "SentinelResources",
     "Spread",

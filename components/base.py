@@ -40,6 +40,7 @@ from .config.versions import is_9_or_newer, version_label
 from .manifests import admission, rbac, statefulset, tls
 from .manifests.access import access_input, service_annotations
 from .manifests.deployment import deployment_spec
+from .manifests.exporter import with_exporter
 from .manifests.metadata import NO_WAIT, Identity, selector, template_labels
 from .manifests.network import headless_spec, member_service_spec, service_spec
 from .manifests.network_policy import server_policy_spec
@@ -47,6 +48,7 @@ from .manifests.pod import PodAgent, ServerPod
 from .manifests.rbac import Rule
 from .manifests.scheduling import Labels, colocation_warnings, dry_run_scheduling, selector_warnings
 from .manifests.statefulset import budget_spec
+from .monitoring import create_monitoring, monitoring_objects
 from .names import Names, instance_name_problem
 from .provider import access_of, child_options
 
@@ -151,6 +153,19 @@ class ValkeyInstance(pulumi.ComponentResource):
         self.secret_name = pulumi.Output.from_input(self._password.name)
         self.secret_key = pulumi.Output.from_input(self._password.key)
         self.server_version = assignment.server_version
+
+    def _create_monitoring(self, preflight: Preflight, assignment: pulumi.Resource) -> None:
+        """Create the objects that `monitoring` enables."""
+        create_monitoring(
+            self,
+            self._spec,
+            self._identity,
+            self._access,
+            shards=self._shards,
+            replicas=self._spec.replicas,
+            preflight=preflight,
+            assignment=assignment,
+        )
 
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
@@ -301,6 +316,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             ("v1", "ServiceAccount", names.agent),
             (f"{rbac.RBAC}/v1", "Role", names.agent),
             (f"{rbac.RBAC}/v1", "RoleBinding", names.agent),
+            *monitoring_objects(names, args),
         ]
         objects += [("v1", "Service", name) for name in self._exposed_names()]
         if args.auth.password_secret is None:
@@ -373,7 +389,12 @@ class ValkeyInstance(pulumi.ComponentResource):
             kubernetes.networking.v1.NetworkPolicy(
                 name,
                 metadata=self._identity.metadata(name),
-                spec=server_policy_spec(self._instance, self._spec.networking, cluster=self._spec.cluster_mode),
+                spec=server_policy_spec(
+                    self._instance,
+                    self._spec.networking,
+                    cluster=self._spec.cluster_mode,
+                    exporter=self._spec.exporter.enabled,
+                ),
                 opts=self._child_options(preflight, provider=self._access.objects),
             )
         ]
@@ -518,7 +539,7 @@ class ValkeyInstance(pulumi.ComponentResource):
     def _pod(self, shard: int) -> ServerPod:
         """Return the inputs of a shard's Pod template."""
         args = self._spec
-        return ServerPod(
+        pod = ServerPod(
             names=self._names,
             identity=self._identity,
             shard=shard,
@@ -545,6 +566,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             environment=self._environment(),
             script=start_script(args),
         )
+        return with_exporter(pod, args.exporter, tls=args.tls is not None) if args.exporter.enabled else pod
 
     def _environment(self) -> Mapping[str, str]:
         """Return the additional environment variables of the server and agent containers."""

@@ -56,6 +56,7 @@ class ValkeyCluster(ValkeyInstance):
         prerequisites = self._create_prerequisites(preflight)
         shards = [self._create_shard(shard, preflight, prerequisites) for shard in range(self._args.shards)]
         assignment = self._create_slot_assignment(preflight, [resource for shard in shards for resource in shard])
+        self._create_monitoring(preflight, assignment)
 
         self._set_outputs(assignment)
         self.layout = assignment.layout

@@ -89,6 +89,11 @@ class Names:
         """The agent's ServiceAccount, Role and RoleBinding, and the ConfigMap with the agent bundle."""
         return f"{self.instance}-agent"
 
+    @property
+    def dashboard(self) -> str:
+        """The ConfigMap with the Grafana dashboard. The PodMonitor and the PrometheusRule are named like `service`."""
+        return f"{self.instance}-dashboard"
+
     def workload(self, shard: int) -> str:
         """Return the name of a shard's StatefulSet."""
         return workload_name(self.instance, shard)
@@ -122,6 +127,7 @@ class Names:
             self.status,
             self.desired_state,
             certificate_name(self.instance),
+            self.dashboard,
         )
         if architecture == CLUSTER:
             yield from (self.workload(shard) for shard in range(MAX_SHARDS))

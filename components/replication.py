@@ -86,6 +86,7 @@ class ValkeyReplicationGroup(ValkeyInstance):
             SHARD, preflight, [*prerequisites, *([sentinels.workload] if sentinels else [])]
         )
         assignment = self._create_primary_assignment(preflight, workload, *([sentinels.monitor] if sentinels else []))
+        self._create_monitoring(preflight, assignment)
 
         self._set_outputs(assignment)
         self.primary = assignment.primary
@@ -309,6 +310,8 @@ class ValkeyFailover(ValkeyReplicationGroup):
             anonymous_discovery=own.anonymous_discovery,
             rotate=args.auth.rotate,
             networking=args.networking,
+            exporter=args.exporter,
+            monitoring=args.monitoring,
             namespace=args.namespace,
             connection=args.connection,
         )

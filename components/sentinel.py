@@ -21,13 +21,14 @@ from .base import component_type, owner_of, revision_of
 from .certificate import certificate_objects, create_certificate
 from .config.render import CLIENT_PORT
 from .config.versions import version_label
-from .manifests import sentinel, statefulset
+from .manifests import exporter, monitoring, sentinel, statefulset
 from .manifests.access import service_annotations
 from .manifests.metadata import NO_WAIT, selector, template_labels
 from .manifests.network_policy import sentinel_policy_spec
 from .manifests.scheduling import selector_warnings
 from .manifests.sentinel import SentinelPods, config_data, start_hash
 from .manifests.tls import CertificateNames, credentials_with_tls, preflight_input
+from .monitoring import create_pod_monitor, has_sentinel_pod_monitor
 from .names import SentinelNames, sentinel_name_problem
 from .provider import KubernetesAccess, access_of, child_options
 
@@ -127,6 +128,7 @@ class ValkeySentinel(pulumi.ComponentResource):
         certificate = context.certificate if context else self._create_certificate(preflight)
         self.workload = self._create_statefulset(preflight, certificate)
         self.monitor = self._create_monitor(self.workload)
+        self._create_pod_monitor(preflight)
 
         self.namespace = pulumi.Output.from_input(self._args.namespace)
         self.service = pulumi.Output.from_input(self._names.set_name)
@@ -202,10 +204,20 @@ class ValkeySentinel(pulumi.ComponentResource):
             kubernetes.networking.v1.NetworkPolicy(
                 name,
                 metadata=self._pods.metadata(name),
-                spec=sentinel_policy_spec(self._pods.selector, self._args.networking),
+                spec=sentinel_policy_spec(
+                    self._pods.selector, self._args.networking, exporter=self._args.exporter.enabled
+                ),
                 opts=self._child_options(preflight, provider=self._access.objects),
             )
         ]
+
+    def _create_pod_monitor(self, preflight: Preflight) -> None:
+        name, pods, settings = self._names.set_name, self._pods, self._args.monitoring
+        if has_sentinel_pod_monitor(settings, self._args.exporter):
+            opts = self._child_options(preflight, provider=self._access.objects)
+            create_pod_monitor(
+                name, pods.metadata(name), settings, pod_labels=pods.selector, ports=[exporter.PORT_NAME], opts=opts
+            )
 
     def _create_statefulset(
         self, preflight: Preflight, certificate: Sequence[pulumi.Resource]
@@ -333,6 +345,7 @@ def sentinel_pods(name: str, args: SentinelArgs, *, owned: bool, paused: bool = 
         config_hash=start_hash(_config_files(args)),
         tls=args.tls.secret_of(name if owned else names.set_name) if args.tls else None,
         cluster_domain=args.networking.cluster_domain,
+        exporter=args.exporter,
         paused=paused,
         key="sentinel" if owned else "",
     )
@@ -360,6 +373,11 @@ def sentinel_objects(names: SentinelNames, args: SentinelArgs) -> list[tuple[str
         ("v1", "Service"),
         *([("policy/v1", "PodDisruptionBudget")] if args.budget_mode != "Disabled" else []),
         *([("networking.k8s.io/v1", "NetworkPolicy")] if args.networking.policy.enabled else []),
+        *(
+            [(monitoring.API_VERSION, monitoring.POD_MONITOR)]
+            if has_sentinel_pod_monitor(args.monitoring, args.exporter)
+            else []
+        ),
         ("v1", "Secret"),
         ("apps/v1", "StatefulSet"),
     )

@@ -52,7 +52,7 @@ RULES: tuple[Rule, ...] = (
         "Images must be pinned.",
         "a floating tag can resolve to a different, untested image whenever a Pod restarts",
         "use a full version (`valkey/valkey:9.1.2`) and, if the profile requires one, a digest "
-        "(`valkey/valkey:9.1.2@sha256:...`). In a stack config, set `image`, or `agent.image` for the agent container",
+        "(`valkey/valkey:9.1.2@sha256:...`). In a stack config, set `image`, `agent.image` or `exporter.image`",
         check=images.pinned,
         limitations="patch and list resources such as `StatefulSetPatch` and `StatefulSetList`. This applies to "
         "every rule about Pods",
@@ -72,7 +72,7 @@ RULES: tuple[Rule, ...] = (
         "Images must come from approved registries.",
         "an image from another registry may not be scanned, and may change or disappear",
         "use an image from an approved registry, or add the registry to `registries` in the profile. In a stack "
-        "config, set `image`, or `agent.image` for the agent container",
+        "config, set `image`, `agent.image` or `exporter.image`",
         check=images.approved_registries,
         parameters={
             "registries": _strings(
@@ -87,8 +87,8 @@ RULES: tuple[Rule, ...] = (
         "Containers must have resource requests and a memory limit.",
         "without requests the scheduler overcommits the node, and without a memory limit one server can exhaust "
         "the node's memory",
-        "set the container's requests and limits. In a stack config, set `resources`, or `agent.resources` for the "
-        "agent container",
+        "set the container's requests and limits. In a stack config, set `resources`, `agent.resources` or "
+        "`exporter.resources`",
         check=resources.requests_and_limits,
         parameters={
             "required": _strings(

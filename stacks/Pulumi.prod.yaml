@@ -4,9 +4,10 @@
 #      pulumi config set --stack prod --path valkey:kubernetes.context my-prod
 # 2. Set `storageClassName`, which cannot be changed later, and list it under `classes` in policies/profiles/prod.json.
 #      kubectl get storageclasses
-# 3. Replace both image digests. They are placeholders that cannot be pulled.
+# 3. Replace the image digests. They are placeholders that cannot be pulled.
 #      docker buildx imagetools inspect valkey/valkey:9.1.2 --format '{{.Manifest.Digest}}'
 #      docker buildx imagetools inspect python:3.13.9-slim --format '{{.Manifest.Digest}}'
+#      docker buildx imagetools inspect oliver006/redis_exporter:v1.86.0 --format '{{.Manifest.Digest}}'
 # 4. Create a TLS Secret for each instance, or let cert-manager do it with `issuerRef`; see docs/how-to/enable-tls.md.
 # 5. List the namespaces or Pods of your applications under `networking.policy.clients`.
 # CI checks this stack against policies/profiles/prod.json.
@@ -40,6 +41,9 @@ config:
     agent:
       image: "python:3.13.9-slim@sha256:0000000000000000000000000000000000000000000000000000000000000000"
       log: json
+    exporter:
+      image: "oliver006/redis_exporter:v1.86.0@sha256:0000000000000000000000000000000000000000000000000000000000000000"
+    # With the Prometheus Operator, add `monitoring`; see docs/how-to/monitor.md.
   valkey:instances:
     sessions:
       networking: {tls: {certificate: {secretName: sessions-tls}}}

@@ -1,10 +1,15 @@
-"""Parsing of scraped Prometheus metrics."""
+"""Scraped Prometheus metrics, and the queries that use them."""
 
 from __future__ import annotations
 
+import json
+import re
+from string import Template
 from urllib.request import ProxyHandler, build_opener
 
 from prometheus_client.parser import text_string_to_metric_families
+
+from components.manifests.monitoring import DASHBOARD_FILE
 
 
 class Scrape:
@@ -25,7 +30,24 @@ class Scrape:
         return values[0]
 
 
+def http_get(address: str, port: int, path: str) -> str:
+    """Return the body of a successful response. Raises OSError."""
+    with build_opener(ProxyHandler({})).open(f"http://{address}:{port}{path}", timeout=10) as response:
+        return response.read().decode()
+
+
 def scrape(address: str, port: int) -> Scrape:
     """Scrape an endpoint. Raises OSError."""
-    with build_opener(ProxyHandler({})).open(f"http://{address}:{port}/metrics", timeout=10) as response:
-        return Scrape(response.read().decode())
+    return Scrape(http_get(address, port, "/metrics"))
+
+
+def metric_names(expression: str) -> set[str]:
+    """Return the names of the exporter's and the agent's metrics in a PromQL expression."""
+    return set(re.findall(r"\b(?:redis|valkey_agent)_\w+", expression))
+
+
+def dashboard_queries(namespace: str, instance: str) -> list[str]:
+    """Return the queries of the dashboard's panels, with the variables replaced as Grafana would."""
+    variables = {"namespace": namespace, "valkey_instance": instance, "__rate_interval": "1m"}
+    panels = json.loads(DASHBOARD_FILE.read_text())["panels"]
+    return [Template(query["expr"]).substitute(variables) for panel in panels for query in panel.get("targets", ())]

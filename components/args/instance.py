@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, Self
 
 import pulumi
@@ -31,8 +32,9 @@ from ..config.versions import (
 )
 from ..names import Names, SentinelNames, namespace_problem
 from .modules import Modules, is_module_setting, module_setting_problems
+from .monitoring import Monitoring
 from .networking import Networking, Tls
-from .pod import PodSettings
+from .pod import KubernetesObject, PodSettings
 from .scheduling import SCHEDULING_KEYS
 from .users import UserPasswords, Users, aof_replay_problems
 from .validation import (
@@ -44,6 +46,7 @@ from .validation import (
     Problem,
     SecretKeyName,
     fail,
+    list_of,
     memory_bytes,
     quantity,
     raise_problems,
@@ -55,7 +58,6 @@ from .validation import (
 
 #: Key that users may expect → error message with the alternative. README.md lists each of them as *Not yet*.
 UNSUPPORTED_KEYS: Mapping[str, str] = {
-    "metrics": "is not supported yet; deploy your own exporter, which authenticates like any client",
     "backup": "is not supported yet; to copy the data to another instance, see docs/how-to/copy-data.md",
 }
 #: Key that users may write at the top level of an instance → its place in the spec.
@@ -63,6 +65,7 @@ MOVED_KEYS: Mapping[str, str] = {
     **{key: f"scheduling.{key}" for key in SCHEDULING_KEYS},
     "service": "networking.access",
     "spreadPrimaries": "scheduling.zone.spread.primaries and scheduling.node.spread.primaries",
+    "metrics": "exporter and monitoring",
     "tls": "networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`",
 }
 
@@ -75,6 +78,8 @@ MOVED_KEYS: Mapping[str, str] = {
 
 #: A stock Python image; the agent bundle contains all dependencies. The tag omits the patch version to receive fixes.
 AGENT_IMAGE = "python:3.13-slim"
+EXPORTER_IMAGE = "oliver006/redis_exporter:v1.86.0"
+_PASSWORD_FLAG = re.compile(r"--?(redis\.password|basic-auth-password)(=|$)")
 
 
 def _cpu(value: object) -> str:
@@ -135,6 +140,19 @@ def _agent_image(value: str) -> str:
     if problem := reference_problem(value, AGENT_IMAGE):
         fail(problem)
     return value
+
+
+def _exporter_image(value: str) -> str:
+    if problem := reference_problem(value, EXPORTER_IMAGE):
+        fail(problem)
+    return value
+
+
+def _exporter_args(args: Sequence[str]) -> Sequence[str]:
+    reason = "must not set a password, because the arguments of a Pod are not secret"
+    # The problem has no value, so that the password is not printed.
+    raise_problems(Problem((index,), None, reason) for index, arg in enumerate(args) if _PASSWORD_FLAG.match(arg))
+    return args
 
 
 def between(lowest: int, highest: int, reason: str) -> AfterValidator:
@@ -242,6 +260,36 @@ class Agent(Model):
     )
 
 
+class ExporterResources(Resources):
+    """Resource requests and limits of the exporter container."""
+
+    container: ClassVar[str] = "an exporter"
+    min_memory: ClassVar[str] = "16Mi"
+
+    limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
+
+
+class Exporter(Model):
+    """Settings of the `metrics-exporter` sidecar, which serves the Prometheus metrics of a server or Sentinel."""
+
+    enabled: bool = Field(default=True, description="Whether each server Pod and Sentinel Pod runs the exporter.")
+    image: Annotated[str, AfterValidator(_exporter_image)] = Field(
+        default=EXPORTER_IMAGE, description="Image of redis_exporter, with a tag or digest."
+    )
+    args: Annotated[Sequence[str], list_of("[-ping-on-connect]"), AfterValidator(_exporter_args)] = Field(
+        default=(), description="Command-line flags of the exporter. They override the built-in settings."
+    )
+    resources: ExporterResources = Field(
+        default=ExporterResources(requests=Amounts(cpu="10m", memory="24Mi"), limits=Amounts(memory="64Mi")),
+        description="CPU and memory of each exporter. A value replaces the whole default.",
+    )
+    security_context: KubernetesObject = Field(
+        default={},
+        description="Security context of the container. It is merged into the default, which meets the `restricted` "
+        "Pod Security Standard.",
+    )
+
+
 class Persistence(Model):
     """A PVC for each Pod. For servers, it also enables AOF by default."""
 
@@ -326,6 +374,12 @@ class InstanceSettings(PodSettings):
     )
     networking: Networking = Field(default=Networking(), description="Network settings of the servers and Sentinels.")
     agent: Agent = Field(default=Agent(), description="Settings of the agent sidecar in each server Pod.")
+    exporter: Exporter = Field(
+        default=Exporter(), description="Settings of the metrics exporter in the server Pods and Sentinel Pods."
+    )
+    monitoring: Monitoring = Field(
+        default=Monitoring(), description="Objects for the Prometheus Operator and Grafana. All are off by default."
+    )
     timeout_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
         default=600,
         description="Time limit in seconds for one `pulumi up` of the instance. The timer restarts after each "

@@ -143,6 +143,11 @@ class NetworkPolicy(Model):
         description="NetworkPolicy peers that may connect to ports 6379 and 26379. If omitted, any source may. An "
         "empty list allows none. Members and Sentinels can always connect to each other.",
     )
+    scrapers: Peers | None = Field(
+        default=None,
+        description="NetworkPolicy peers that may connect to the metrics ports, 9121 and 9380. If omitted, any source "
+        "may. An empty list allows none.",
+    )
     egress: bool = Field(
         default=False,
         description="Allows the Pods to connect to each other, to DNS and to the API server, and denies all other "
@@ -156,7 +161,7 @@ class NetworkPolicy(Model):
     def _validate(self) -> Self:
         if not self.enabled:
             reason = "has no effect with enabled: false; remove one"
-            rules = {"clients": self.clients, "egress": self.egress or None}
+            rules = {"clients": self.clients, "scrapers": self.scrapers, "egress": self.egress or None}
             raise_problems(Problem((key,), value, reason) for key, value in rules.items() if value is not None)
         if self.api_server is not None and not self.egress:
             raise_problems([Problem(("apiServer",), self.api_server, "requires egress: true")])

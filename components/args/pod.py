@@ -63,7 +63,8 @@ def _name_problems(items: Sequence[Any]) -> Iterator[Problem]:
             seen.add(name)
 
 
-def _string_map(value: object, reserved: Sequence[str] = ()) -> dict[str, str]:
+def string_map(value: object, reserved: Sequence[str] = ()) -> dict[str, str]:
+    """Validate a map of labels or annotations. `reserved` keys and this project's prefix are refused."""
     if not isinstance(value, Mapping):
         fail("must be a map from key to string, such as {team: payments}")
     entries = {str(key): item for key, item in cast("Mapping[Any, Any]", value).items()}
@@ -82,11 +83,11 @@ def _entry_problems(entries: Mapping[str, Any], reserved: Sequence[str]) -> Iter
 
 
 def _labels(value: object) -> dict[str, str]:
-    return _string_map(value, _RESERVED_LABELS)
+    return string_map(value, _RESERVED_LABELS)
 
 
 def _annotations(value: object) -> dict[str, str]:
-    return _string_map(value)
+    return string_map(value)
 
 
 def root_problems(context: Mapping[str, Any]) -> Iterator[Problem]:

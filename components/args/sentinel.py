@@ -11,7 +11,8 @@ from valkeyctl.dataplane.sentinel.model import Parameters, majority
 
 from ..config.versions import DEFAULT_VERSION, image_of
 from ..names import sentinel_name_problem
-from .instance import Amounts, Image, Location, Persistence, Resources, ShortString, Version, between
+from .instance import Amounts, Exporter, Image, Location, Persistence, Resources, ShortString, Version, between
+from .monitoring import SentinelMonitoring
 from .networking import Networking, Tls
 from .pod import PodSettings
 from .scheduling import SCHEDULING_KEYS
@@ -202,6 +203,10 @@ class SentinelArgs(SentinelSettings, Location):
         default=None,
         description="Any string. A new value makes `pulumi up` replace the passwords of the set without a restart, "
         "like `auth.rotate` of an instance.",
+    )
+    exporter: Exporter = Field(default=Exporter(), description="Settings of the metrics exporter in each Pod.")
+    monitoring: SentinelMonitoring = Field(
+        default=SentinelMonitoring(), description="The PodMonitor of the Sentinels. It is off by default."
     )
 
     @model_validator(mode="after")

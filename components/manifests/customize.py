@@ -33,6 +33,11 @@ def restricted_security_context() -> SecurityContextArgsDict:
     }
 
 
+def patched_security_context(patch: Object) -> SecurityContextArgsDict:
+    """Return `restricted_security_context` in API format, with `patch` merged in."""
+    return cast("SecurityContextArgsDict", _merge(_api_format(restricted_security_context()), patch))
+
+
 def customize(
     template: PodTemplateSpecArgsDict, settings: PodSettings, *, instance: str, key: str = ""
 ) -> PodTemplateSpecArgsDict:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from valkeyctl.agent.env import EXPORTER_PORT, METRICS_PORT
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import MANAGED_BY_LABEL, NAME_LABEL, PART_OF_LABEL, SENTINEL_NAME
@@ -51,14 +52,21 @@ _DNS: Sequence[Rule] = (
 )
 
 
-def server_policy_spec(instance: str, networking: Networking, *, cluster: bool) -> NetworkPolicySpecArgsDict:
-    """Return a NetworkPolicy that opens the client port to `policy.clients`, and all other ports only to the members.
+def server_policy_spec(
+    instance: str, networking: Networking, *, cluster: bool, exporter: bool
+) -> NetworkPolicySpecArgsDict:
+    """Return a NetworkPolicy that admits `policy.clients` and `policy.scrapers` to their ports, and members to all.
 
     This protects the cluster bus, which has no authentication, and the agents' peer API. Members can reach each other
     on any port, so Pods that were created with other ports stay connected.
     """
     members, policy = selector(instance), networking.policy
-    ingress = [*_open_to(policy.clients, CLIENT_PORT), {"from": _pods(members)}]
+    metrics_ports = (EXPORTER_PORT, METRICS_PORT) if exporter else (METRICS_PORT,)
+    ingress = [
+        *_open_to(policy.clients, CLIENT_PORT),
+        {"from": _pods(members)},
+        *_open_to(policy.scrapers, *metrics_ports),
+    ]
     egress = [{"to": _pods(members)}, _api_server_rule(policy.api_server or ApiServerEgress())]
     if not cluster:
         egress.append({"to": _SENTINELS, "ports": _tcp(SENTINEL_PORT)})
@@ -67,12 +75,19 @@ def server_policy_spec(instance: str, networking: Networking, *, cluster: bool) 
     return _policy_spec(members, policy, ingress, [*egress, *_to_exposed_servers(networking.access)])
 
 
-def sentinel_policy_spec(labels: Mapping[str, str], networking: Networking) -> NetworkPolicySpecArgsDict:
-    """Return a NetworkPolicy that opens the port of the Sentinels with `labels` to `policy.clients` and the agents."""
+def sentinel_policy_spec(
+    labels: Mapping[str, str], networking: Networking, *, exporter: bool
+) -> NetworkPolicySpecArgsDict:
+    """Return a NetworkPolicy that opens the port of the Sentinels with `labels` to `policy.clients` and the agents.
+
+    The exporter's port is open to `policy.scrapers`.
+    """
     policy = networking.policy
     ingress = _open_to(policy.clients, SENTINEL_PORT)
     if policy.clients is not None:
         ingress.append({"from": [*_pods(labels), *_SERVERS], "ports": _tcp(SENTINEL_PORT)})
+    if exporter:
+        ingress += _open_to(policy.scrapers, EXPORTER_PORT)
     egress = [{"to": _pods(labels), "ports": _tcp(SENTINEL_PORT)}, {"to": _SERVERS, "ports": _tcp(CLIENT_PORT)}]
     return _policy_spec(labels, policy, ingress, [*egress, *_to_exposed_servers(networking.access)])
 

@@ -257,6 +257,7 @@ class ServerPod:
         persistent: Whether the `data` volume is a PVC instead of an emptyDir.
         grace_s: Termination grace period in seconds.
         restart: Arbitrary string. A new value replaces the Pods.
+        sidecars: Containers that follow the server container.
         volumes: Additional volumes.
         mounts: Additional volume mounts of the server container.
         cluster: Whether the server runs in cluster mode.
@@ -278,6 +279,7 @@ class ServerPod:
     grace_s: int
     settings: PodSettings = field(default=PodSettings(), hash=False)
     restart: str | None = None
+    sidecars: Sequence[ContainerArgsDict] = ()
     volumes: Sequence[VolumeArgsDict] = ()
     mounts: Sequence[VolumeMountArgsDict] = ()
     cluster: bool = True
@@ -300,7 +302,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
     groups = PodGroups(selector(pod.names.instance), selector(pod.names.instance, pod.shard), cluster=pod.cluster)
     spec: PodSpecArgsDict = {
         "service_account_name": pod.names.agent,
-        **base_pod_spec([_server_container(pod)], grace_s=pod.grace_s),
+        **base_pod_spec([_server_container(pod), *pod.sidecars], grace_s=pod.grace_s),
         **scheduling_fields(pod.settings.scheduling, groups),
         "init_containers": [agent_container(pod.agent, pod.hostname)],
         "volumes": _volumes(pod),

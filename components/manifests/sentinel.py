@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import sha1, sha256
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -32,6 +32,7 @@ from valkeyctl.kube.labels import (
 )
 
 from ..args.access import Access
+from ..args.instance import Exporter
 from ..args.networking import ClientAuth
 from ..args.sentinel import SentinelSettings
 from ..config.render import DATA_DIR
@@ -39,6 +40,7 @@ from ..config.versions import version_label
 from ..names import SentinelNames
 from .access import pod_service_spec
 from .customize import customize, restricted_security_context
+from .exporter import sentinel_exporter
 from .metadata import CONFIG_ANNOTATION, FORCE_APPLY, VERSION_LABEL
 from .pod import (
     CONFIG_DIR,
@@ -155,6 +157,7 @@ class SentinelPods:
         config_hash: Hash of the files that require a Sentinel restart.
         tls: Name of the Secret with the certificates, or None without TLS.
         cluster_domain: The value of `networking.clusterDomain`.
+        exporter: Settings of the exporter sidecar.
         paused: Whether the StatefulSet is scaled to zero.
         revision: Hash of the Pod template, recorded in an annotation to identify outdated Pods.
         key: Spec key under which `settings` are written, for errors, or "" for a standalone set.
@@ -168,6 +171,7 @@ class SentinelPods:
     config_hash: str
     tls: str | None = None
     cluster_domain: str | None = None
+    exporter: Exporter = field(default=Exporter(), hash=False)
     paused: bool = False
     revision: str = ""
     key: str = ""
@@ -216,8 +220,10 @@ def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
     It must be deterministic, because any change marks the Pods as outdated.
     """
     version = version_label(pods.image)
+    exporter, tls = pods.exporter, pods.tls is not None
+    sidecars = [sentinel_exporter(exporter, pods.names.set_name, tls=tls)] if exporter.enabled else []
     spec: PodSpecArgsDict = {
-        **base_pod_spec([_container(pods)], grace_s=pods.settings.termination_grace_period_s or GRACE_S),
+        **base_pod_spec([_container(pods), *sidecars], grace_s=pods.settings.termination_grace_period_s or GRACE_S),
         "init_containers": [_hosts_sidecar(pods)],
         **scheduling_fields(pods.settings.scheduling, PodGroups(pods.selector, pods.selector)),
         "volumes": _volumes(pods),

@@ -121,7 +121,8 @@ saved_state() {
 {
   cat "$config/sentinel.conf"
   sed -e "s/#default /$(hashes_of default)/" -e "s/#_operator /$(hashes_of _operator)/" \
-    -e "s/#_sentinel /$(hashes_of _sentinel)/" "$config/sentinel-users.conf"
+    -e "s/#_sentinel /$(hashes_of _sentinel)/" -e "s/#_exporter /$(hashes_of _exporter)/" \
+    "$config/sentinel-users.conf"
   echo "dir ${state_file%/*}"
   echo "sentinel myid $id"
   echo "sentinel announce-ip $POD_HOST"

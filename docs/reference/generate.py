@@ -31,6 +31,7 @@ from components.args.instance import (  # noqa: E402
     Agent,
     Amounts,
     Auth,
+    Exporter,
     InstanceSettings,
     Location,
     Persistence,
@@ -38,6 +39,7 @@ from components.args.instance import (  # noqa: E402
     SecretKey,
 )
 from components.args.modules import Module  # noqa: E402
+from components.args.monitoring import Monitoring  # noqa: E402
 from components.args.networking import (  # noqa: E402
     ApiServerEgress,
     Certificate,
@@ -274,6 +276,8 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "network-policy-peer": partial(keys, NetworkPolicyPeer),
     "api-server": partial(keys, ApiServerEgress),
     "agent": partial(keys, Agent),
+    "exporter": partial(keys, Exporter),
+    "monitoring": partial(keys, Monitoring),
     "migration": partial(keys, Migration),
     "rollout": partial(keys, Rollout),
     "takeover": partial(keys, Takeover),

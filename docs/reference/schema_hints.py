@@ -11,12 +11,13 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from components.args.instance import NODE_TIMEOUT_MS
+from components.args.instance import EXPORTER_IMAGE, NODE_TIMEOUT_MS
 from components.args.networking import MAX_CLUSTER_DOMAIN
 from components.args.sentinel import SentinelSettings
 from components.args.users import COMMAND
 from components.args.validation import SECRET_KEY
 from components.config.versions import DEFAULT_VERSION, RELEASES, image_of
+from components.manifests.alerts import ALERT_NAMES
 from components.names import MAX_INSTANCE_NAME, MAX_SENTINEL_OWNER
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
 from valkeyctl.dataplane.users import MAX_NAME_LENGTH
@@ -168,6 +169,12 @@ SCHEMAS: Mapping[str, Schema] = {
     "ImagePullSecret.name": _OBJECT_NAME,
     "Module.path": {"type": "string", "pattern": "^/"},
     "Module.args": {"type": "array", "items": {"type": ["string", "integer", "boolean"]}},
+    "Exporter.image": {"type": "string", "pattern": _PINNED},
+    "Exporter.args": {"type": "array", "items": {"type": "string"}},
+    "Exporter.security_context": {"type": "object"},
+    "Monitoring.labels": _STRING_MAP,
+    "Monitoring.alert_labels": _STRING_MAP,
+    "Monitoring.disabled_alerts": {"type": "array", "items": {"enum": list(ALERT_NAMES)}},
     "Scheduling.node_selector": _NODE_SELECTOR,
     "Scheduling.priority_class_name": _OBJECT_NAME,
     "Scheduling.affinity": {"type": "object"},
@@ -294,6 +301,7 @@ EXAMPLES: Mapping[str, Any] = {
     "Networking.cluster_domain": "cluster.local",
     "NetworkPolicy.enabled": False,
     "NetworkPolicy.clients": [{"podSelector": {"matchLabels": {"app": "web"}}}],
+    "NetworkPolicy.scrapers": [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}],
     "NetworkPolicy.egress": True,
     "NetworkPolicy.api_server": {"ports": [8443]},
     "NetworkPolicyPeer.pod_selector": {"matchLabels": {"app": "web"}},
@@ -348,6 +356,22 @@ EXAMPLES: Mapping[str, Any] = {
     "Agent.heal": False,
     "Agent.admission_policy": True,
     "Agent.log": "json",
+    "Instance.exporter": {"enabled": False},
+    "Exporter.enabled": False,
+    "Exporter.image": f"registry.example.com/{EXPORTER_IMAGE}",
+    "Exporter.args": ["-ping-on-connect"],
+    "Exporter.resources": {"requests": {"cpu": "10m", "memory": "24Mi"}, "limits": {"memory": "64Mi"}},
+    "Exporter.security_context": {"runAsUser": 59000},
+    "ExporterResources.requests": {"cpu": "10m", "memory": "24Mi"},
+    "ExporterResources.limits": {"memory": "64Mi"},
+    "Instance.monitoring": {"podMonitor": True, "prometheusRule": True},
+    "Monitoring.pod_monitor": True,
+    "Monitoring.prometheus_rule": True,
+    "Monitoring.grafana_dashboard": True,
+    "Monitoring.labels": {"release": "kube-prometheus-stack"},
+    "Monitoring.alert_labels": {"team": "payments"},
+    "Monitoring.disabled_alerts": ["ValkeyEvictingKeys"],
+    "Monitoring.runbook_url": "https://git.example.com/platform/valkey/blob/main/docs/runbook.md",
     "Persistence.size": "10Gi",
     "Persistence.storage_class_name": "fast",
     "Persistence.reclaim_policy": "Retain",

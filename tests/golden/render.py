@@ -66,7 +66,7 @@ def _declare(settings: Settings) -> None:
 
 
 def _abbreviate(manifest: dict[str, Any]) -> dict[str, Any]:
-    """Replace the shell scripts and the catalog of server defaults in a ConfigMap with their hashes.
+    """Replace the scripts, the catalog of server defaults and the dashboard in a ConfigMap with their hashes.
 
     They are long, repeat in every instance, and are reviewed in their source files. The hash still reveals a change.
     """
@@ -74,7 +74,7 @@ def _abbreviate(manifest: dict[str, Any]) -> dict[str, Any]:
         return manifest
     data = dict(manifest["data"])
     for key, text in data.items():
-        if key.endswith(".sh") or key == "defaults.json":
+        if key.endswith(".sh") or key == "defaults.json" or "grafana_dashboard" in manifest["metadata"]["labels"]:
             data[key] = f"<sha256:{sha256(text.encode()).hexdigest()[:16]}>"
     return {**manifest, "data": data}
 

@@ -35,6 +35,10 @@ AGENT_PORT = 9379
 """The HTTP port for kubelet probes and the peer API."""
 METRICS_PORT = 9380
 """The HTTP port for Prometheus."""
+EXPORTER_PORT = 9121
+"""The HTTP port of the exporter sidecar."""
+EXPORTER_PASSWORD_VARIABLE = "AGENT_EXPORTER_PASSWORD_FILE"  # noqa: S105 - the name of a variable
+"""The variable with the path of the exporter's password file. It is set only if the Pod has an exporter."""
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -66,6 +70,7 @@ class Environment:
         sentinels: The addresses of the Sentinels, in the `failover` topology.
         sentinel_name: The name under which the Sentinels monitor the replication group.
         sentinel_secret: The directory of the Sentinel set's mounted system Secret.
+        exporter_password_file: The file from which the exporter reloads its password, or None without an exporter.
     """
 
     pod: str
@@ -92,6 +97,7 @@ class Environment:
     sentinels: tuple[Address, ...] = ()
     sentinel_name: str = ""
     sentinel_secret: Path = Path("/etc/valkey-sentinel")
+    exporter_password_file: Path | None = None
 
     @property
     def local_server(self) -> tuple[str, int]:
@@ -193,6 +199,7 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         sentinels=_addresses("VALKEY_SENTINELS", variables),
         sentinel_name=required("VALKEY_SENTINEL_NAME") if architecture == FAILOVER else "",
         sentinel_secret=Path(variables.get("VALKEY_SENTINEL_SECRET", "/etc/valkey-sentinel")),
+        exporter_password_file=Path(file) if (file := variables.get(EXPORTER_PASSWORD_VARIABLE)) else None,
     )
 
 

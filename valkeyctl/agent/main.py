@@ -16,6 +16,7 @@ from valkeyctl.agent.config.users import initialize_users
 from valkeyctl.agent.env import Environment, Log, read_environment
 from valkeyctl.agent.http import AgentHttpServer, probe
 from valkeyctl.agent.metrics.endpoint import metrics_server
+from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
 from valkeyctl.agent.metrics.gauges import AgentCollector, StatusWatch
 from valkeyctl.agent.monitor import ServerPhase, ServerState, is_unattached_primary
 from valkeyctl.agent.runtime import Runtime, ShutdownSignal, Threads
@@ -113,6 +114,9 @@ class Agent:
 
         config_sync = ConfigSync(self._runtime)
         self._threads.start("config", API_HEARTBEAT_S, lambda _beat: config_sync.run())
+        if (file := self._environment.exporter_password_file) is not None:
+            exporter = ExporterPasswordSync(self._environment, file, self._log)
+            self._threads.start_loop("exporter", API_HEARTBEAT_S, exporter.run)
 
     def _needs_api_parts(self) -> bool:
         held_since, now = self._topology.gate.held_since, time.monotonic()

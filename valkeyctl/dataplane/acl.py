@@ -31,7 +31,10 @@ ADMIN = "_admin"
 INSTANCE_USERS = (OPERATOR, REPLICATION, EXPORTER, ADMIN)
 """The users whose passwords are in an instance's system Secret."""
 SENTINEL_SET_USERS = (OPERATOR, SENTINEL)
-"""The users whose passwords are in a Sentinel set's system Secret. This `OPERATOR` is valid only on the Sentinels."""
+"""The users whose passwords are rotated in a Sentinel set's system Secret. This `OPERATOR` is valid only on Sentinels.
+
+The Secret also has the password of `EXPORTER`, which is not rotated: Sentinel Pods have no agent to pass on a new one.
+"""
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The ACL file.
@@ -211,6 +214,8 @@ EXPORTER_RULES: Rules = _allow(
     "latency|latest",
     "latency|histogram",
     "slowlog|len",
+    # The exporter has no option to skip this command, so denying it would fill `ACL LOG`.
+    "slowlog|get",
 )
 """The rules of `EXPORTER`. They omit `CONFIG GET`, which returns the replication password."""
 
@@ -291,5 +296,9 @@ RULES_ON_SENTINELS: Mapping[str, Rules] = {
     DEFAULT: CLIENT_RULES_ON_SENTINELS,
     OPERATOR: _allow(*SENTINEL_COMMANDS, *SENTINEL_ROTATION_COMMANDS, "acl|log"),
     SENTINEL: SENTINEL_RULES_ON_SENTINELS,
+    EXPORTER: (
+        *_allow("ping", "info", "client|setname"),
+        *_allow("sentinel|masters", "sentinel|slaves", "sentinel|sentinels", "sentinel|ckquorum"),
+    ),
 }
 """The rules of each user on a Sentinel. Sentinels have no `ADMIN`, so `OPERATOR` may read `ACL LOG`."""

@@ -60,13 +60,14 @@ CLUSTER_DOMAIN_VARIABLE = "CLUSTER_DOMAIN"
 #: The sidecar of a Sentinel that resolves host names.
 NAMES_CONTAINER = "names"
 AGENT_CONTAINER = "agent"
+EXPORTER_CONTAINER = "metrics-exporter"
 #: The containers without which a Pod cannot work. Any other container is an optional sidecar.
 CORE_CONTAINERS = (SERVER_CONTAINER, AGENT_CONTAINER, SENTINEL_CONTAINER, NAMES_CONTAINER)
 #: Built-in container → the prefix of its spec keys `image` and `resources`.
 CONTAINER_KEYS = {
     SERVER_CONTAINER: "",
     AGENT_CONTAINER: "agent.",
-    "metrics-exporter": "exporter.",
+    EXPORTER_CONTAINER: "exporter.",
     SENTINEL_CONTAINER: "sentinel.",
     NAMES_CONTAINER: "sentinel.",
 }

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.dataplane.acl import DEFAULT, INSTANCE_USERS, SENTINEL_SET_USERS
+from valkeyctl.dataplane.acl import DEFAULT, EXPORTER, INSTANCE_USERS, SENTINEL_SET_USERS
 from valkeyctl.kube.labels import INSTANCE_LABEL, PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
 from valkeyctl.operations.preflight.immutable import owners
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, is_unknown
@@ -166,7 +166,8 @@ class SystemPasswordsProvider(PasswordProvider):
             engine().log_planned(f"generate the missing passwords of Secret {props['secret_name']}")
             return True
         if due := is_rotation_due(secret, props.get("rotate")):
-            users = [*([DEFAULT] if props.get("client_secret") else []), *props["keys"]]
+            system_users = SENTINEL_SET_USERS if props.get("sentinels") else INSTANCE_USERS
+            users = [*([DEFAULT] if props.get("client_secret") else []), *system_users]
             engine().log_planned(f"rotate the passwords of {', '.join(users)}")
         return due
 
@@ -230,7 +231,7 @@ class SystemPasswords(dynamic.Resource, module="valkey", name="SystemPasswords")
             **connection.props(),
             "namespace": namespace,
             "secret_name": system_secret_name(target),
-            "keys": list(SENTINEL_SET_USERS if sentinels else INSTANCE_USERS),
+            "keys": [*SENTINEL_SET_USERS, EXPORTER] if sentinels else list(INSTANCE_USERS),
             "owner": owner,
             "labels": dict(labels or {}),
             "target": target,

@@ -92,6 +92,7 @@ def scaled_down(config: Config) -> Config:
     for section in (defaults, instance):
         section.pop("image", None)
         section.pop("agent", None)
+        section.pop("exporter", None)
         if "persistence" in section:
             section["persistence"] = {**section["persistence"], "size": "64Mi", "storageClassName": STORAGE_CLASS}
     result["valkey:instances"] = {"sessions": {**instance, "resources": resources, "replicas": 1}}
@@ -102,7 +103,7 @@ def changed(config: Config, original: Config) -> Config:
     """Return the deployed config with the original stack's images and one changed setting."""
     result = copy.deepcopy(config)
     defaults = original.get("valkey:defaults", {})
-    images = {key: defaults[key] for key in ("image", "agent") if key in defaults}
+    images = {key: defaults[key] for key in ("image", "agent", "exporter") if key in defaults}
     result["valkey:instances"]["sessions"] |= {"config": {"maxmemory-policy": "volatile-lru"}, **images}
     return result
 

@@ -92,6 +92,11 @@ class Client:
             self._manifest["spec"]["nodeName"] = node
         self.start()
 
+    @property
+    def name(self) -> str:
+        """The name of the Pod."""
+        return self._name
+
     def start(self) -> None:
         """Create the Pod and its ConfigMap, and wait until the Pod runs. Call it again only after `remove`."""
         kube, namespace, name = self._kube, self._namespace, self._name

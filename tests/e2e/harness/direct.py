@@ -59,9 +59,14 @@ SENTINEL = ProcessType("[sentinel]", 26379, "/etc/valkey-sentinel/_operator", "_
 
 def processes(process_type: ProcessType) -> Mapping[str, int]:
     """Return the PIDs of all processes of this type on the machine, by Pod UID."""
+    return pids_by_pod(process_type.pattern)
+
+
+def pids_by_pod(pattern: str) -> Mapping[str, int]:
+    """Return the PIDs of the processes whose command line contains `pattern`, by Pod UID."""
     found = {}
     for pid in all_processes():
-        if process_type.pattern in command_line(pid) and (pod := _pod_of(pid)):
+        if pattern in command_line(pid) and (pod := _pod_of(pid)):
             found[pod] = pid
     return found
 
@@ -165,7 +170,7 @@ class _PodConnection(Connection):
         def connect() -> None:
             # `setns` changes the namespace of the calling thread, so use a throwaway thread.
             try:
-                _enter_network_of(self._network)
+                enter_network_of(self._network)
                 sock.append(self._wrap_tls(socket.create_connection((self.host, self.port), timeout=TIMEOUT_S)))
             except OSError as error:
                 failed.append(error)
@@ -192,7 +197,7 @@ class _PodConnection(Connection):
         return context.wrap_socket(plain)
 
 
-def _enter_network_of(pid: int) -> None:
+def enter_network_of(pid: int) -> None:
     """Move the calling thread into the network namespace of `pid`."""
     with Path(f"/proc/{pid}/ns/net").open() as network:
         if ctypes.CDLL(None, use_errno=True).setns(network.fileno(), _CLONE_NEWNET):

@@ -11,7 +11,7 @@ from tests.e2e.harness.program import Stack
 _PROCESSES = "for f in /proc/[0-9]*/cmdline /proc/[0-9]*/environ; do tr '\\0' ' ' < $f; echo; done 2>/dev/null"
 
 SYSTEM_USERS = ("_operator", "_replication", "_exporter", "_admin")
-SENTINEL_USERS = ("_operator", "_sentinel")
+SENTINEL_USERS = ("_operator", "_sentinel", "_exporter")
 
 
 def secret_of(kube: Kube, namespace: str, name: str, key: str) -> str:

@@ -34,6 +34,7 @@ def small(architecture: str, **changes: Any) -> dict[str, Any]:
     return {
         "architecture": architecture,
         "agent": {"image": PYTHON},
+        "exporter": {"enabled": False},
         "replicas": 2,
         "resources": {"requests": requests, "limits": {"memory": "64Mi"}},
         **sentinel_spec,

@@ -26,11 +26,12 @@ def small(**changes: Any) -> dict[str, Any]:
     """Return the spec of a low-resource cluster of 3 shards with 1 replica each. `changes` override top-level keys.
 
     Pass `agent={}` to run the agents on the default image, as users do. That image has no bytecode, so compiling the
-    imports dominates each Pod's startup time.
+    imports dominates each Pod's startup time. Pass `exporter={}` to run the exporter, which is on by default.
     """
     requests = {"cpu": "10m", "memory": "32Mi"}
     return {
         "agent": {"image": PYTHON},
+        "exporter": {"enabled": False},
         "architecture": "cluster",
         "shards": 3,
         "replicas": 1,

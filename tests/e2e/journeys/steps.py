@@ -9,6 +9,7 @@ from tests.e2e.harness.deployment import Deployment, Instance
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks, passwords, secret_of
 from tests.e2e.harness.program import Result, Stack
+from tests.e2e.harness.scraping import AGENT_PORT, EXPORTER_PORT, Scraper
 
 #: For anything that Kubernetes or the agents do on their own while other journeys share the CPUs.
 TIMEOUT_S = 120
@@ -60,6 +61,29 @@ def object_uids(kube: Kube, namespace: str, *kinds: str) -> dict[str, str]:
         for kind in kinds
         for item in kube.items(kind, namespace, "app.kubernetes.io/managed-by=pulumi")
     }
+
+
+def scrape_metrics(deployment: Deployment[Any], *, tls: bool = False) -> None:
+    """Scrape every exporter and agent from the client Pod, and compare their reports with the servers' own."""
+    namespace, replication = deployment.stack.namespace, on_every_server(deployment, "INFO replication")
+    for instance in deployment.instances:
+        scraper = Scraper(instance.kube, namespace, instance.client.name)
+        for name, pod in instance.pods().items():
+            role = probe.parse_info(replication[name])["role"]
+            exporter, agent = scraper.scrape(pod, EXPORTER_PORT), scraper.scrape(pod, AGENT_PORT)
+            assert exporter.value("redis_up") == exporter.value("redis_instance_info", role=role) == 1, name
+            assert agent.value("valkey_agent_role", role="primary" if role == "master" else "replica") == 1, name
+            assert len(agent.values("valkey_agent_certificate_expiration_timestamp_seconds")) == (2 if tls else 0)
+        eventually(
+            "the agent reports the phase Ready",
+            lambda scraper=scraper, pod=pod: (
+                scraper.scrape(pod, AGENT_PORT).values("valkey_agent_instance_phase", phase="Ready") == [1]
+            ),
+            timeout_s=TIMEOUT_S,
+        )
+        sentinels = f"app.kubernetes.io/name=valkey-sentinel,app.kubernetes.io/instance={instance.name}"
+        for pod in instance.kube.items("pods", namespace, sentinels):
+            assert scraper.scrape(pod, EXPORTER_PORT).value("redis_sentinel_master_ckquorum_status") == 1
 
 
 def accepts_password(instance: Instance, password: str) -> bool:

@@ -13,7 +13,9 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 from tests.e2e.journeys import commands, steps
 
-SPEC = small(version="8.1", persistence=steps.RETAINED_VOLUMES, config={"hz": 20}, containers=steps.OWN_AGENT_USER)
+SPEC = small(
+    version="8.1", exporter={}, persistence=steps.RETAINED_VOLUMES, config={"hz": 20}, containers=steps.OWN_AGENT_USER
+)
 
 Nodes = Mapping[str, probe.Node]
 
@@ -65,6 +67,10 @@ def test_first_up(deployment: Deployment[Cluster], cluster: Cluster) -> None:
     assert {member["pod"]: member["role"] for member in status["members"]} == roles
     assert all(0 < member["usedMemory"] < member["maxMemory"] for member in status["members"])
     assert status["lastFailover"] is None
+
+
+def test_exporters_and_agents_serve_metrics(deployment: Deployment[Cluster]) -> None:
+    steps.scrape_metrics(deployment)
 
 
 def test_second_up_changes_nothing(deployment: Deployment[Cluster]) -> None:

@@ -23,6 +23,7 @@ def deployment(module_sandbox: Sandbox) -> GroupPair:
         module_sandbox,
         replicas=1,
         version="8.1",
+        exporter={},
         persistence=steps.RETAINED_VOLUMES,
         config={"hz": 20},
         containers=steps.OWN_AGENT_USER,
@@ -60,6 +61,10 @@ def test_valkeyctl_commands(deployment: GroupPair, kube: Kube, tmp_path: Path) -
     commands.connect_and_follow_logs(stack, "orders", pods["orders"], tmp_path)
     commands.collect_report(kube, stack, "cache", pods["cache"], tmp_path)
     commands.run_doctor(kube, stack, tmp_path)
+
+
+def test_exporters_and_agents_serve_metrics(deployment: GroupPair) -> None:
+    steps.scrape_metrics(deployment)
 
 
 def test_second_up_changes_nothing(deployment: GroupPair) -> None:

@@ -53,6 +53,7 @@ COMMON: dict[str, Any] = {
     "version": "9.1.2",
     "replicas": 1,
     "agent": {},
+    "exporter": {},
     "persistence": steps.RETAINED_VOLUMES,
     "networking": {
         "tls": {"certificate": {"secretName": SECRET}, "clientAuth": "optional"},
@@ -124,6 +125,10 @@ def test_first_up_with_the_documented_role(deployment: Deployment[Any]) -> None:
     stack = deployment.stack
     statuses = json.loads(stack.valkeyctl("status", "--namespace", stack.namespace, "--exit-code", "--json"))
     assert {status["instance"] for status in statuses} == set(SPECS)
+
+
+def test_exporters_and_agents_serve_metrics(deployment: Deployment[Any]) -> None:
+    steps.scrape_metrics(deployment, tls=True)
 
 
 def test_second_up_changes_nothing(deployment: Deployment[Any]) -> None:

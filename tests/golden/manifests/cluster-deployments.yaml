@@ -111,7 +111,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: 423dde01f3c0cb20
+        valkeyctl/revision: 332299f81345626f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -228,6 +228,48 @@ spec:
           name: run
         - mountPath: /data
           name: data
+      - env:
+        - name: REDIS_ADDR
+          value: redis://127.0.0.1:6379
+        - name: REDIS_USER
+          value: _exporter
+        - name: REDIS_EXPORTER_CONFIG_COMMAND
+          value: '-'
+        - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
+          value: 'true'
+        - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
+          value: 4s
+        - name: REDIS_PASSWORD_FILE
+          value: /run/exporter/passwords.json
+        - name: REDIS_PASSWORD
+          valueFrom:
+            secretKeyRef:
+              key: _exporter
+              name: cache-system
+        image: oliver006/redis_exporter:v1.86.0
+        imagePullPolicy: IfNotPresent
+        name: metrics-exporter
+        ports:
+        - containerPort: 9121
+          name: metrics
+          protocol: TCP
+        resources:
+          limits:
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 24Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /run/exporter
+          name: exporter
+          readOnly: true
       enableServiceLinks: false
       hostname: cache-s0-0
       initContainers:
@@ -255,6 +297,8 @@ spec:
               fieldPath: status.podIP
         - name: POD_HOST
           value: cache-s0-0.cache-headless.$(POD_NAMESPACE).svc
+        - name: AGENT_EXPORTER_PASSWORD_FILE
+          value: /run/exporter/passwords.json
         - name: NODE_IP
           valueFrom:
             fieldRef:
@@ -332,6 +376,8 @@ spec:
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: agent-api
           readOnly: true
+        - mountPath: /run/exporter
+          name: exporter
       securityContext:
         fsGroup: 999
         runAsGroup: 999
@@ -409,6 +455,10 @@ spec:
                   apiVersion: v1
                   fieldPath: metadata.namespace
                 path: namespace
+      - emptyDir:
+          medium: Memory
+          sizeLimit: 1Mi
+        name: exporter
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -448,7 +498,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: 423dde01f3c0cb20
+        valkeyctl/revision: 332299f81345626f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -565,6 +615,48 @@ spec:
           name: run
         - mountPath: /data
           name: data
+      - env:
+        - name: REDIS_ADDR
+          value: redis://127.0.0.1:6379
+        - name: REDIS_USER
+          value: _exporter
+        - name: REDIS_EXPORTER_CONFIG_COMMAND
+          value: '-'
+        - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
+          value: 'true'
+        - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
+          value: 4s
+        - name: REDIS_PASSWORD_FILE
+          value: /run/exporter/passwords.json
+        - name: REDIS_PASSWORD
+          valueFrom:
+            secretKeyRef:
+              key: _exporter
+              name: cache-system
+        image: oliver006/redis_exporter:v1.86.0
+        imagePullPolicy: IfNotPresent
+        name: metrics-exporter
+        ports:
+        - containerPort: 9121
+          name: metrics
+          protocol: TCP
+        resources:
+          limits:
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 24Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /run/exporter
+          name: exporter
+          readOnly: true
       enableServiceLinks: false
       hostname: cache-s0-1
       initContainers:
@@ -592,6 +684,8 @@ spec:
               fieldPath: status.podIP
         - name: POD_HOST
           value: cache-s0-1.cache-headless.$(POD_NAMESPACE).svc
+        - name: AGENT_EXPORTER_PASSWORD_FILE
+          value: /run/exporter/passwords.json
         - name: NODE_IP
           valueFrom:
             fieldRef:
@@ -669,6 +763,8 @@ spec:
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: agent-api
           readOnly: true
+        - mountPath: /run/exporter
+          name: exporter
       securityContext:
         fsGroup: 999
         runAsGroup: 999
@@ -746,6 +842,10 @@ spec:
                   apiVersion: v1
                   fieldPath: metadata.namespace
                 path: namespace
+      - emptyDir:
+          medium: Memory
+          sizeLimit: 1Mi
+        name: exporter
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -771,6 +871,11 @@ spec:
         matchLabels:
           app.kubernetes.io/instance: cache
           app.kubernetes.io/name: valkey
+  - ports:
+    - port: 9121
+      protocol: TCP
+    - port: 9380
+      protocol: TCP
   podSelector:
     matchLabels:
       app.kubernetes.io/instance: cache

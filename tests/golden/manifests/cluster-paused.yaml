@@ -95,6 +95,11 @@ spec:
         matchLabels:
           app.kubernetes.io/instance: archive
           app.kubernetes.io/name: valkey
+  - ports:
+    - port: 9121
+      protocol: TCP
+    - port: 9380
+      protocol: TCP
   podSelector:
     matchLabels:
       app.kubernetes.io/instance: archive
@@ -379,7 +384,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: c76f005517a088b5
+        valkeyctl/revision: 7d813040a1dd7b6b
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -495,6 +500,48 @@ spec:
           name: run
         - mountPath: /data
           name: data
+      - env:
+        - name: REDIS_ADDR
+          value: redis://127.0.0.1:6379
+        - name: REDIS_USER
+          value: _exporter
+        - name: REDIS_EXPORTER_CONFIG_COMMAND
+          value: '-'
+        - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
+          value: 'true'
+        - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
+          value: 4s
+        - name: REDIS_PASSWORD_FILE
+          value: /run/exporter/passwords.json
+        - name: REDIS_PASSWORD
+          valueFrom:
+            secretKeyRef:
+              key: _exporter
+              name: archive-system
+        image: oliver006/redis_exporter:v1.86.0
+        imagePullPolicy: IfNotPresent
+        name: metrics-exporter
+        ports:
+        - containerPort: 9121
+          name: metrics
+          protocol: TCP
+        resources:
+          limits:
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 24Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /run/exporter
+          name: exporter
+          readOnly: true
       enableServiceLinks: false
       initContainers:
       - command:
@@ -521,6 +568,8 @@ spec:
               fieldPath: status.podIP
         - name: POD_HOST
           value: $(POD_NAME).archive-headless.$(POD_NAMESPACE).svc
+        - name: AGENT_EXPORTER_PASSWORD_FILE
+          value: /run/exporter/passwords.json
         - name: INSTANCE
           value: archive
         - name: AGENT_LOG
@@ -593,6 +642,8 @@ spec:
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: agent-api
           readOnly: true
+        - mountPath: /run/exporter
+          name: exporter
       securityContext:
         fsGroup: 999
         runAsGroup: 999
@@ -667,6 +718,10 @@ spec:
                   apiVersion: v1
                   fieldPath: metadata.namespace
                 path: namespace
+      - emptyDir:
+          medium: Memory
+          sizeLimit: 1Mi
+        name: exporter
   updateStrategy:
     type: OnDelete
   volumeClaimTemplates:

@@ -119,6 +119,11 @@ spec:
         matchLabels:
           app.kubernetes.io/instance: catalog
           app.kubernetes.io/name: valkey
+  - ports:
+    - port: 9121
+      protocol: TCP
+    - port: 9380
+      protocol: TCP
   podSelector:
     matchLabels:
       app.kubernetes.io/instance: catalog
@@ -442,7 +447,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: b1975702f9708248
-        valkeyctl/revision: 15210052ad364d50
+        valkeyctl/revision: a23e7a2177cbefb8
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -566,6 +571,57 @@ spec:
           readOnly: true
         - mountPath: /opt/modules
           name: modules
+      - env:
+        - name: REDIS_ADDR
+          value: rediss://127.0.0.1:6379
+        - name: REDIS_USER
+          value: _exporter
+        - name: REDIS_EXPORTER_CONFIG_COMMAND
+          value: '-'
+        - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
+          value: 'true'
+        - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
+          value: 4s
+        - name: REDIS_EXPORTER_SKIP_TLS_VERIFICATION
+          value: 'true'
+        - name: REDIS_EXPORTER_TLS_CLIENT_CERT_FILE
+          value: /etc/valkey-tls/tls.crt
+        - name: REDIS_EXPORTER_TLS_CLIENT_KEY_FILE
+          value: /etc/valkey-tls/tls.key
+        - name: REDIS_PASSWORD_FILE
+          value: /run/exporter/passwords.json
+        - name: REDIS_PASSWORD
+          valueFrom:
+            secretKeyRef:
+              key: _exporter
+              name: catalog-system
+        image: oliver006/redis_exporter:v1.86.0
+        imagePullPolicy: IfNotPresent
+        name: metrics-exporter
+        ports:
+        - containerPort: 9121
+          name: metrics
+          protocol: TCP
+        resources:
+          limits:
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 24Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /run/exporter
+          name: exporter
+          readOnly: true
+        - mountPath: /etc/valkey-tls
+          name: tls
+          readOnly: true
       - image: fluent/fluent-bit:4.0
         name: log-shipper
         securityContext:
@@ -617,6 +673,8 @@ spec:
           value: $(POD_NAME).catalog-headless.$(POD_NAMESPACE).svc
         - name: VALKEY_TLS
           value: /etc/valkey-tls
+        - name: AGENT_EXPORTER_PASSWORD_FILE
+          value: /run/exporter/passwords.json
         - name: NODE_IP
           valueFrom:
             fieldRef:
@@ -697,6 +755,8 @@ spec:
         - mountPath: /etc/valkey-tls
           name: tls
           readOnly: true
+        - mountPath: /run/exporter
+          name: exporter
       nodeSelector:
         disk: ssd
       priorityClassName: databases
@@ -797,6 +857,10 @@ spec:
           - key: tls.key
             path: tls.key
           secretName: catalog-tls
+      - emptyDir:
+          medium: Memory
+          sizeLimit: 1Mi
+        name: exporter
       - emptyDir: {}
         name: modules
   updateStrategy:

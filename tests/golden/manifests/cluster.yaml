@@ -97,6 +97,11 @@ spec:
         matchLabels:
           app.kubernetes.io/instance: sessions
           app.kubernetes.io/name: valkey
+  - ports:
+    - port: 9121
+      protocol: TCP
+    - port: 9380
+      protocol: TCP
   podSelector:
     matchLabels:
       app.kubernetes.io/instance: sessions
@@ -339,7 +344,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: ec9cf7ecbb86c6fe
+        valkeyctl/revision: bff83b47fe4c7aa3
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -455,6 +460,48 @@ spec:
           name: run
         - mountPath: /data
           name: data
+      - env:
+        - name: REDIS_ADDR
+          value: redis://127.0.0.1:6379
+        - name: REDIS_USER
+          value: _exporter
+        - name: REDIS_EXPORTER_CONFIG_COMMAND
+          value: '-'
+        - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
+          value: 'true'
+        - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
+          value: 4s
+        - name: REDIS_PASSWORD_FILE
+          value: /run/exporter/passwords.json
+        - name: REDIS_PASSWORD
+          valueFrom:
+            secretKeyRef:
+              key: _exporter
+              name: sessions-system
+        image: oliver006/redis_exporter:v1.86.0
+        imagePullPolicy: IfNotPresent
+        name: metrics-exporter
+        ports:
+        - containerPort: 9121
+          name: metrics
+          protocol: TCP
+        resources:
+          limits:
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 24Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /run/exporter
+          name: exporter
+          readOnly: true
       enableServiceLinks: false
       initContainers:
       - command:
@@ -481,6 +528,8 @@ spec:
               fieldPath: status.podIP
         - name: POD_HOST
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
+        - name: AGENT_EXPORTER_PASSWORD_FILE
+          value: /run/exporter/passwords.json
         - name: NODE_IP
           valueFrom:
             fieldRef:
@@ -558,6 +607,8 @@ spec:
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: agent-api
           readOnly: true
+        - mountPath: /run/exporter
+          name: exporter
       securityContext:
         fsGroup: 999
         runAsGroup: 999
@@ -634,6 +685,10 @@ spec:
                   apiVersion: v1
                   fieldPath: metadata.namespace
                 path: namespace
+      - emptyDir:
+          medium: Memory
+          sizeLimit: 1Mi
+        name: exporter
   updateStrategy:
     type: OnDelete
 ---
@@ -670,7 +725,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: ec9cf7ecbb86c6fe
+        valkeyctl/revision: bff83b47fe4c7aa3
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -786,6 +841,48 @@ spec:
           name: run
         - mountPath: /data
           name: data
+      - env:
+        - name: REDIS_ADDR
+          value: redis://127.0.0.1:6379
+        - name: REDIS_USER
+          value: _exporter
+        - name: REDIS_EXPORTER_CONFIG_COMMAND
+          value: '-'
+        - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
+          value: 'true'
+        - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
+          value: 4s
+        - name: REDIS_PASSWORD_FILE
+          value: /run/exporter/passwords.json
+        - name: REDIS_PASSWORD
+          valueFrom:
+            secretKeyRef:
+              key: _exporter
+              name: sessions-system
+        image: oliver006/redis_exporter:v1.86.0
+        imagePullPolicy: IfNotPresent
+        name: metrics-exporter
+        ports:
+        - containerPort: 9121
+          name: metrics
+          protocol: TCP
+        resources:
+          limits:
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 24Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /run/exporter
+          name: exporter
+          readOnly: true
       enableServiceLinks: false
       initContainers:
       - command:
@@ -812,6 +909,8 @@ spec:
               fieldPath: status.podIP
         - name: POD_HOST
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
+        - name: AGENT_EXPORTER_PASSWORD_FILE
+          value: /run/exporter/passwords.json
         - name: NODE_IP
           valueFrom:
             fieldRef:
@@ -889,6 +988,8 @@ spec:
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: agent-api
           readOnly: true
+        - mountPath: /run/exporter
+          name: exporter
       securityContext:
         fsGroup: 999
         runAsGroup: 999
@@ -965,6 +1066,10 @@ spec:
                   apiVersion: v1
                   fieldPath: metadata.namespace
                 path: namespace
+      - emptyDir:
+          medium: Memory
+          sizeLimit: 1Mi
+        name: exporter
   updateStrategy:
     type: OnDelete
 ---
@@ -1001,7 +1106,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: ec9cf7ecbb86c6fe
+        valkeyctl/revision: bff83b47fe4c7aa3
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1117,6 +1222,48 @@ spec:
           name: run
         - mountPath: /data
           name: data
+      - env:
+        - name: REDIS_ADDR
+          value: redis://127.0.0.1:6379
+        - name: REDIS_USER
+          value: _exporter
+        - name: REDIS_EXPORTER_CONFIG_COMMAND
+          value: '-'
+        - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
+          value: 'true'
+        - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
+          value: 4s
+        - name: REDIS_PASSWORD_FILE
+          value: /run/exporter/passwords.json
+        - name: REDIS_PASSWORD
+          valueFrom:
+            secretKeyRef:
+              key: _exporter
+              name: sessions-system
+        image: oliver006/redis_exporter:v1.86.0
+        imagePullPolicy: IfNotPresent
+        name: metrics-exporter
+        ports:
+        - containerPort: 9121
+          name: metrics
+          protocol: TCP
+        resources:
+          limits:
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 24Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /run/exporter
+          name: exporter
+          readOnly: true
       enableServiceLinks: false
       initContainers:
       - command:
@@ -1143,6 +1290,8 @@ spec:
               fieldPath: status.podIP
         - name: POD_HOST
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
+        - name: AGENT_EXPORTER_PASSWORD_FILE
+          value: /run/exporter/passwords.json
         - name: NODE_IP
           valueFrom:
             fieldRef:
@@ -1220,6 +1369,8 @@ spec:
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: agent-api
           readOnly: true
+        - mountPath: /run/exporter
+          name: exporter
       securityContext:
         fsGroup: 999
         runAsGroup: 999
@@ -1296,5 +1447,9 @@ spec:
                   apiVersion: v1
                   fieldPath: metadata.namespace
                 path: namespace
+      - emptyDir:
+          medium: Memory
+          sizeLimit: 1Mi
+        name: exporter
   updateStrategy:
     type: OnDelete

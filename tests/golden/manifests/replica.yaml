@@ -92,6 +92,11 @@ spec:
         matchLabels:
           app.kubernetes.io/instance: cache
           app.kubernetes.io/name: valkey
+  - ports:
+    - port: 9121
+      protocol: TCP
+    - port: 9380
+      protocol: TCP
   podSelector:
     matchLabels:
       app.kubernetes.io/instance: cache
@@ -405,7 +410,7 @@ spec:
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 7ee80c1d65cc8465
         valkeyctl/restart: first
-        valkeyctl/revision: fa8b7e875064b006
+        valkeyctl/revision: dfd52fb0fdf8e8be
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -525,6 +530,48 @@ spec:
           name: run
         - mountPath: /data
           name: data
+      - env:
+        - name: REDIS_ADDR
+          value: redis://127.0.0.1:6379
+        - name: REDIS_USER
+          value: _exporter
+        - name: REDIS_EXPORTER_CONFIG_COMMAND
+          value: '-'
+        - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
+          value: 'true'
+        - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
+          value: 4s
+        - name: REDIS_PASSWORD_FILE
+          value: /run/exporter/passwords.json
+        - name: REDIS_PASSWORD
+          valueFrom:
+            secretKeyRef:
+              key: _exporter
+              name: cache-system
+        image: oliver006/redis_exporter:v1.86.0
+        imagePullPolicy: IfNotPresent
+        name: metrics-exporter
+        ports:
+        - containerPort: 9121
+          name: metrics
+          protocol: TCP
+        resources:
+          limits:
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 24Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /run/exporter
+          name: exporter
+          readOnly: true
       enableServiceLinks: false
       initContainers:
       - command:
@@ -555,6 +602,8 @@ spec:
           value: replica
         - name: VALKEY_AUTOMATIC_FAILOVER
           value: '15'
+        - name: AGENT_EXPORTER_PASSWORD_FILE
+          value: /run/exporter/passwords.json
         - name: INSTANCE
           value: cache
         - name: AGENT_LOG
@@ -627,6 +676,8 @@ spec:
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: agent-api
           readOnly: true
+        - mountPath: /run/exporter
+          name: exporter
       securityContext:
         fsGroup: 999
         runAsGroup: 999
@@ -699,5 +750,9 @@ spec:
                   apiVersion: v1
                   fieldPath: metadata.namespace
                 path: namespace
+      - emptyDir:
+          medium: Memory
+          sizeLimit: 1Mi
+        name: exporter
   updateStrategy:
     type: OnDelete

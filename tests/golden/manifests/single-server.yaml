@@ -92,6 +92,11 @@ spec:
         matchLabels:
           app.kubernetes.io/instance: scratch
           app.kubernetes.io/name: valkey
+  - ports:
+    - port: 9121
+      protocol: TCP
+    - port: 9380
+      protocol: TCP
   podSelector:
     matchLabels:
       app.kubernetes.io/instance: scratch
@@ -420,7 +425,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 7ee80c1d65cc8465
-        valkeyctl/revision: 0c36d0c4ca50db12
+        valkeyctl/revision: 587da9fd571ef3cb
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -540,6 +545,48 @@ spec:
           name: run
         - mountPath: /data
           name: data
+      - env:
+        - name: REDIS_ADDR
+          value: redis://127.0.0.1:6379
+        - name: REDIS_USER
+          value: _exporter
+        - name: REDIS_EXPORTER_CONFIG_COMMAND
+          value: '-'
+        - name: REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT
+          value: 'true'
+        - name: REDIS_EXPORTER_CONNECTION_TIMEOUT
+          value: 4s
+        - name: REDIS_PASSWORD_FILE
+          value: /run/exporter/passwords.json
+        - name: REDIS_PASSWORD
+          valueFrom:
+            secretKeyRef:
+              key: _exporter
+              name: scratch-system
+        image: oliver006/redis_exporter:v1.86.0
+        imagePullPolicy: IfNotPresent
+        name: metrics-exporter
+        ports:
+        - containerPort: 9121
+          name: metrics
+          protocol: TCP
+        resources:
+          limits:
+            memory: 64Mi
+          requests:
+            cpu: 10m
+            memory: 24Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        terminationMessagePolicy: FallbackToLogsOnError
+        volumeMounts:
+        - mountPath: /run/exporter
+          name: exporter
+          readOnly: true
       enableServiceLinks: false
       initContainers:
       - command:
@@ -570,6 +617,8 @@ spec:
           value: replica
         - name: VALKEY_AUTOMATIC_FAILOVER
           value: '10'
+        - name: AGENT_EXPORTER_PASSWORD_FILE
+          value: /run/exporter/passwords.json
         - name: INSTANCE
           value: scratch
         - name: AGENT_LOG
@@ -642,6 +691,8 @@ spec:
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: agent-api
           readOnly: true
+        - mountPath: /run/exporter
+          name: exporter
       securityContext:
         fsGroup: 999
         runAsGroup: 999
@@ -712,6 +763,10 @@ spec:
                   apiVersion: v1
                   fieldPath: metadata.namespace
                 path: namespace
+      - emptyDir:
+          medium: Memory
+          sizeLimit: 1Mi
+        name: exporter
   updateStrategy:
     type: OnDelete
   volumeClaimTemplates:

@@ -11,3 +11,4 @@ valkey:instances:
     sentinel:
       downAfterMilliseconds: 2000
       scheduling: {nodeSelector: {pool: system}}
+    monitoring: {podMonitor: true, prometheusRule: true, grafanaDashboard: true, labels: {release: prometheus}}

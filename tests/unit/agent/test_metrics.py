@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import io
+import json
+import re
 import socket
+import threading
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -13,7 +16,10 @@ from prometheus_client import REGISTRY, generate_latest
 
 from tests.certificates import Authority
 from tests.metrics import Scrape
+from valkeyctl.agent.config.files import AppliedConfig, Passwords
 from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.http import AgentHttpServer, Request, Response
+from valkeyctl.agent.metrics import exporter
 from valkeyctl.agent.metrics.endpoint import metrics_server
 from valkeyctl.agent.metrics.gauges import AgentCollector
 from valkeyctl.agent.metrics.promotions import PromotionCounter, Silence, bus_silence_s, link_silence_s
@@ -162,3 +168,32 @@ def test_occupied_metrics_port_does_not_stop_the_agent() -> None:
         port = other.getsockname()[1]
         assert metrics_server(replace(ENVIRONMENT, metrics_port=port), collector(), Log(to=log)) is None
     assert str(port) in log.getvalue()
+
+
+def test_reference_lists_exactly_the_served_metrics(tmp_path: Path) -> None:
+    text = (generate_latest(REGISTRY) + generate_latest(collector(status=InstanceStatus(""), tls=tmp_path))).decode()
+    served = set(re.findall(r"^# TYPE (valkey_\w+) (\w+)$", text, re.MULTILINE))
+    page = (Path(__file__).parents[3] / "docs" / "reference" / "metrics.md").read_text()
+    assert {(name, kind.lower()) for name, kind in re.findall(r"^\| `(\w+)` \| (\w+) ", page, re.MULTILINE)} == served
+
+
+def test_exporter_reloads_once_per_password_and_after_a_failure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file, loaded, statuses = tmp_path / "passwords.json", [], iter([200, 500, 200])
+
+    def reload(_: Request) -> Response:
+        loaded.append(json.loads(file.read_text()))
+        return Response(next(statuses), b"")
+
+    log, stopping = Log(to=io.StringIO()), threading.Event()
+    server = AgentHttpServer("127.0.0.1", 0, {"/-/reload": reload}, log)
+    monkeypatch.setattr(exporter, "EXPORTER_PORT", server.server_address[1])
+    monkeypatch.setattr(exporter, "RELOAD_TIMEOUT_S", 60)
+    threading.Thread(target=server.run, args=(stopping, lambda: None), daemon=True).start()
+    sync = exporter.ExporterPasswordSync(replace(ENVIRONMENT, run=tmp_path), file, log)
+    for password in (b"one", b"one", b"two", b"two", b"two"):
+        AppliedConfig(tmp_path).write_passwords("_exporter", Passwords(password, (), password))
+        sync.sync()
+    stopping.set()
+    assert loaded == [{"redis://_exporter@127.0.0.1:6379": password} for password in ("one", "two", "two")]

@@ -8,6 +8,8 @@ import pytest
 
 from components import (
     AutomaticFailover,
+    Exporter,
+    ExporterResources,
     FailoverArgs,
     Handover,
     Persistence,
@@ -403,7 +405,7 @@ def test_sentinel_pods_are_restricted_and_spread() -> None:
     pod = failover()["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
     assert pod["automountServiceAccountToken"] is False
     assert pod["securityContext"]["runAsNonRoot"] is True
-    (container,), (sidecar,) = pod["containers"], pod["initContainers"]
+    (container, _exporter), (sidecar,) = pod["containers"], pod["initContainers"]
     for one in (container, sidecar):
         assert one["securityContext"] == {
             "allowPrivilegeEscalation": False,
@@ -422,7 +424,9 @@ def test_sentinel_pods_are_restricted_and_spread() -> None:
 @pytest.mark.parametrize("cpu", [None, "200m"])
 def test_sentinel_cpu_limit_applies_to_all_containers_or_none(cpu: str | None) -> None:
     resources = SentinelResources(limits=Amounts(cpu=cpu, memory="64Mi"))
-    stack = failover(sentinel=Sentinel(resources=resources))
+    stack = failover(
+        sentinel=Sentinel(resources=resources), exporter=Exporter(resources=ExporterResources(limits=resources.limits))
+    )
     pod = stack["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
     limited = {"cpu" in one["resources"]["limits"] for one in [*pod["containers"], *pod["initContainers"]]}
     assert limited == {cpu is not None}
@@ -431,7 +435,7 @@ def test_sentinel_cpu_limit_applies_to_all_containers_or_none(cpu: str | None) -
 def test_sidecar_writes_hosts_file_before_sentinel_starts() -> None:
     """The kubelet mounts a missing `subPath` as a directory, so the postStart hook must create the file first."""
     pod = failover()["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
-    (container,), (sidecar,) = pod["containers"], pod["initContainers"]
+    (container, _exporter), (sidecar,) = pod["containers"], pod["initContainers"]
     assert sidecar["restartPolicy"] == "Always"
     assert sidecar["lifecycle"]["postStart"]["exec"]["command"] == [*sidecar["command"], "init"]
     (hosts,) = (mount for mount in container["volumeMounts"] if mount["mountPath"] == "/etc/hosts")

@@ -21,6 +21,8 @@ class CustomKind:
 
 CUSTOM_KINDS: Mapping[str, CustomKind] = {
     "Certificate": CustomKind("cert-manager", "networking.tls.certificate.issuerRef"),
+    "PodMonitor": CustomKind("the Prometheus Operator", "monitoring.podMonitor"),
+    "PrometheusRule": CustomKind("the Prometheus Operator", "monitoring.prometheusRule"),
 }
 
 

@@ -93,6 +93,7 @@ def test_only_runtime_volumes_are_writable() -> None:
         "/etc/valkey-system": False,
         "/run/valkey": True,
         "/run/valkey-kept": True,
+        "/run/exporter": True,
         "/data": False,
         "/opt/agent": False,
         "/etc/valkey-declared": False,

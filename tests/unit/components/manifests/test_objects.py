@@ -41,12 +41,13 @@ def test_disruption_budget_allows_one_unavailable_pod() -> None:
     }
 
 
-def test_network_policy_opens_only_client_port_to_other_pods() -> None:
+def test_network_policy_opens_only_client_and_metrics_ports_to_other_pods() -> None:
     assert spec("NetworkPolicy sessions") == {
         "podSelector": {"matchLabels": SELECTOR},
         "policyTypes": ["Ingress"],
         "ingress": [
             {"ports": [{"port": 6379, "protocol": "TCP"}]},
             {"from": [{"podSelector": {"matchLabels": SELECTOR}}]},
+            {"ports": [{"port": 9121, "protocol": "TCP"}, {"port": 9380, "protocol": "TCP"}]},
         ],
     }

@@ -19,7 +19,7 @@ def template(args: ClusterArgs | None = None, shard: int = 0) -> dict[str, Any]:
 
 def server(args: ClusterArgs | None = None) -> dict[str, Any]:
     containers = template(args)["spec"]["containers"]
-    assert [container["name"] for container in containers] == ["server"]
+    assert [container["name"] for container in containers] == ["server", "metrics-exporter"]
     return containers[0]
 
 
@@ -234,7 +234,7 @@ def test_extra_volumes_are_added_to_pod() -> None:
     )
     spec: Any = pod_template(pod)["spec"]
     assert [container["name"] for container in spec["initContainers"]] == ["agent"]
-    assert [container["name"] for container in spec["containers"]] == ["server"]
+    assert [container["name"] for container in spec["containers"]] == ["server", "metrics-exporter"]
     assert "certificates" in {volume["name"] for volume in spec["volumes"]}
     statefulset: Any = statefulset_spec(pod, replicas=1, persistence=None)
     assert statefulset["template"]["spec"] == spec

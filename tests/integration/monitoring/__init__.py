@@ -1,0 +1,1 @@
+"""Tests of the alerting rules and the dashboard with promtool."""
