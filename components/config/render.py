@@ -10,7 +10,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER
-from valkeyctl.agent.prestop import MAX_WAIT_S, SWITCHOVER_TIMEOUT_S
+from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.dataplane.info import OUTPUT_BUFFER_LIMIT, directive, loadmodule_directive
 
 from ..args.cluster import ClusterSettings
@@ -223,7 +223,7 @@ def node_timeout_ms(args: ClusterSettings) -> int:
 def min_grace_period_s(args: Settings) -> int:
     """Return the shortest termination grace period, in seconds, that covers a switchover and the shutdown after it."""
     failover_timeout_s = math.ceil(int(_effective_settings(args).get("cluster-manual-failover-timeout", 0)) / 1000)
-    return max(math.ceil(SWITCHOVER_TIMEOUT_S), failover_timeout_s) + SHUTDOWN_TIMEOUT_S
+    return max(math.ceil(PRESTOP_SWITCHOVER_S), failover_timeout_s) + SHUTDOWN_TIMEOUT_S
 
 
 def grace_period_s(args: Settings) -> int:
@@ -231,7 +231,7 @@ def grace_period_s(args: Settings) -> int:
 
     The default also covers waiting for a syncing replica if none is in sync, and writing the data to a volume.
     """
-    default_s = math.ceil(MAX_WAIT_S) + min_grace_period_s(args) + (FLUSH_S if args.persistence else 0)
+    default_s = math.ceil(PRESTOP_WAIT_S) + min_grace_period_s(args) + (FLUSH_S if args.persistence else 0)
     return args.termination_grace_period_s or default_s
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.agent import http
 from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S, Environment, Log
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
 from valkeyctl.dataplane.candidates import Candidate, best_first
@@ -36,9 +36,6 @@ SOURCE = "prestop"
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The hook. Its script in the server container sends a request over an `IpcChannel`, and returns on any answer.
-
-SWITCHOVER_TIMEOUT_S = 10.0
-"""Seconds allowed for the switchover. The server then stops anyway, and a failover follows."""
 
 
 class PreStop:
@@ -78,7 +75,7 @@ class PreStop:
             if token:
                 self._wait(self._channel.keepalive(beat))
                 self._before()
-                outcome = self._switch_over(time.monotonic() + SWITCHOVER_TIMEOUT_S)
+                outcome = self._switch_over(time.monotonic() + PRESTOP_SWITCHOVER_S)
                 self._log.info(SOURCE, outcome)
                 self._after()
                 self._channel.answer(token, outcome)
@@ -312,7 +309,6 @@ def _problem(error: Exception) -> str:
 # starting, as in a rolling update. It does not wait if no replica will come: when the instance is being deleted or
 # paused, or has a single member per shard.
 
-MAX_WAIT_S = 40.0
 RESERVE_S = 20.0
 """Seconds of the Pod's grace period that are reserved for the switchover and the server's shutdown."""
 LAST_COPY_POLL_S = 0.25
@@ -445,7 +441,7 @@ class LastCopyGuard:
             peer["status"].get("podIP") for peer in surviving.values()
         }
         names |= {address.host for member, address in (state.announced if state else {}).items() if member in surviving}
-        return ShardPods(min(MAX_WAIT_S, grace_s - RESERVE_S), bool(others), frozenset(names))
+        return ShardPods(min(PRESTOP_WAIT_S, grace_s - RESERVE_S), bool(others), frozenset(names))
 
     def _other_members(self, api: Api) -> dict[Member, Object | None]:
         """Return the other members that the shard's workloads request, each with its Pod if any. Raises KubeError."""
