@@ -85,9 +85,9 @@ def server_directives(port: int, *, cluster: bool) -> dict[str, str]:
     }
 
 
-def credentials_with_tls(credentials: CredentialsInput, secret: str | None) -> CredentialsInput:
+def credentials_with_tls(credentials: Mapping[str, str | None], secret: str | None) -> CredentialsInput:
     """Return `credentials` with the name of the TLS Secret added under "tls", if there is one."""
-    return {**credentials, "tls": secret} if secret else credentials
+    return {**credentials, "tls": secret} if secret else {**credentials}
 
 
 def preflight_input(networking: Networking, owner: str, names: CertificateNames) -> dict[str, Any] | None:

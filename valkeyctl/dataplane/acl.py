@@ -29,7 +29,7 @@ ADMIN = "_admin"
 """The unrestricted user of `cli.sh`. It is meant for people, and no program depends on it."""
 
 INSTANCE_USERS = (OPERATOR, REPLICATION, EXPORTER, ADMIN)
-"""The users whose passwords are in an instance's system Secret."""
+"""The users with a password in an instance's system Secret."""
 SENTINEL_SET_USERS = (OPERATOR, SENTINEL)
 """The users whose passwords are rotated in a Sentinel set's system Secret. This `OPERATOR` is valid only on Sentinels.
 

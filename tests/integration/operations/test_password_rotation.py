@@ -195,7 +195,7 @@ def test_sentinel_changes_its_passwords_without_a_restart(
         assert (accepted(new), accepted(old)) == (set(new), {DEFAULT} if anonymous else set())
         with valkey.Valkey(sentinel.address, sentinel.port) as client:
             if anonymous:
-                assert client.sentinel_get_master_addr_by_name("other")
+                assert client.execute_command("SENTINEL", "MYID")
             with pytest.raises(valkey.exceptions.NoPermissionError if anonymous else valkey.AuthenticationError):
                 client.execute_command("SENTINEL", "FAILOVER", "other")
     finally:

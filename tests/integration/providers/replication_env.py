@@ -94,7 +94,7 @@ class GroupEnv:
 def named_by_address(monkeypatch: pytest.MonkeyPatch, group: ReplicationGroup) -> None:
     """Patch `pod_host` to return server IP addresses, because Pod DNS names do not resolve here."""
 
-    def host(_instance: str, _namespace: str, pod: str) -> str:
+    def host(_instance: str, _namespace: str, pod: str, _cluster_domain: str | None = None) -> str:
         member = Member(0, int(pod.rpartition("-")[2]))
         return group.servers[member].host if member in group.servers else pod
 

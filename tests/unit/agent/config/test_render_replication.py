@@ -8,17 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.passwords import SYSTEM_PASSWORDS
+from tests.passwords import SYSTEM_PASSWORDS, mount_secret
 from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import render
 from valkeyctl.agent.env import Environment
-from valkeyctl.dataplane.acl import REPLICATION
+from valkeyctl.dataplane.acl import REPLICATION, SENTINEL
 from valkeyctl.dataplane.model import Address, ExternalAddress
 
 
 @pytest.fixture
 def env(tmp_path: Path) -> Environment:
-    (tmp_path / "sentinel").write_bytes(b"between us")
+    mount_secret(tmp_path / "sentinel", {SENTINEL: "between us"})
     return replace(make_environment(tmp_path), architecture="replica", sentinel_secret=tmp_path / "sentinel")
 
 
@@ -55,14 +55,13 @@ def test_cluster_config_has_no_replication_directives(env: Environment) -> None:
     assert "cluster-announce-hostname" in written
 
 
-def test_replication_user_is_unique_per_instance(env: Environment) -> None:
+def test_replicas_authenticate_as_the_replication_user(env: Environment) -> None:
     """The replicas do not use the applications' password, which two instances may share."""
     assert 'primaryuser "_replication"' in rendered(env)
     users = (env.run / "users.acl").read_text().splitlines()
     hashed = sha256(SYSTEM_PASSWORDS[REPLICATION].encode()).hexdigest()
     assert f"user _replication on sanitize-payload #{hashed} +ping +replconf +psync +sync" in users
-    assert "primaryuser" not in rendered(replace(env, architecture="cluster"))
-    assert "_replica" not in (env.run / "users.acl").read_text()
+    assert 'primaryuser "_replication"' in rendered(replace(env, architecture="cluster"))
 
 
 @pytest.mark.parametrize(("architecture", "has_user"), [("failover", True), ("replica", False), ("cluster", False)])

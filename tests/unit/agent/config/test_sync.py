@@ -11,11 +11,18 @@ from tests.unit.agent.fakes import OTHER, make_environment
 from valkeyctl.agent.config import passwords, render, sync
 from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError
 
+EXISTING_POD = {
+    "metadata": {
+        "name": f"t-{OTHER}",
+        "ownerReferences": [{"kind": "StatefulSet", "name": f"t-s{OTHER.shard}", "controller": True}],
+    }
+}
+
 
 @pytest.mark.parametrize(
     ("pod", "awaited"),
     [
-        pytest.param({"metadata": {}}, True, id="the Pod exists"),
+        pytest.param(EXISTING_POD, True, id="the Pod exists"),
         pytest.param(ApiUnreachableError("timed out"), True, id="the API server is unreachable"),
         pytest.param(None, False, id="the Pod was deleted"),
         pytest.param(ApiForbiddenError("forbidden", status=403), False, id="a scale-in removed the Pod from the Role"),
