@@ -148,7 +148,7 @@ def view_of(status: LeaseSection, endpoint: Endpoint) -> ServerView | None:
     """Convert a status to a `ServerView`; return None if the server is not serving or its `INFO` cannot be parsed."""
     text = "\n".join(f"{name}:{value}" for name, value in status.fields.items())
     try:
-        view = server_view(endpoint, text.encode(), [b"", b""])
+        view = server_view(endpoint, text.encode(), [b"replica-announce-ip", b""])
     except (StillLoadingError, ValueError, LookupError):
         return None
     if status.has_current_data and view.link is not None:
