@@ -14,8 +14,13 @@ from pulumi import ResourceOptions
 
 from valkeyctl.agent.config.files import USERS
 from valkeyctl.dataplane.model import CLIENT_PORT, Member
-from valkeyctl.kube.labels import CLUSTER_DOMAIN_VARIABLE, PASSWORD_KEY, WorkloadKind, external_service_name
-from valkeyctl.kube.secrets import system_credentials
+from valkeyctl.kube.labels import (
+    CLUSTER_DOMAIN_VARIABLE,
+    PASSWORD_KEY,
+    WorkloadKind,
+    external_service_name,
+    system_credentials,
+)
 from valkeyctl.kube.serialization import encode
 from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignment, SlotAssignment, SystemPasswords
 from valkeyctl.providers.agent_bundle import agent_bundle

@@ -12,8 +12,7 @@ from pulumi import Alias, ResourceOptions
 
 from valkeyctl.dataplane.acl import SENTINEL
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
-from valkeyctl.kube.labels import FAILOVER, REPLICA, monitored_name, sentinel_host
-from valkeyctl.kube.secrets import system_credentials
+from valkeyctl.kube.labels import FAILOVER, REPLICA, monitored_name, sentinel_host, system_credentials
 from valkeyctl.providers import Preflight, PrimaryAssignment
 
 from .args.instance import Persistence

@@ -11,8 +11,7 @@ import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.sentinel.model import CRASHES_ON_SWITCHOVER, SENTINEL_PORT
-from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL
-from valkeyctl.kube.secrets import system_credentials
+from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL, system_credentials
 from valkeyctl.providers import Password, Preflight, SentinelMonitor, SystemPasswords
 
 from .args.access import Access

@@ -5,6 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 from zlib import crc32
 
+from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.model import Member, pod_name
 
 NAME_LABEL = "app.kubernetes.io/name"
@@ -162,6 +163,14 @@ def secret_name(instance: str) -> str:
 def system_secret_name(name: str) -> str:
     """Return the name of the Secret with the system users' passwords, given an instance's or a Sentinel set's name."""
     return f"{name}-system"
+
+
+def system_credentials(name: str, user: str = OPERATOR, *, tls: str = "") -> dict[str, str | None]:
+    """Return the Secret reference of a system user of the instance or Sentinel set `name`.
+
+    `tls` names the certificate Secret, if the servers use TLS.
+    """
+    return {"user": user, "secretName": system_secret_name(name), "key": user, **({"tls": tls} if tls else {})}
 
 
 def status_name(instance: str) -> str:

@@ -9,7 +9,6 @@ import string
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
-from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.system_secret import decode_data
 from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
@@ -25,6 +24,7 @@ from valkeyctl.kube.labels import (
     TLS_VOLUME,
     secret_name,
     selector,
+    system_credentials,
     system_secret_name,
 )
 
@@ -36,14 +36,6 @@ _GENERATED_REMEDY = (
     "Run `pulumi up` to generate a new password. If servers still use the lost one, it prints how to restore it."
 )
 _SYSTEM_REMEDY = "Run `pulumi up` without other changes. It generates new passwords, and running servers adopt them."
-
-
-def system_credentials(name: str, user: str = OPERATOR, *, tls: str = "") -> dict[str, str | None]:
-    """Return a reference for `read_credentials` to a system user of the instance or Sentinel set `name`.
-
-    `tls` names the certificate Secret, if the servers use TLS.
-    """
-    return {"user": user, "secretName": system_secret_name(name), "key": user, **({"tls": tls} if tls else {})}
 
 
 def read_credentials(

@@ -17,11 +17,11 @@ from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, majority, sentinel
 from valkeyctl.kube.discovery import SentinelDiscovery
-from valkeyctl.kube.labels import PASSWORD_KEY
+from valkeyctl.kube.labels import PASSWORD_KEY, system_credentials
 from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes, with_pod_problems
 from valkeyctl.kube.pods import PodState, read_pod_states
 from valkeyctl.kube.portforward import dialer_for
-from valkeyctl.kube.secrets import read_credentials, system_credentials
+from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.workloads import is_observed
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.pod_wait import PodStartDeadline, SidecarWatch, has_failing_sidecar, restore_selector_labels
