@@ -234,7 +234,7 @@ def test_extra_volumes_are_added_to_pod() -> None:
     )
     spec: Any = pod_template(pod)["spec"]
     assert [container["name"] for container in spec["initContainers"]] == ["agent"]
-    assert [container["name"] for container in spec["containers"]] == ["server", "metrics-exporter"]
+    assert [container["name"] for container in spec["containers"]] == ["server"]
     assert "certificates" in {volume["name"] for volume in spec["volumes"]}
     statefulset: Any = statefulset_spec(pod, replicas=1, persistence=None)
     assert statefulset["template"]["spec"] == spec
