@@ -11,8 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.model import CLIENT_PORT
-from valkeyctl.kube.endpointslices import MANAGED_LABEL, SERVICE_LABEL
-from valkeyctl.kube.labels import MANAGER, ROLE_LABEL, STILL_SERVING_ANNOTATION
+from valkeyctl.kube.labels import MANAGED_LABEL, MANAGER, ROLE_LABEL, SERVICE_LABEL, STILL_SERVING_ANNOTATION
 
 from ..names import Names
 

@@ -11,8 +11,10 @@ from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.errors import ApiConflictError
 from valkeyctl.kube.labels import (
+    MANAGED_LABEL,
     MANAGER,
     OWNER_ANNOTATION,
+    SERVICE_LABEL,
     instance_labels,
     primary_service_name,
     replicas_service_name,
@@ -24,8 +26,6 @@ from valkeyctl.kube.labels import (
 # observe again. The observation behind a write must be newer than the read of the slices (ADR 0014).
 
 GROUP = "discovery.k8s.io/v1"
-SERVICE_LABEL = "kubernetes.io/service-name"
-MANAGED_LABEL = "endpointslice.kubernetes.io/managed-by"
 PORT_NAME = "valkey"
 """The port name, which must be the same in the Services and the EndpointSlices."""
 

@@ -39,6 +39,9 @@ NO_MESH_ANNOTATIONS = {"linkerd.io/inject": "disabled"}
 #: is known before the template is applied.
 REVISION_ANNOTATION = "valkeyctl/revision"
 
+#: On an EndpointSlice: its Service, and the controller that manages it.
+SERVICE_LABEL = "kubernetes.io/service-name"
+MANAGED_LABEL = "endpointslice.kubernetes.io/managed-by"
 #: On a system Secret: the last `auth.rotate` token that was applied.
 ROTATED_ANNOTATION = "valkeyctl/rotated"
 #: On a Pod: the `resourceVersion` of a changed Secret. Any update of a Pod makes the kubelet refresh its mounts.
