@@ -27,7 +27,7 @@ ALLOWED = {
         *("PSUBSCRIBE news.*", "PUBLISH news m", "PUBLISH _ m", "PUBLISH __sentinel__:hello2 m", "SPUBLISH news m"),
     ),
     acl.OPERATOR: ("CLUSTER MYID", "CONFIG SET hz 10", "ACL LOAD"),
-    acl.REPLICATION: ("PSYNC ? -1", "SET k v", "RESTORE k 0 v"),
+    acl.REPLICATION: ("PSYNC ? -1", "SET k v", "RESTORE k 0 v", "PFCOUNT k"),
     acl.EXPORTER: ("INFO", "CLUSTER INFO"),
 }
 DENIED = {
@@ -71,6 +71,15 @@ def test_each_user_has_only_its_own_permissions(version: str, tmp_path: Path) ->
         assert [(user, command) for user in DENIED for command in DENIED[user] if may_run(user, command)] == []
         with pytest.raises(valkey.ResponseError, match="channel"):
             fleet.execute(FIRST, "EVAL", "server.call('PUBLISH', ARGV[1], 'forged')", 0, acl.HELLO_CHANNEL)
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_rules_do_not_depend_on_the_default_channel_permissions(version: str, tmp_path: Path) -> None:
+    with fleet_with_users(version, tmp_path, 1) as fleet:
+        fleet.start()
+        as_admin(fleet, FIRST, "CONFIG", "SET", "acl-pubsub-default", "allchannels")
+        assert as_admin(fleet, FIRST, "ACL", "LOAD") == b"OK"
+        assert as_admin(fleet, FIRST, "ACL", "DRYRUN", acl.DEFAULT, "PUBLISH", acl.HELLO_CHANNEL, "m") != b"OK"
 
 
 @each_migration_method

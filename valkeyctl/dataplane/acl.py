@@ -175,7 +175,8 @@ def _patterns_except(name: str) -> Rules:
 
 SENTINEL_CHANNEL_GUARD: Rules = (
     "-publish",
-    f"(+publish {' '.join(f'&{pattern}' for pattern in _patterns_except(HELLO_CHANNEL))})",
+    # With `acl-pubsub-default allchannels`, a selector starts with all channels, and the server rejects any pattern.
+    f"(+publish resetchannels {' '.join(f'&{pattern}' for pattern in _patterns_except(HELLO_CHANNEL))})",
 )
 """Rules that allow `PUBLISH` on every channel except `HELLO_CHANNEL`.
 
@@ -201,7 +202,8 @@ _SLOT_IMPORT_RULES: Rules = (
     # Every built-in command is fast or slow, so this leaves the commands of modules that declare no category.
     *("+@all", "-@fast", "-@slow"),
     *("+@write", "-flushall", "-flushdb", "-swapdb", "-migrate", "-function"),
-    *_allow("select", "multi", "exec"),
+    # `PFCOUNT` is not in `@write`, but it is replicated when it updates the cached cardinality.
+    *_allow("pfcount", "select", "multi", "exec"),
     *_allow_cluster_commands_since_9(),
 )
 """The rules for atomic slot migration, whose source runs `CLUSTER SYNCSLOTS` and replays writes on the target."""
