@@ -158,7 +158,8 @@ def aof_replay_problems(users: Sequence[User]) -> Iterator[Problem]:
 # ----------------------------------------------------------------------------------------------------------------------
 # Translation into ACL rules.
 
-_RESTRICT_PUBLISH = ("-publish", "-@pubsub", "-@fast", "-@all", "nocommands", "resetchannels", "clearselectors")
+_INCLUDE_PUBLISH = ("publish", "@pubsub", "@fast", "@all")
+_RESTRICT_PUBLISH = (*(f"-{name}" for name in _INCLUDE_PUBLISH), "nocommands", "resetchannels", "clearselectors")
 
 
 def user_specs(instance: str, users: Sequence[User]) -> tuple[UserSpec, ...]:
@@ -186,22 +187,30 @@ def _rules(user: User) -> list[str]:
         *_channel_rules(user.channels or UserChannels()),
         *_prefixed("+", user.commands.allow),
         *_prefixed("-", user.commands.deny),
+        *_publish_guard(user),
     ]
 
 
 def _default_rules(user: User) -> list[str]:
     """Return the built-in rules of `default`, with the parts that its entry replaces."""
-    denied = _prefixed("-", user.commands.deny)
-    # The guard allows `PUBLISH` in a selector, which no later rule would restrict.
-    restricts_publish = any(rule.lower() in _RESTRICT_PUBLISH for rule in (*denied, *user.permissions.split()))
-    guarded = not (user.commands.allow or user.channels or restricts_publish)
     return [
         *(_key_rules(user.keys) if user.keys else ["~*"]),
         *(_channel_rules(user.channels) if user.channels else ["&*"]),
         *(_prefixed("+", user.commands.allow) or DEFAULT_COMMAND_RULES),
-        *(SENTINEL_CHANNEL_GUARD if guarded else ()),
-        *denied,
+        *_publish_guard(user),
+        *_prefixed("-", user.commands.deny),
     ]
+
+
+def _publish_guard(user: User) -> Sequence[str]:
+    """Return the rules that exclude the Sentinels' channel, if the user may otherwise publish on every channel."""
+    is_default, allowed = user.name == DEFAULT, user.commands.allow
+    has_all_channels = "*" in user.channels.patterns if user.channels else is_default
+    may_publish = any(name.lower() in _INCLUDE_PUBLISH for name in allowed) if allowed else is_default
+    # The guard allows `PUBLISH` in a selector, which no other rule would restrict.
+    others = (*_prefixed("-", user.commands.deny), *user.permissions.split())
+    is_restricted = any(rule.lower() in _RESTRICT_PUBLISH for rule in others)
+    return SENTINEL_CHANNEL_GUARD if has_all_channels and may_publish and not is_restricted else ()
 
 
 def _key_rules(keys: UserKeys) -> list[str]:

@@ -142,7 +142,8 @@ def _describe_user_changes(olds: Props, news: Props) -> Iterator[str]:
         if new is None:
             yield f"remove user {name}, and close its connections"
         elif old is None:
-            yield f"add user {name}: {_describe_login(new)}; rules: {one_line(new.rules) or 'none'}"
+            rules = " ".join(one_line(rule, _MAX_RULE_LENGTH) for rule in _RULE.findall(new.rules))
+            yield f"add user {name}: {_describe_login(new)}; rules: {one_line(rules) or 'none'}"
         elif old != new:
             changes = "; ".join(_describe_user_change(old, new))
             effect = ", and close its connections" if old.enabled and not new.enabled else ""

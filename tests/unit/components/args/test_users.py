@@ -12,7 +12,7 @@ from components.args.instance import secret_name_problems
 from components.args.users import user_specs
 from components.args.validation import format_errors
 from components.manifests.rbac import user_rules
-from valkeyctl.dataplane.acl import DEFAULT_RULES
+from valkeyctl.dataplane.acl import DEFAULT_RULES, SENTINEL_CHANNEL_GUARD
 from valkeyctl.dataplane.users import UserSpec
 
 AOF_ON_8 = {"version": "8.1", "persistence": {"size": "1Gi"}}
@@ -79,6 +79,24 @@ def test_default_keeps_the_built_in_rules_that_its_entry_does_not_replace() -> N
 )
 def test_restricting_publish_removes_the_selector_that_would_allow_it(entry: dict[str, Any]) -> None:
     assert "(" not in specs({"name": "default", **entry})["default"].rules
+
+
+@pytest.mark.parametrize("name", ["default", "app"])
+@pytest.mark.parametrize(
+    ("commands", "guarded"),
+    [
+        ({"allow": ["@all"], "deny": ["@admin"]}, True),
+        ({"allow": ["@pubsub"]}, True),
+        ({"allow": ["PUBLISH"]}, True),
+        ({"allow": ["subscribe"]}, False),
+        ({"allow": ["@all"], "deny": ["@pubsub"]}, False),
+    ],
+)
+def test_all_channels_exclude_the_channel_of_the_sentinels(
+    name: str, commands: dict[str, list[str]], *, guarded: bool
+) -> None:
+    rules = specs({"name": name, "commands": commands, "channels": {"patterns": ["*"]}})[name].rules
+    assert (" ".join(SENTINEL_CHANNEL_GUARD) in rules) is guarded
 
 
 @pytest.mark.parametrize(
