@@ -166,6 +166,15 @@ def test_job_uses_pod_placement_but_placement_change_starts_no_job(fake: FakeApi
     assert job["spec"]["template"]["spec"].items() >= placement.items()
 
 
+def test_job_has_integers_where_pulumi_passed_floats(fake: FakeApi) -> None:
+    node = DryRunNode(fake, lambda _spec: ended(0))
+    placement = {"securityContext": {"runAsUser": 999.0, "supplementalGroups": [5.0]}}
+    PreflightProvider().create({**inputs_with_config(fake), "dry_run_placement": placement})
+    assert repr(node.jobs[0]["spec"]["template"]["spec"]["securityContext"]) == repr(
+        {"runAsUser": 999, "supplementalGroups": [5]}
+    )
+
+
 def test_no_job_runs_if_running_server_accepts_directive(fake: FakeApi, servers: Fleet) -> None:
     node = DryRunNode(fake, lambda _spec: ended(0))
     version = f"{servers.version}.2"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -106,9 +107,14 @@ def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
         lacks_modules=bool(start.get("lacks_modules")),
         users=users,
         replaces_pods=bool(changed(olds, news, ("workload_revision",))),
-        placement=news.get("dry_run_placement") or {},
+        placement=_with_integers(news.get("dry_run_placement") or {}),
     )
     dry_run(instance_ref_of(news), spec, live=live, at_start=at_start, engine=engine)
+
+
+def _with_integers(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Convert the numbers in Pod spec fields to integers. Pulumi passes floats, which the API server rejects."""
+    return json.loads(json.dumps(fields), parse_float=lambda text: int(float(text)))
 
 
 def ensure_shared_objects(props: Props) -> None:
