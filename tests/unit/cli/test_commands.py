@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from components.manifests.rbac import replication_rules
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.cli import doctor, logs
 from valkeyctl.cli.collect import Overview
@@ -111,6 +112,13 @@ def test_doctor_names_what_is_missing(api: Api, fake: FakeApi, monkeypatch: pyte
     for finding, (level, text) in zip(problems, expected, strict=True):
         assert (finding.level, text in finding.detail) == (level, True), finding
         assert finding.remedy
+
+
+def test_doctor_checks_every_permission_that_the_deployer_grants_to_the_agents() -> None:
+    """Kubernetes rejects a Role with a permission that its creator lacks."""
+    for rule in replication_rules("sessions", replicas=1, config_map="config", secret="auth"):  # noqa: S106
+        resource = ".".join(filter(None, (*rule["resources"], *rule["apiGroups"])))
+        assert set(rule["verbs"]) <= set(doctor.DEPLOYER_PERMISSIONS[resource]), resource
 
 
 def test_doctor_stops_if_the_api_server_rejects_the_kubeconfig(api: Api, fake: FakeApi) -> None:
