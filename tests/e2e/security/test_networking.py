@@ -153,7 +153,7 @@ def test_announced_names_and_outputs_are_fully_qualified(stack: Stack, kube: Kub
     for pod, process, command in (
         ("sessions-s0-0", direct.SERVER, ("CLUSTER", "SLOTS")),
         ("cache-s0-0", direct.SERVER, ("INFO", "replication")),
-        ("orders-sentinel-0", direct.SENTINEL, ("SENTINEL", "MASTERS")),
+        ("orders-sentinel-0", direct.SENTINEL, ("SENTINEL", "MASTER", f"{stack.namespace}.orders")),
         ("orders-sentinel-0", direct.SENTINEL, ("SENTINEL", "SENTINELS", f"{stack.namespace}.orders")),
     ):
         with direct.connect(kube.get("pods", stack.namespace, pod) or {}, process) as session:
