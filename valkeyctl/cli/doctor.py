@@ -36,6 +36,14 @@ DEPLOYER_PERMISSIONS: Mapping[str, Sequence[str]] = {
     "roles.rbac.authorization.k8s.io": (*_MANAGE, "bind"),
     "rolebindings.rbac.authorization.k8s.io": _MANAGE,
 }
+#: The further verbs that a feature needs, by feature and resource.
+_OPTIONAL_PERMISSIONS: Mapping[str, Mapping[str, Sequence[str]]] = {
+    "the dry run of the Pods": {"pods": ("create",)},
+    "`workloadType: Deployment`": {"deployments.apps": _MANAGE},
+    "`issuerRef`": {"certificates.cert-manager.io": _MANAGE},
+    "`monitoring.podMonitor`": {"podmonitors.monitoring.coreos.com": _MANAGE},
+    "`monitoring.prometheusRule`": {"prometheusrules.monitoring.coreos.com": _MANAGE},
+}
 #: The optional custom resources: API version, kind, the spec key that needs it, and the project that provides it.
 _CUSTOM_RESOURCES = (
     ("cert-manager.io/v1", "Certificate", "networking.tls.certificate.issuerRef", "cert-manager"),
@@ -107,21 +115,28 @@ def _namespace(api: Api, namespace: str) -> Iterator[Finding]:
 
 
 def _permissions(api: Api, namespace: str) -> Iterator[Finding]:
+    if missing := _missing_permissions(api, namespace, DEPLOYER_PERMISSIONS):
+        detail = "\n".join([f"these permissions are missing in namespace {namespace}:", *missing])
+        yield Finding(Level.ERROR, "RBAC", detail, "Bind the Role in docs/how-to/grant-permissions.md to this user.")
+        return
+    yield Finding(Level.OK, "RBAC", f"all required permissions of a deployer in namespace {namespace}")
+    for feature, permissions in _OPTIONAL_PERMISSIONS.items():
+        for line in _missing_permissions(api, namespace, permissions):
+            yield Finding(Level.NOTE, "RBAC", f"{feature} needs {line}")
+
+
+def _missing_permissions(api: Api, namespace: str, permissions: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return a line with the denied verbs of each resource that has any."""
     with ThreadPoolExecutor(_MAX_PARALLEL) as pool:
         reviews = {
             resource: {verb: pool.submit(_is_allowed, api, namespace, resource, verb) for verb in verbs}
-            for resource, verbs in DEPLOYER_PERMISSIONS.items()
+            for resource, verbs in permissions.items()
         }
-    missing = [
+    return [
         f"{resource}: {', '.join(denied)}"
         for resource, verbs in reviews.items()
         if (denied := [verb for verb, allowed in verbs.items() if not allowed.result()])
     ]
-    if missing:
-        detail = "\n".join([f"these permissions are missing in namespace {namespace}:", *missing])
-        yield Finding(Level.ERROR, "RBAC", detail, "Bind the Role in docs/how-to/grant-permissions.md to this user.")
-    else:
-        yield Finding(Level.OK, "RBAC", f"all permissions of a deployer in namespace {namespace}")
 
 
 def _is_allowed(api: Api, namespace: str, resource: str, verb: str) -> bool:

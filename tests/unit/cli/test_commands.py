@@ -121,6 +121,15 @@ def test_doctor_checks_every_permission_that_the_deployer_grants_to_the_agents()
         assert set(rule["verbs"]) <= set(doctor.DEPLOYER_PERMISSIONS[resource]), resource
 
 
+def test_doctor_notes_missing_optional_permissions(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    get = Api.get
+    monkeypatch.setattr(Api, "get", lambda self, path, *rest: {} if path == "/version" else get(self, path, *rest))
+    monkeypatch.setattr(doctor, "_is_allowed", lambda _api, _namespace, resource, _verb: resource != "deployments.apps")
+    required, optional = (one for one in diagnose(api, "valkey") if one.check == "RBAC")
+    assert (required.level, optional.level) == (Level.OK, Level.NOTE)
+    assert "`workloadType: Deployment` needs deployments.apps: get, list" in optional.detail
+
+
 def test_doctor_stops_if_the_api_server_rejects_the_kubeconfig(api: Api, fake: FakeApi) -> None:
     fake.fault = lambda _method, _path: 401
     assert [(one.level, one.check) for one in diagnose(api, "valkey")] == [(Level.ERROR, "kubeconfig")]
