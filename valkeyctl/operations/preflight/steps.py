@@ -14,6 +14,7 @@ from valkeyctl.kube.desired_state import ensure_desired_state, layout_of
 from valkeyctl.kube.lock import ensure_lease
 from valkeyctl.kube.ownership import ObjectRef, delete_owned, release_fields, wait_for_deletion
 from valkeyctl.kube.status import ensure_status, read_status
+from valkeyctl.kube.workloads import shard_of
 from valkeyctl.operations import scale_in
 from valkeyctl.operations.config_check import ConfigUnderTest, dry_run
 from valkeyctl.operations.pause import PauseSpec, describe_pause, pause, resume
@@ -77,13 +78,15 @@ def release_field_managers(props: Props, found: Mapping[ObjectRef, Object]) -> N
 
 
 def delete_replaced_budgets(olds: Props, news: Props) -> None:
-    """Delete the PodDisruptionBudgets of the previous mode in a change between `Cluster` and `Shard`. Idempotent.
+    """Delete the PodDisruptionBudgets of the previous `podDisruptionBudget.mode`. Idempotent.
 
     Kubernetes refuses to evict a Pod that two budgets select, and Pulumi would delete these only after the rollout.
+    With `Disabled`, the second budget is the user's own. The budgets of shards that are being removed are kept.
     """
     ref = instance_ref_of(news)
     old, new = ({item for item in objects_of(props) if item.kind == "PodDisruptionBudget"} for props in (olds, news))
-    if ref.instance in {item.name for item in old ^ new} and new - old:
+    keeps_shard_mode = any(shard_of(item.name, ref.instance) is not None for item in old & new)
+    if old - new and not keeps_shard_mode:
         delete_owned(kube_client(ref, retry_s=WRITE_RETRY_S), ref.namespace, old - new, owners(olds, news))
 
 

@@ -148,8 +148,10 @@ def test_missing_priority_class_warns_and_the_rest_is_checked(
         (["sessions"], ["sessions-s0", "sessions-s1"], []),
         (["sessions-s0", "sessions-s1"], ["sessions"], []),
         (["sessions-s0", "sessions-s1"], ["sessions-s0"], ["sessions-s0", "sessions-s1"]),
+        (["sessions-s0", "sessions-s1"], [], []),
+        (["sessions", "sessions-sentinel"], ["sessions-sentinel"], ["sessions-sentinel"]),
     ],
-    ids=["to Shard", "to Cluster", "scale-in"],
+    ids=["to Shard", "to Cluster", "scale-in", "Shard to Disabled", "Cluster to Disabled"],
 )
 def test_only_overlapping_budgets_are_deleted_early(
     fake: FakeApi, old: list[str], new: list[str], kept: list[str]
