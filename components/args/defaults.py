@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated, Any, Literal, cast
 
 from pydantic import Field, PlainValidator, ValidationError
@@ -166,7 +166,22 @@ def _applicable_defaults(architecture: str, defaults: Mapping[str, Any], in_use:
         applicable["config"] = {
             name: value for name, value in entries.items() if not _is_cluster_only(LEGACY_NAMES.get(name, str(name)))
         }
+    for owner, path in _TOPOLOGY_SPECIFIC.items():
+        if architecture != owner and owner in in_use:
+            applicable = _without(applicable, path)
     return applicable
+
+
+#: Topology → a key that every topology has, but in which only this one accepts another value than the default.
+_TOPOLOGY_SPECIFIC = {CLUSTER: ("workloadType",), FAILOVER: ("networking", "access", "sentinels")}
+
+
+def _without(values: Mapping[str, Any], path: Sequence[str]) -> dict[str, Any]:
+    """Return a copy of `values` without the key at `path`."""
+    key, *rest = path
+    if not rest:
+        return {name: value for name, value in values.items() if name != key}
+    return {**values, key: _without(values[key], rest)} if isinstance(values.get(key), Mapping) else dict(values)
 
 
 def _is_cluster_only(setting: str) -> bool:

@@ -187,3 +187,19 @@ def test_architecture_can_be_default() -> None:
 def test_per_instance_key_cannot_be_default(key: str) -> None:
     lines = parsed({key: 1}, {"a": {"architecture": "replica"}})[0]
     assert any(line.startswith(f"valkey:defaults.{key} = 1: ") and "cannot be a default" in line for line in lines)
+
+
+def test_default_workload_type_applies_only_to_clusters() -> None:
+    instances = read({"workloadType": "Deployment"}, a={}, b={"architecture": "replica"})
+    assert [instance.workload_type for instance in instances.values()] == ["Deployment", "StatefulSet"]
+    (problem,), _ = parsed({"workloadType": "Deployment"}, {"b": {"architecture": "replica"}})
+    assert "requires architecture: cluster" in problem
+
+
+def test_default_exposure_of_sentinels_applies_only_to_failover() -> None:
+    defaults = {"networking": {"access": {"type": "LoadBalancer", "sentinels": True}}}
+    instances = read(defaults, a={}, b={"architecture": "failover"})
+    access = [instance.networking.access for instance in instances.values()]
+    assert [(one.type, one.sentinels) for one in access] == [("LoadBalancer", False), ("LoadBalancer", True)]
+    (problem,), _ = parsed(defaults, {"a": {}})
+    assert "only by architecture: failover" in problem
