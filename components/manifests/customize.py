@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import PurePosixPath
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
 import pulumi
+import pulumi_kubernetes as kubernetes
 
 from valkeyctl.kube.labels import CONTAINER_KEYS, CORE_CONTAINERS, DATA_VOLUME, TLS_VOLUME
 
@@ -53,7 +54,7 @@ def customize(
         pulumi.RunError: A setting would break the instance. The message has the path of each such setting.
     """
     base = _api_format(template)
-    if problems := list(_problems(base["spec"], settings)):
+    if problems := list(_problems(base["spec"], settings)) or list(_shape_problems(settings)):
         lines = "".join(f"\n  {render_path(key, problem.path)}: {problem.reason}" for problem in problems)
         raise pulumi.RunError(f"instance {instance}: cannot customize the Pods:{lines}")
     spec = base["spec"]
@@ -201,6 +202,45 @@ def _problems(spec: Object, settings: PodSettings) -> Iterator[Problem]:
             runs_first = field == "initContainers" and name not in built_in and "restartPolicy" not in item
             yield from _under(path, _write_problems(item, own_volumes - {DATA_VOLUME} if runs_first else own_volumes))
             yield from _under(path, _port_problems(item, built_in))
+
+
+def _shape_problems(settings: PodSettings) -> Iterator[Problem]:
+    """Yield a problem for each list in place of a map or a scalar, and for each map in place of a list.
+
+    Pulumi's SDK would raise an AssertionError for these before the API server could report them.
+    """
+    scheduling, api = settings.scheduling, kubernetes.core.v1
+    passed_through: Mapping[Path, tuple[object, Any]] = {
+        ("containers",): (settings.containers, Sequence[api.ContainerArgsDict]),
+        ("initContainers",): (settings.init_containers, Sequence[api.ContainerArgsDict]),
+        ("volumes",): (settings.volumes, Sequence[api.VolumeArgsDict]),
+        ("podSecurityContext",): (settings.pod_security_context, api.PodSecurityContextArgsDict),
+        ("scheduling", "affinity"): (scheduling.affinity, api.AffinityArgsDict),
+        ("scheduling", "topologySpreadConstraints"): (
+            scheduling.topology_spread_constraints,
+            Sequence[api.TopologySpreadConstraintArgsDict],
+        ),
+    }
+    for path, (value, hint) in passed_through.items():
+        yield from _mismatches(path, value, hint)
+
+
+def _mismatches(path: Path, value: object, hint: Any) -> Iterator[Problem]:
+    """Compare `value` with a type hint of the Pulumi Kubernetes SDK. Fields that the SDK lacks are skipped."""
+    while get_origin(hint) is Union:
+        hint = get_args(hint)[0]  # `pulumi.Input[T]` is a union that begins with `T`.
+    expects_list = get_origin(hint) is Sequence
+    if isinstance(value, list | tuple) and expects_list:
+        for index, item in enumerate(cast("Sequence[Any]", value)):
+            yield from _mismatches((*path, index), item, get_args(hint)[0])
+    elif isinstance(value, list | tuple) and hint is not Any:
+        yield _problem(path, "must not be a list; it has the format of a Kubernetes Pod (`kubectl explain pod.spec`)")
+    elif isinstance(value, Mapping) and expects_list:
+        yield _problem(path, "must be a list; it has the format of a Kubernetes Pod (`kubectl explain pod.spec`)")
+    elif isinstance(value, Mapping) and is_typeddict(hint):
+        fields = cast("Object", value)
+        for name, field_hint in get_type_hints(hint, localns={"Output": pulumi.Output, "T": Any}).items():
+            yield from _mismatches((*path, _api_name(name)), fields.get(_api_name(name)), field_hint)
 
 
 def _added_problems(container: Object, built_in: Mapping[str, Object]) -> Iterator[Problem]:

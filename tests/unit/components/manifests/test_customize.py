@@ -281,3 +281,20 @@ def test_grace_period_is_derived_or_honored(config: dict[str, Any], seconds: int
     result = program(**config)
     assert template(result)["spec"]["terminationGracePeriodSeconds"] == seconds
     assert ("GracePeriodTooShort" in result["SlotAssignment sessions"].inputs.get("warnings", {})) is too_short
+
+
+@pytest.mark.parametrize(
+    ("config", "problem"),
+    [
+        ({"containers": [SIDECAR | {"resources": [{"limits": {}}]}]}, "containers[0].resources: must not be a list"),
+        ({"initContainers": [SIDECAR | {"env": {"A": "b"}}]}, "initContainers[0].env: must be a list"),
+        ({"containers": [SIDECAR | {"env": [{"name": "A", "value": ["b"]}]}]}, "env[0].value: must not be a list"),
+        ({"volumes": [{"name": "v", "secret": [{"secretName": "s"}]}]}, "volumes[0].secret: must not be a list"),
+        ({"podSecurityContext": {"seccompProfile": [{}]}}, "podSecurityContext.seccompProfile: must not be a list"),
+        ({"scheduling": {"affinity": {"nodeAffinity": [{}]}}}, "scheduling.affinity.nodeAffinity: must not be a list"),
+    ],
+)
+def test_confusing_a_list_with_a_map_is_refused_with_its_path(config: dict[str, Any], problem: str) -> None:
+    with pytest.raises(pulumi.RunError) as refused:
+        program("replica", **config)
+    assert problem in str(refused.value)
