@@ -6,6 +6,7 @@ import json
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
+from itertools import chain
 from pathlib import Path, PurePosixPath
 from typing import Any
 
@@ -129,13 +130,14 @@ def modules_input(args: Settings) -> list[list[str]]:
 def start_input(args: Settings) -> dict[str, Any] | None:
     """Return the `start` input of `Preflight`, or None if the servers start with the defaults, which need no dry run.
 
-    The dry-run Pod lacks the added volumes. If a module is on one, the modules and their settings are not tested.
-    Neither are the users, whose rules may name the modules' commands.
+    The dry-run Pod lacks the added volumes. If a module, or a file in its arguments or settings, is on one, the modules
+    and their settings are not tested. Neither are the users, whose rules may name the modules' commands.
     """
     if not (args.config or args.modules or args.users):
         return None
     settings, modules = settings_input(args)["restart"], modules_input(args)
-    if any(PurePosixPath(path).is_relative_to(mount) for path, *_ in modules for mount in args.added_server_mounts):
+    values = [*chain.from_iterable(modules), *(value for name, value in settings.items() if is_module_setting(name))]
+    if any(PurePosixPath(value).is_relative_to(mount) for value in values for mount in args.added_server_mounts):
         settings = {name: value for name, value in settings.items() if not is_module_setting(name)}
         return {"image": args.server_image, "settings": settings, "lacks_modules": True}
     return {"image": args.server_image, "settings": settings, **({"modules": modules} if modules else {})}

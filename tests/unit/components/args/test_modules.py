@@ -4,8 +4,10 @@ from typing import Any
 
 import pytest
 
+from components.args.cluster import ClusterArgs
 from components.args.defaults import INSTANCE_MODELS
 from components.args.modules import bundle_warning
+from components.config.render import start_input
 from tests.unit.components.manifests.test_customize import config_problems, program, template
 from valkeyctl.operations.preview import describe_config_changes
 
@@ -67,3 +69,20 @@ def test_preview_says_that_an_unloaded_module_must_have_no_keys() -> None:
     load, unload = describe_config_changes({**settings, "modules": [JSON]}, {**settings, "modules": [SEARCH]})
     assert load.endswith(f"load {SEARCH}")
     assert f"unload {JSON}: delete the module's keys first" in unload
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        {"modules": [{"path": "/usr/lib/valkey/libexample.so", "args": ["config", "/extra/example.conf"]}]},
+        {"modules": [{"path": "/usr/lib/valkey/libexample.so"}], "config": {"example.ca-path": "/extra/ca.crt"}},
+    ],
+    ids=["argument", "setting"],
+)
+def test_dry_run_skips_modules_that_read_a_file_on_an_added_volume(spec: dict[str, object]) -> None:
+    server = {"name": "server", "volumeMounts": [{"name": "extra", "mountPath": "/extra"}]}
+    start = start_input(ClusterArgs.model_validate({**spec, "containers": [server]}))
+    assert start is not None
+    assert start.get("lacks_modules")
+    assert "modules" not in start
+    assert "example.ca-path" not in start["settings"]
