@@ -89,7 +89,7 @@ class Access(Model):
     ip_families: Sequence[Literal["IPv4", "IPv6"]] = Field(
         default=(),
         description="IP families of the exposed Services. Defaults to the Kubernetes cluster's primary family. Only a "
-        "`cluster` can have both. Kubernetes does not allow changing the first one.",
+        "`cluster` can use another one, or both. Kubernetes does not allow changing the first one.",
     )
     source_ranges: Sequence[Annotated[str, AfterValidator(_cidr)]] = Field(
         default=(), description="CIDR blocks from which the load balancers accept clients. Defaults to any address."
