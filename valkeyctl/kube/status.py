@@ -195,7 +195,8 @@ def _history(api: Api, namespace: str, instance: str, status: InstanceStatus) ->
         return {}
     stored = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
     history = PrimaryHistory() if stored is None else parse_status(stored).history
-    return {"history": _json(history.after(status.primaries, status.observed_at or _now()))}
+    # Not `observed_at`: during an update, that is still the time of the previous conditions.
+    return {"history": _json(history.after(status.primaries, _now()))}
 
 
 def write_empty(api: Api, namespace: str, instance: str, *, empty: bool) -> None:

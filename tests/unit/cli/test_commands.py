@@ -148,9 +148,10 @@ def test_report_omits_literal_variables_and_finds_every_secret() -> None:
     assert redact("on hunter2-long hunter2", ["hunter2", "hunter2-long", "on"]) == f"on {REDACTED} {REDACTED}"
 
 
-def test_last_failover_is_recorded_across_a_time_without_primary(api: Api) -> None:
+def test_last_failover_is_recorded_across_a_time_without_primary(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     def observe(time: str, **primaries: str) -> PrimaryChange | None:
-        status = InstanceStatus("Ready", primaries=primaries, formed=True, observed_at=time)
+        monkeypatch.setattr("valkeyctl.kube.status._now", lambda: time)
+        status = InstanceStatus("Ready", primaries=primaries, formed=True, observed_at="an earlier update")
         write_observed_status(api, "valkey", "sessions", status)
         stored = read_status(api, "valkey", "sessions")
         assert stored is not None
