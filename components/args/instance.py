@@ -64,6 +64,7 @@ UNSUPPORTED_KEYS: Mapping[str, str] = {
 MOVED_KEYS: Mapping[str, str] = {
     **{key: f"scheduling.{key}" for key in SCHEDULING_KEYS},
     "service": "networking.access",
+    "sidecars": "containers",
     "spreadPrimaries": "scheduling.zone.spread.primaries and scheduling.node.spread.primaries",
     "metrics": "exporter and monitoring",
     "tls": "networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`",

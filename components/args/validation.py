@@ -160,8 +160,10 @@ def _reason(detail: ErrorDetails, model: type[BaseModel], *, hide: bool) -> str:
 
 
 def _mapping_expected(value: object, keys: Mapping[str, bool], *, hide: bool) -> str:
-    """Return the message for a value that should be a map. If the map has one required key, suggest that key."""
-    needed = [key for key, required in keys.items() if required]
+    """Return the message for a value that should be a map. If only one key can be meant, suggest that key."""
+    if isinstance(value, bool) and "enabled" in keys and not hide:
+        return f"must be a map; write {{enabled: {json.dumps(value)}}}"
+    needed = [key for key, required in keys.items() if required] or list(keys)
     if len(needed) != 1:
         return f"must be a map with the keys {', '.join(keys)}"
     show_value = isinstance(value, str | int) and not isinstance(value, bool) and not hide

@@ -168,7 +168,9 @@ class SystemPasswordsProvider(PasswordProvider):
         if due := is_rotation_due(secret, props.get("rotate")):
             system_users = SENTINEL_SET_USERS if props.get("sentinels") else INSTANCE_USERS
             users = [*([DEFAULT] if props.get("client_secret") else []), *system_users]
-            engine().log_planned(f"rotate the passwords of {', '.join(users)}")
+            # The Sentinels' `default` is not the user that applications authenticate as.
+            where = "Sentinels" if props.get("sentinels") else "servers"
+            engine().log_planned(f"rotate the {where}' passwords of {', '.join(users)}")
         return due
 
     def on_update(self, olds: Props, news: Props) -> Props:

@@ -50,7 +50,7 @@ def test_previous_passwords_expire_and_failover_works_with_the_new_ones(deployme
     stack, namespace = deployment.stack, deployment.stack.namespace
     old = secret_of(kube, namespace, "orders-sentinel", "password")
     deployment.change(auth={"rotate": "first"})
-    assert "rotate the passwords of default, _operator, _sentinel" in stack.run("preview").output
+    assert "rotate the Sentinels' passwords of default, _operator, _sentinel" in stack.run("preview").output
     with deployment.writing(must_recover=True) as records:
         deployment.apply()
         new = secret_of(kube, namespace, "orders-sentinel", "password")

@@ -95,6 +95,11 @@ BAD: dict[str, Bad] = {
         {"service": {"type": "LoadBalancer"}},
         ".service = {…}: has moved to networking.access",
     ),
+    "sidecars instead of containers": _bad({"sidecars": []}, ".sidecars = []: has moved to containers"),
+    "mode instead of a map": _bad(
+        {"podDisruptionBudget": "Shard"}, '.podDisruptionBudget = "Shard": must be a map; write {mode: Shard}'
+    ),
+    "boolean instead of a map": _bad({"exporter": False}, ".exporter = false: must be a map; write {enabled: false}"),
     # Nodes and registries.
     "nodeSelector as a list": _bad_scheduling(
         {"nodeSelector": ["ssd"]}, ".nodeSelector = […]: must be a map from label to value, such as {disk: ssd}"

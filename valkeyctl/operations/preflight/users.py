@@ -23,4 +23,4 @@ def check_user_secrets(props: Props, engine: Engine, *, planning: bool = False) 
         except SecretMissingError as error:
             if not planning:
                 raise
-            engine.warn(f"{error.problem}; `pulumi up` fails unless that changes first")
+            engine.warn(f"{error.problem}; the password must exist before `pulumi up`")
