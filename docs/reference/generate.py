@@ -74,6 +74,8 @@ from components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of 
 from settings import Kubernetes  # noqa: E402
 
 _MARKED = re.compile(r"(<!-- begin ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+#: Defaults that the tables omit: an empty map, list or string.
+_EMPTY = ("{}", "()", "")
 
 
 def page(text: str) -> str:
@@ -155,14 +157,15 @@ def default_of(field: FieldInfo) -> str:
     if value is PydanticUndefined:
         return "*required*"
     shown = written(value) if isinstance(value, BaseModel) else _word(value)
-    return "" if value is None or shown == "{}" else f"`{shown}`"
+    return "" if value is None or shown in _EMPTY else f"`{shown}`"
 
 
 def written(model: BaseModel) -> str:
     """Return `model` as a one-line YAML flow map."""
     given = ((field.alias, getattr(model, name)) for name, field in type(model).model_fields.items())
     texts = [(key, written(value) if isinstance(value, BaseModel) else value) for key, value in given]
-    return "{" + ", ".join(f"{key}: {_word(text)}" for key, text in texts if text not in (None, "{}")) + "}"
+    words = [(key, _word(text)) for key, text in texts if text is not None]
+    return "{" + ", ".join(f"{key}: {word}" for key, word in words if word not in _EMPTY) + "}"
 
 
 def _word(value: object) -> str:
