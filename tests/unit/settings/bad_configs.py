@@ -511,7 +511,9 @@ BAD: dict[str, Bad] = {
     "password in place of a Secret": _bad(
         {"auth": {"passwordSecret": "hunter2"}}, ".auth.passwordSecret = (hidden): must be a map; write {name: …}"
     ),
-    "auth as a string": _bad({"auth": "hunter2"}, ".auth = (hidden): must be a map with the keys passwordSecret"),
+    "auth as a string": _bad(
+        {"auth": "hunter2"}, ".auth = (hidden): must be a map with the keys passwordSecret, rotate"
+    ),
     "Secret without a name": _bad({"auth": {"passwordSecret": {"key": "x"}}}, ".auth.passwordSecret.name: is required"),
     "invalid Secret name": _bad(
         {"auth": {"passwordSecret": {"name": "Hunter 2"}}}, f".auth.passwordSecret.name = (hidden): {NAME}"
@@ -544,7 +546,8 @@ BAD: dict[str, Bad] = {
     ),
     "unknown agent log format": _bad({"agent": {"log": "yaml"}}, '.agent.log = "yaml": must be text or json'),
     "agent as an image": _bad(
-        {"agent": "python:3.13"}, '.agent = "python:3.13": must be a map with the keys image, resources, heal, log'
+        {"agent": "python:3.13"},
+        '.agent = "python:3.13": must be a map with the keys image, resources, heal, admissionPolicy, log',
     ),
     "unknown agent key": _bad(
         {"agent": {"images": "python:3.13"}}, '.agent.images = "python:3.13": unknown key, did you mean image?'
