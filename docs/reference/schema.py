@@ -40,7 +40,7 @@ from setting_meanings import MEANINGS, SETTING_EXAMPLES  # noqa: E402
 from components.args.defaults import INSTANCE_MODELS, NOT_IN_DEFAULTS, AnyInstance, keys_of  # noqa: E402
 from components.args.pod import PodSettings  # noqa: E402
 from components.config.render import CLUSTER_DEFAULTS, SLOT_MIGRATION_DEFAULTS  # noqa: E402
-from components.config.validate import reserved_reason  # noqa: E402
+from components.config.validate import LEGACY_NAMES, OBSOLETE_DIRECTIVES, fixed_values, reserved_reason  # noqa: E402
 from components.config.versions import DEFAULTS, SETTINGS, START_ONLY  # noqa: E402
 from settings import Kubernetes, StackConfig  # noqa: E402
 
@@ -293,14 +293,29 @@ def server_settings() -> Schema:
                 kinds.setdefault(name, []).append(kind)
     known = {name: _setting(name, kinds[name], lines) for name in sorted(kinds)}
     of_modules = {r"^[\w-]+\.[\w.-]+$": {"description": "Setting of a module; takes effect after a restart."}}
-    return {"type": "object", "properties": known, "patternProperties": of_modules, "additionalProperties": False}
+    others = of_modules | {f"^{name}$": schema for name, schema in _tolerated_settings(known).items()}
+    return {"type": "object", "properties": known, "patternProperties": others, "additionalProperties": False}
+
+
+def _tolerated_settings(known: Schema) -> Schema:
+    """Return the schemas of the settings that are accepted from an existing valkey.conf, but not suggested."""
+    variants = [fixed_values(cluster=cluster, tls=tls) for cluster in (True, False) for tls in (True, False)]
+    tolerated: Schema = {name: {"deprecated": True} for name in OBSOLETE_DIRECTIVES if name not in known}
+    for name in variants[0]:
+        values = sorted({variant[name] for variant in variants if name in variant})
+        in_yaml = [int(text) if text.isdigit() else {"yes": True, "no": False}.get(text) for text in values]
+        tolerated[name] = {"enum": [*values, *(value for value in in_yaml if value is not None), None]}
+    for legacy, current in LEGACY_NAMES.items():
+        if current in known or current in tolerated:
+            tolerated[legacy] = tolerated.get(current, {"deprecated": True})
+    return tolerated
 
 
 def _only_in_newer_lines() -> Iterator[Schema]:
     """Yield one rule per minor version that rejects the settings that version lacks."""
     known = {name for line in SETTINGS for name in SETTINGS[line]}
     for line in SETTINGS:
-        missing = sorted(name for name in known - set(SETTINGS[line]) if not reserved_reason(name))
+        missing = sorted(name for name in known - {*SETTINGS[line], *OBSOLETE_DIRECTIVES} if not reserved_reason(name))
         if missing:
             release = {"type": "string", "pattern": rf"^{re.escape(line)}(\.|$)"}
             of_line = {"properties": {"version": release}, "required": ["version"]}

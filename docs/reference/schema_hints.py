@@ -16,6 +16,7 @@ from components.args.networking import MAX_CLUSTER_DOMAIN
 from components.args.sentinel import SentinelSettings
 from components.args.users import COMMAND
 from components.args.validation import SECRET_KEY
+from components.config.validate import CLAMPED_RANGES
 from components.config.versions import DEFAULT_VERSION, RELEASES, image_of
 from components.manifests.alerts import ALERT_NAMES
 from components.names import MAX_INSTANCE_NAME, MAX_SENTINEL_OWNER
@@ -210,7 +211,7 @@ WORDS_FOR_MAPPINGS: Mapping[str, Schema] = {
 }
 
 _PAIRS = r"([1-9]\d{0,8} \d{1,9})"
-_BUFFERS = r"((normal|replica|pubsub) \d+([bB]|[kKmMgG][bB]?)? \d+([bB]|[kKmMgG][bB]?)? \d+)"
+_BUFFERS = r"((normal|replica|slave|pubsub) \d+([bB]|[kKmMgG][bB]?)? \d+([bB]|[kKmMgG][bB]?)? \d+)"
 #: Server setting with several entries → the pattern of one entry.
 GRAMMARS: Mapping[str, str] = {
     "save": _PAIRS,
@@ -220,7 +221,7 @@ GRAMMARS: Mapping[str, str] = {
 #: Server setting with a single structured value → the pattern of that value.
 WORDS: Mapping[str, str] = {"notify-keyspace-events": r"^[Ag$lshzxeKEtmdn]*$"}
 #: Server setting whose accepted range is narrower than the server's → (minimum, maximum).
-NARROWER: Mapping[str, tuple[int, int]] = {"cluster-node-timeout": NODE_TIMEOUT_MS}
+NARROWER: Mapping[str, tuple[int, int]] = {"cluster-node-timeout": NODE_TIMEOUT_MS, **CLAMPED_RANGES}
 #: Defaults of the settings that require a restart, which `server_settings.DEFAULTS` does not include.
 START_DEFAULTS: Mapping[str, str] = {
     "always-show-logo": "no",

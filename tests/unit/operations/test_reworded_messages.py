@@ -55,7 +55,9 @@ def reporter(fake: FakeApi) -> Any:
 def agent_reporter() -> Any:
     """An agent's `ReconcileReporter` whose collaborators are mocks."""
     runtime = Mock(environment=SimpleNamespace(namespace="valkey", instance="sessions", pod="sessions-s0-0"))
-    return ReconcileReporter(Mock(runtime=runtime), Mock(), Mock(), InstanceStatus("Ready"), _recorder=Mock())
+    return ReconcileReporter(
+        Mock(runtime=runtime), Mock(), Mock(conditions=()), InstanceStatus("Ready"), _recorder=Mock()
+    )
 
 
 def test_up_warns_about_steps_that_discard_writes(reporter: Any) -> None:

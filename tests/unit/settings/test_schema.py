@@ -37,7 +37,11 @@ PROGRAM_ONLY = {
     "maxmemory above the limit": "arithmetic on quantities",
     "maxmemory without its unit": "arithmetic on quantities",
     "memory limit too large": "arithmetic on quantities",
-    "unlimited maxmemory": "depends on whether there is a limit",
+    "old name": "depends on another setting",
+    "reserved setting": "the accepted value depends on the architecture",
+    "Deployments with persistence": "depends on persistence",
+    "Deployments for a replication group": "depends on the architecture",
+    "duplicate image pull Secret": "compares list entries",
     "request above the limit": "arithmetic on quantities",
     "server memory limit too low": "arithmetic on quantities",
     "agent memory limit too low": "arithmetic on quantities",
@@ -58,7 +62,7 @@ PROGRAM_ONLY = {
 
 
 #: Instance keys without a default. They are required unless `valkey:defaults` can supply them.
-REQUIRED = ("size", "name", "afterSeconds", "token", "zones", "certificate")
+REQUIRED = ("size", "name", "afterSeconds", "token", "zones", "certificate", "path")
 #: Keys that have one of those names, but a default.
 OPTIONAL = ("/$defs/UserPasswords.name",)
 
@@ -198,6 +202,8 @@ def test_documentation_quotes_shard_keys() -> None:
 
 GOOD: list[Any] = [
     {},
+    {"config": {"port": 6379, "dir": "/data", "daemonize": False, "slave-lazy-flush": "no", "dynamic-hz": True}},
+    {"config": {"client-output-buffer-limit": "slave 256mb 64mb 60", "maxmemory": 0}},
     {"version": "8.1", "config": {"lua-time-limit": 100, "activedefrag": "YES", "hz": "20"}},
     {"config": {"save": ["900 1", "60 9"], "appendonly": True}, "persistence": {"size": "1Gi"}},
     {"config": {"min-replicas-to-write": 2, "client-output-buffer-limit": "replica 256mb 64mb 60"}, "replicas": 2},
