@@ -78,8 +78,11 @@ def _locations(kube: Kube, stack: Stack, namespace: str) -> Iterator[tuple[str, 
                 ]
                 for container in [*sidecars, *item["spec"]["containers"]]:
                     where = container["name"]
+                    log = kube.text(f"{kube.path('pods', namespace, name)}/log", container=where)
+                    yield f"log of {name}/{where}", log
+                    # The exporter's image has no shell, and the Pod spec shows the arguments of its only process.
+                    if where == "metrics-exporter":
+                        continue
                     done = kube.execute_with_retry(namespace, name, ["sh", "-c", _PROCESSES], container=where)
                     assert "PATH=" in done.out, f"{name}/{where}: its processes were not readable: {done.err}"
                     yield f"processes of {name}/{where}", done.out
-                    log = kube.text(f"{kube.path('pods', namespace, name)}/log", container=where)
-                    yield f"log of {name}/{where}", log
