@@ -51,7 +51,7 @@ def test_paused_group_enables_tls_and_fails_over(sandbox: Sandbox, kube: Kube, t
     stack.up(timeout_s=PAUSE_TIMEOUT_S)
     client, primary = replication.client_of(sandbox, stack, tls=SECRET), stack.outputs()[INSTANCE]["primary"]
     with client.writing(service(f"{INSTANCE}-rw")) as record:
-        kube.delete("pods", sandbox.namespace, f"{INSTANCE}-{primary}", grace_s=0)
+        kube.delete("pods", sandbox.namespace, primary, grace_s=0)
         stack.configure({INSTANCE: {**config, **TLS, "restart": "today"}})
         stack.up(timeout_s=PAUSE_TIMEOUT_S)
     lost = client.lost(service(f"{INSTANCE}-rw"), [*written, *record.acknowledged])

@@ -8,13 +8,13 @@ import pytest
 from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, Object
-from tests.e2e.harness.leaks import leaks, secret_of
+from tests.e2e.harness.leaks import leaks, passwords
 from tests.e2e.harness.sandbox import INSTANCE, small
 from tests.e2e.harness.steady_state import wait_for_steady_state
 from valkeyctl.kube.labels import bus_port
 
-# Use the default images, as users do.
-FORMED = small(agent={})
+# Use the default images and the exporter, as users do.
+FORMED = small(agent={}, exporter={})
 pytestmark = pytest.mark.xdist_group("first_up")
 
 PODS = [f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(2)]
@@ -71,13 +71,12 @@ def test_refresh_finds_no_drift(formed: FormedCluster) -> None:
 
 
 def test_no_secret_is_readable_outside_its_secret(formed: FormedCluster, kube: Kube) -> None:
-    output = formed.stack.outputs()[INSTANCE]
-    password = secret_of(kube, formed.namespace, output["secretName"], output.get("secretKey", "password"))
-    assert len(password) >= 16
+    secrets = passwords(kube, formed.stack)
+    assert all(len(secret) >= 16 for secret in secrets)
     # The most verbose log level includes all traffic between the engine and the providers.
     formed.stack.run("preview", "-v=11", "--logtostderr")
     formed.stack.run("preview", "--diff")
-    assert leaks(kube, formed.stack, formed.namespace, [password]) == []
+    assert leaks(kube, formed.stack, formed.namespace, secrets) == []
 
 
 def test_pods_meet_restricted_pod_security_standard(formed: FormedCluster, kube: Kube) -> None:

@@ -67,7 +67,9 @@ for entry in json.loads(config.get("resources") or "[]"):
     if entry["type"].endswith(":SlotAssignment"):
         SlotAssignment(Anything(), entry["name"], entry["props"], options)
         continue
-    options = pulumi.ResourceOptions.merge(options, pulumi.ResourceOptions(provider=render))
+    # Some rules apply only to the children of a Valkey component.
+    parent = pulumi.ComponentResource("valkey:index:Cluster", entry["name"]) if entry["from_component"] else None
+    options = pulumi.ResourceOptions.merge(options, pulumi.ResourceOptions(provider=render, parent=parent))
     pulumi.CustomResource(entry["type"], entry["name"], filled(entry["props"]), options)
 """
 #: The first bad case of each rule.
@@ -96,6 +98,7 @@ class PolicyStack:
                 "props": resource.props,
                 "protect": resource.protect,
                 "ignored": resource.ignore_changes,
+                "from_component": resource.is_from_component,
             }
             for resource in resources
             if resource.is_kubernetes or resource.type == SLOT_ASSIGNMENT

@@ -22,6 +22,7 @@ POINTS: dict[str, tuple[str, int]] = {
     "Preflight started": (r"start (create|same) .*Preflight", 1),
     "Preflight finished": (r"end (create|same) .*Preflight", 1),
     "password created": (r"end (create|same) Password", 1),
+    "system passwords created": (r"end (create|same) SystemPasswords", 1),
     "first object started": (r"start (create|same) (Service|ConfigMap|PodDisruptionBudget|NetworkPolicy)", 1),
     "some objects created": (r"end (create|same) (Service|ConfigMap|PodDisruptionBudget|NetworkPolicy)", 3),
     "first shard started": (r"start (create|same) StatefulSet", 1),

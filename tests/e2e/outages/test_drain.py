@@ -8,7 +8,7 @@ from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import Sandbox, small
 
-pytestmark = pytest.mark.exclusive
+pytestmark = [pytest.mark.exclusive, pytest.mark.timeout(1800)]
 
 NODES = ("node1", "node2", "node3")
 DRAIN_TIMEOUT_S = 420

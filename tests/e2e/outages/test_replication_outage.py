@@ -113,7 +113,7 @@ def test_node_drain_loses_no_write(groups: GroupPair) -> None:
         with groups.writing():
             time.sleep(2)
             more = ("--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT_S}s")
-            kube.kubectl(groups.stack.namespace, "drain", drained, *more)
+            kube.kubectl(groups.stack.namespace, "drain", drained, *more, timeout_s=DRAIN_TIMEOUT_S + 30)
             observed = groups.healed()
     finally:
         kube.kubectl(groups.stack.namespace, "uncordon", drained)

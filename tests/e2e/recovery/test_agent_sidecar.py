@@ -79,6 +79,7 @@ def test_rbac_rules_are_exactly_those_of_the_role(formed: FormedCluster, kube: K
         ("delete", "pods", PODS[0]),
         ("create", "pods/exec", PODS[0]),
         ("update", "secrets", f"{INSTANCE}-auth"),
+        ("update", "secrets", f"{INSTANCE}-system"),
         ("patch", "configmaps", f"{INSTANCE}-declared"),
         ("patch", "configmaps", f"{INSTANCE}-config"),
         ("patch", "configmaps", f"{INSTANCE}-agent"),
@@ -118,7 +119,8 @@ def test_agent_container_is_hardened(formed: FormedCluster, kube: Kube) -> None:
     assert facts["NoNewPrivs"] == ["1"]
     assert facts["Seccomp"] == ["2"]
     tries = (
-        "for path in ('/x', '/tmp/x', '/opt/agent/x', '/data/x', '/etc/valkey/x', '/etc/valkey-secret/x'):\n"
+        "for path in ('/x', '/tmp/x', '/opt/agent/x', '/data/x', '/etc/valkey/x', '/etc/valkey-secret/x',\n"
+        "             '/etc/valkey-system/x'):\n"
         "    try:\n        open(path, 'w')\n        print('wrote', path)\n"
         "    except OSError as error:\n        print(error.strerror)\n"
     )

@@ -61,8 +61,7 @@ def test_primary_placement_follows_spec(sandbox: Sandbox, kube: Kube) -> None:
     assert probe.primary_of(nodes, 1).pod == f"{INSTANCE}-s1-0"
 
     # Start from the most uneven placement across zones. `spread.primaries` must reach the most even one.
-    stack.configure({INSTANCE: small(scheduling=SPREAD_PRIMARIES)})
-    stack.up()
+    roll_out(stack, small(scheduling=SPREAD_PRIMARIES))
     zone_by_pod = zones(kube, namespace)
 
     def max_per_zone(ordinals: Iterable[int]) -> int:

@@ -26,10 +26,11 @@ def _killed_during_formation(stack: Stack, kube: Kube) -> None:
 
 
 def _objects_deleted(stack: Stack, kube: Kube) -> None:
-    """Deploy, then manually delete the StatefulSet, the Secret and all Pods."""
+    """Deploy, then manually delete the StatefulSet, the Secrets and all Pods."""
     stack.up()
     kube.delete("statefulsets", stack.namespace, f"{INSTANCE}-s0", orphan=True)
-    kube.delete("secrets", stack.namespace, f"{INSTANCE}-auth")
+    for secret in (f"{INSTANCE}-auth", f"{INSTANCE}-system"):
+        kube.delete("secrets", stack.namespace, secret)
     for pod in kube.items("pods", stack.namespace):
         kube.delete("pods", stack.namespace, pod["metadata"]["name"], grace_s=0)
 
