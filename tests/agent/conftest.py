@@ -5,6 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.dataplane.servers import VERSIONS
+from tests.unit.kube.conftest import fake
+
+__all__ = ["fake"]
 
 
 @pytest.fixture(params=VERSIONS)

@@ -24,18 +24,6 @@ from valkeyctl.dataplane.acl import REPLICATION
 POLICY = "maxmemory-policy"
 
 
-@pytest.fixture(params=VERSIONS)
-def version(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
-@pytest.fixture
-def fake() -> Iterator[FakeApi]:
-    server = FakeApi()
-    yield server
-    server.close()
-
-
 @pytest.fixture
 def env(fake: FakeApi, tmp_path: Path, version: str) -> Iterator[SyncEnv]:
     with SyncEnv(fake, tmp_path, version) as created:

@@ -13,6 +13,7 @@ from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.monitor import REPLICATION_POLL, ServerPhase, ServerPoller, replication_state
+from valkeyctl.dataplane.acl import OPERATOR, server_rules
 from valkeyctl.dataplane.model import Endpoint
 
 
@@ -27,7 +28,7 @@ def test_info_is_parsed_despite_arbitrary_bytes_in_errorstats(error: bytes) -> N
         errorstats = connection.execute(("INFO", "errorstats"))[0]
         assert isinstance(errorstats, bytes)
         assert b"errorstat_" + error.split(b" ")[0].replace(b":", b"_") in errorstats
-        connection.execute(("CONFIG", "SET", "requirepass", "x"))  # the agent always authenticates
+        connection.execute(("ACL", "SETUSER", OPERATOR, "on", ">x", *server_rules(cluster=False)[OPERATOR]))
         connection.close()
         poller, stopping = (
             ServerPoller(address, PORT, lambda: (b"x",), Log(to=io.StringIO()), REPLICATION_POLL),

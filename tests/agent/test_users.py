@@ -14,7 +14,7 @@ import valkey
 
 from tests.agent.config_sync_env import CONFIG_MAPS, NAMESPACE, SyncEnv, SyncPod, eventually
 from tests.core import core_on
-from tests.dataplane.servers import PORT, VERSIONS
+from tests.dataplane.servers import PORT
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config.files import USERS, AppliedConfig
 from valkeyctl.agent.config.users import initialize_users
@@ -26,18 +26,6 @@ from valkeyctl.kube import client as kube_client
 APP = UserSpec(name="app", secret="logins", keys=("blue", "green"), rules="~app:* +get +set +ping")  # noqa: S106
 OPEN = UserSpec(name="open", nopass=True, rules="+ping")
 DEFAULT = UserSpec(name="default", rules=" ".join(DEFAULT_RULES))
-
-
-@pytest.fixture(params=VERSIONS)
-def version(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
-@pytest.fixture
-def fake() -> Iterator[FakeApi]:
-    server = FakeApi()
-    yield server
-    server.close()
 
 
 @pytest.fixture

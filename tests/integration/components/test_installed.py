@@ -90,7 +90,7 @@ def test_installed_package_contains_all_source_files(program: Path) -> None:
         sources = {
             path.relative_to(CHECKOUT / name)
             for path in (CHECKOUT / name).rglob("*")
-            if path.suffix in {".py", ".sh", ".typed"} and "__pycache__" not in path.parts
+            if path.suffix in {".py", ".sh", ".json", ".typed"} and "__pycache__" not in path.parts
         }
         missing = {str(path) for path in sources if not (site / package / path).exists()}
         assert missing == set()

@@ -250,7 +250,7 @@ def test_scale_in_switches_over_only_within_same_failover_mode(
     """After an interrupted architecture change, only some Pods use Lease failover."""
     env.create(primary_ordinal=2.0)
     for member in changed:
-        containers = [{"name": "agent", "env": [{"name": "VALKEY_AUTOMATIC_FAILOVER", "value": "10"}]}]
+        containers = [{"name": "server", "env": [{"name": "VALKEY_AUTOMATIC_FAILOVER", "value": "10"}]}]
         env.fake.objects[f"{NAMESPACE}/pods/sessions-{member}"].setdefault("spec", {})["containers"] = containers
     if target is None:
         with pytest.raises(BlockedError, match="`architecture` has not reached all Pods"):

@@ -100,7 +100,7 @@ def ignore_leases(env: GroupEnv, *members: Member) -> None:
     """Give the Pods of `members` the template of an architecture without Lease failover."""
     for member in members:
         pod = env.fake.objects[f"/api/v1/namespaces/valkey/pods/sessions-{member}"]
-        pod["spec"]["containers"] = [{"name": "agent", "env": [{"name": "VALKEY_ARCHITECTURE", "value": "failover"}]}]
+        pod["spec"]["containers"] = [{"name": "server", "env": [{"name": "VALKEY_ARCHITECTURE", "value": "failover"}]}]
 
 
 @pytest.fixture
