@@ -13,6 +13,7 @@ import valkey
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet, Server, new_address
+from valkeyctl.dataplane.acl import DEFAULT, DEFAULT_RULES
 
 SCRIPT = Path(__file__).parents[2] / "examples" / "copy" / "copy_data.py"
 PASSWORD = "two words\n"  # noqa: S105 - a test password
@@ -46,6 +47,12 @@ def client(address: str, database: int = 0) -> valkey.Valkey:
 def cluster_client(fleet: Fleet) -> valkey.ValkeyCluster:
     first = next(iter(fleet.servers.values()))
     return valkey.ValkeyCluster(host=first.address, port=PORT, password=PASSWORD)
+
+
+def restrict_default_user(*servers: Server) -> None:
+    """Give `default`, as which the script authenticates, the unprivileged rules that it has in a deployed instance."""
+    for server in servers:
+        client(server.address).execute_command("ACL", "SETUSER", DEFAULT, *DEFAULT_RULES)
 
 
 def run(folder: Path, source: str, target: str, *args: str) -> tuple[int, str]:
@@ -86,6 +93,7 @@ def check(target: valkey.Valkey | valkey.ValkeyCluster, expires: float) -> None:
 def test_copies_cluster_to_standalone_server(standalone: Server, tmp_path: Path) -> None:
     with new_fleet("8.1") as fleet:
         cluster_helpers.run_fresh(fleet)
+        restrict_default_user(standalone, *fleet.servers.values())
         expires = fill(cluster_client(fleet))
         source = next(iter(fleet.servers.values())).address
         code, output = run(tmp_path, source, standalone.address)
@@ -109,6 +117,7 @@ def test_copies_all_databases_from_standalone_server_to_cluster(standalone: Serv
     client(standalone.address, 3).set("key-1", "of another database")
     with new_fleet("9.1", **{"cluster-databases": "4"}) as fleet:
         cluster_helpers.run_fresh(fleet)
+        restrict_default_user(standalone, *fleet.servers.values())
         target = next(iter(fleet.servers.values())).address
         assert run(tmp_path, standalone.address, target)[0] == 0
         check(cluster_client(fleet), expires)
