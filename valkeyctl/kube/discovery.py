@@ -216,6 +216,12 @@ def _runs_within_grace_period(pod: Object) -> bool:
     return is_server_running(pod.get("status") or {}) and age_s(pod["metadata"]["deletionTimestamp"]) < 0
 
 
+def is_ready(pod: Object) -> bool:
+    """Return whether the Pod's `Ready` condition is true."""
+    conditions: list[Object] = (pod.get("status") or {}).get("conditions") or []
+    return any((condition.get("type"), condition.get("status")) == ("Ready", "True") for condition in conditions)
+
+
 def is_server_running(status: Object) -> bool:
     """Return whether a Pod status shows the server or Sentinel container as running, even if it is unresponsive."""
     servers = (

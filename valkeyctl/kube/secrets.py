@@ -27,6 +27,7 @@ from valkeyctl.kube.labels import (
     system_credentials,
     system_secret_name,
 )
+from valkeyctl.kube.workloads import template_of
 
 LENGTH = 32
 #: Letters and digits give 190 bits at this length, and need no escaping in a shell, a URL or a config file.
@@ -139,7 +140,7 @@ def operator_credentials(pod: Object, instance: str) -> dict[str, str | None]:
 def mounted_credentials(workloads: Iterable[Object]) -> dict[str, str | None] | None:
     """Return the `operator_credentials` of the first of these workloads that mounts a system Secret, or None."""
     for workload in workloads:
-        template: Object = (workload.get("spec") or {}).get("template") or {}
+        template = template_of(workload)
         if _mounted_secrets(template, SYSTEM_VOLUME):
             return operator_credentials(template, workload["metadata"]["labels"][INSTANCE_LABEL])
     return None

@@ -18,7 +18,7 @@ from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.discovery import MemberDiscovery, is_ready
 from valkeyctl.kube.errors import ApiForbiddenError, ApiNotFoundError, KubeError
 from valkeyctl.kube.labels import AGENT_CONTAINER, WorkloadKind
 from valkeyctl.kube.pod_diagnosis import Rejection, describe_pod_problems, rejection_of, suggest_fixes
@@ -306,7 +306,7 @@ class EgressWatch:
             for pod in self._discovery.pods()
             if self._discovery.member_of(pod) in self._members and _agent_runs(pod) and not terminating(pod)
         ]
-        awaited = (pod for pod in pods if not (self._formed and _is_ready(pod)))
+        awaited = (pod for pod in pods if not (self._formed and is_ready(pod)))
         pod = next((pod for pod in awaited if pod["metadata"]["uid"] not in self._passed), None)
         if pod is None:
             return None, None
@@ -343,11 +343,6 @@ def _agent_runs(pod: Object) -> bool:
     sidecars: list[Object] = status.get("initContainerStatuses") or []
     running = any(c.get("name") == AGENT_CONTAINER and "running" in (c.get("state") or {}) for c in sidecars)
     return running and bool(status.get("podIP"))
-
-
-def _is_ready(pod: Object) -> bool:
-    conditions: list[Object] = pod["status"].get("conditions") or []
-    return any((condition.get("type"), condition.get("status")) == ("Ready", "True") for condition in conditions)
 
 
 def _egress_error(pod: Object, unreachable: Collection[Destination]) -> BlockedError:

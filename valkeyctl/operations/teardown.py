@@ -10,6 +10,7 @@ from valkeyctl.dataplane.client import Client, Credentials
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import pod_name
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.sentinel.model import UNKNOWN_NAME_ERROR
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.client import Api, path_of
 from valkeyctl.kube.desired_state import DesiredState, SentinelConfig, read_desired_state
@@ -74,8 +75,6 @@ def _current_owner(owner: str, urn: str) -> str:
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Removal of a replication group from the Sentinels that monitor it.
-
-_UNKNOWN_NAME_ERROR = "No such master"
 
 
 class SentinelRemoveFailedError(ValkeyctlError):
@@ -163,7 +162,7 @@ def _remove_from_sentinels(
 
     def remove(session: Client) -> bool:
         reply = session.execute([("SENTINEL", "REMOVE", config.name)])[0]
-        if isinstance(reply, ReplyError) and _UNKNOWN_NAME_ERROR in reply.problem:
+        if isinstance(reply, ReplyError) and UNKNOWN_NAME_ERROR in reply.problem:
             return False
         if isinstance(reply, ValkeyctlError):
             raise reply

@@ -24,7 +24,7 @@ from valkeyctl.agent.client import (
 from valkeyctl.agent.env import Log
 from valkeyctl.dataplane.acl import RULES_ON_SENTINELS, SENTINEL, listed_hashes, password_hash
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.sentinel.model import is_rejected, majority, reported_primary_entry
+from valkeyctl.dataplane.sentinel.model import UNKNOWN_NAME_ERROR, is_rejected, majority, reported_primary_entry
 from valkeyctl.dataplane.system_secret import SystemSecret
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -44,7 +44,6 @@ class SentinelAddresses:
 
 QUERY_TIMEOUT_S = 1.0
 """Timeout of a request to one Sentinel, in seconds."""
-_UNKNOWN_NAME = "No such master"
 
 
 @dataclass(frozen=True)
@@ -215,7 +214,7 @@ def _query_one(
     if not isinstance(own_id, bytes):
         return None
     if isinstance(primary, RawErrorReply):
-        return SentinelReply(at, id=own_id.decode()) if _UNKNOWN_NAME in primary.text else None
+        return SentinelReply(at, id=own_id.decode()) if UNKNOWN_NAME_ERROR in primary.text else None
     fields = _pairs(primary)
     replicas, others = (
         [_pairs(entry) for entry in entries] if isinstance(entries, list) else [] for entries in listings

@@ -66,6 +66,8 @@ def is_misdirected(run_id: str, info_age_ms: int, own_run_id: str, uptime_s: int
 # The desired state of one monitored name on a set of Sentinels.
 
 SENTINEL_PORT = 26379
+UNKNOWN_NAME_ERROR = "No such master"
+"""The text in the error reply of a Sentinel that does not monitor the given name."""
 DEFAULT_PRIORITY = 100
 """Valkey's default `replica-priority`."""
 

@@ -16,6 +16,7 @@ from valkeyctl.dataplane.info import (
 from valkeyctl.dataplane.model import Address, Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, outcome_of, still_loading
 from valkeyctl.dataplane.sentinel.model import (
+    UNKNOWN_NAME_ERROR,
     KnownReplica,
     KnownSentinel,
     Monitored,
@@ -45,7 +46,6 @@ SERVER_COMMANDS: tuple[Command, ...] = (
     ("CONFIG", "GET", "replica-priority"),
 )
 ROLE: Command = ("INFO", "replication")
-_UNKNOWN_NAME = "No such master"
 _NO_QUORUM = "NOQUORUM"
 _ID_LENGTH = 40
 
@@ -85,7 +85,7 @@ def parse_monitored_names(reply: object) -> Mapping[str, tuple[bool, int]]:
 
 def is_expected_error(index: int, error: str) -> bool:
     """Return whether the `error` is a valid reply to `observation_commands()[index]`: an unknown name, or no quorum."""
-    return 2 <= index <= 5 and (_UNKNOWN_NAME in error or (index == 5 and _NO_QUORUM in error))
+    return 2 <= index <= 5 and (UNKNOWN_NAME_ERROR in error or (index == 5 and _NO_QUORUM in error))
 
 
 def sentinel_view(endpoint: Endpoint, replies: Sequence[object], error_replies: Mapping[int, str]) -> SentinelView:

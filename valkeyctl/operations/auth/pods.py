@@ -77,12 +77,6 @@ def refresh_mounts(api: Api, pods: Sequence[Object], secret: Object) -> None:
             api.merge(path_of("v1", "pods", pod["metadata"]["namespace"], pod["metadata"]["name"]), patch)
 
 
-def is_ready(pod: Object) -> bool:
-    """Return whether the Pod's `Ready` condition is true."""
-    conditions: list[Object] = (pod.get("status") or {}).get("conditions") or []
-    return any(condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions)
-
-
 def _mounts_secret(pod: Object, secret: str) -> bool:
     volumes: list[Object] = (pod.get("spec") or {}).get("volumes") or []
     return any((volume.get("secret") or {}).get("secretName") == secret for volume in volumes)

@@ -33,11 +33,11 @@ from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.dataplane.system_secret import EXPIRES_KEY, GRACE_S, SystemSecret, decode_data, next_key, previous_key
 from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.discovery import SentinelDiscovery
+from valkeyctl.kube.discovery import SentinelDiscovery, is_ready
 from valkeyctl.kube.labels import PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import generate_password, operator_credentials, read_credentials
-from valkeyctl.operations.auth.pods import is_ready, list_hashes, refresh_mounts, servers_using
+from valkeyctl.operations.auth.pods import list_hashes, refresh_mounts, servers_using
 from valkeyctl.operations.progress import Engine
 
 ACCEPT_TIMEOUT_S = 180.0
