@@ -234,7 +234,10 @@ def change_password(deployment: Deployment[Any]) -> None:
     with deployment.writing(wait=1, must_recover=True) as records:
         assert "rotated the passwords of default, _operator" in deployment.apply(auth={"rotate": "first"}).output
         rotated = passwords(kube, stack)
-        assert set(rotated).isdisjoint(old_passwords)
+        # A documented limit: Sentinel Pods have no agent that could pass a new password to their exporter.
+        sentinel_sets = filter(None, (output.get("sentinelSecretName") for output in outputs.values()))
+        kept = {secret_of(kube, stack.namespace, f"{name}-system", "_exporter") for name in sentinel_sets}
+        assert set(rotated) & set(old_passwords) == kept
         for instance in deployment.instances:
             assert accepts_password(instance, password_of(instance)), "the new password is valid when `up` returns"
             output = outputs[instance.name]
