@@ -85,7 +85,8 @@ def test_installed_package_works_in_another_program(program: Path) -> None:
 def test_installed_package_contains_all_source_files(program: Path) -> None:
     site = program / "site"
     installed = {path.name for path in site.iterdir() if path.is_dir() and not path.name.endswith(".dist-info")}
-    assert installed == {"valkey_components", "valkeyctl"}
+    assert installed == {"bin", "valkey_components", "valkeyctl"}
+    assert [path.name for path in (site / "bin").iterdir()] == ["valkeyctl"]
     for name, package in (("components", "valkey_components"), ("valkeyctl", "valkeyctl")):
         sources = {
             path.relative_to(CHECKOUT / name)

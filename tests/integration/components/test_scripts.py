@@ -331,11 +331,11 @@ def test_replica_is_ready_once_synced_and_stays_ready_without_primary(version: s
         node = primary.client().execute_command("CLUSTER MYID")
         replica.client().execute_command("CLUSTER MEET", "127.0.0.1", primary.port)
         _eventually(lambda: node in str(replica.client().execute_command("CLUSTER NODES")))
-        replica.client().config_set("masterauth", "another")
+        replica.client().config_set("primaryauth", "another")
         _eventually(lambda: _succeeds(lambda: replica.client().execute_command("CLUSTER REPLICATE", node)))
         _eventually(lambda: replica.probe("/ready") == (503, "is a replica whose link to its primary is down"))
         assert replica.sh("probe.sh", "live").returncode == 0
-        replica.client().config_set("masterauth", "hunter2")
+        replica.client().config_set("primaryauth", f"{REPLICATION}hunter2")
         _eventually(replica.ready)
         primary.kill_all()
         _eventually(lambda: replica.client().info("replication")["master_link_status"] == "down")
