@@ -180,6 +180,7 @@ ALL = (
         files=(*_users(), File("redis_exporter", target="/usr/bin/prometheus-redis-exporter")),
         ask_version=("prometheus-redis-exporter", "--version"),
         tags=("v{version}",),
+        stands_for_tag=True,
     ),
     Recipe(
         name="pause",
