@@ -18,6 +18,7 @@ from tests.dataplane.servers import PORT, VERSIONS
 from tests.integration.components import test_sentinel_script as script
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
 from tests.unit.kube import pod_builders
+from tests.unit.kube.conftest import fake
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.failover.sentinel_client import remove_expired_passwords
@@ -28,14 +29,9 @@ from valkeyctl.kube.client import connect
 from valkeyctl.kube.secrets import generate_password
 from valkeyctl.operations.auth.rotation import PasswordRotation, is_rotation_due
 
+__all__ = ["fake"]
+
 pytestmark = pytest.mark.core
-
-
-@pytest.fixture
-def fake() -> Iterator[FakeApi]:
-    server = FakeApi()
-    yield server
-    server.close()
 
 
 @pytest.fixture
