@@ -17,7 +17,7 @@ from tests.core import core_on
 from tests.dataplane.servers import PORT
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config.files import USERS, AppliedConfig
-from valkeyctl.agent.config.users import initialize_users
+from valkeyctl.agent.config.users import AppliedUsers, initialize_users
 from valkeyctl.agent.env import Log
 from valkeyctl.dataplane.acl import ADMIN, DEFAULT_RULES, REPLICATION, password_hash
 from valkeyctl.dataplane.users import UserSpec
@@ -163,6 +163,20 @@ def test_acl_drift_is_reverted_with_an_event(env: SyncEnv, commands: list[str], 
     assert as_admin(env.pod, "ACL LIST") == before
     (message,) = messages(env, "DriftReverted")
     assert message.endswith(fact)
+
+
+@core_on("9.1")
+def test_acl_drift_is_reported_when_it_is_reverted_together_with_a_planned_change(env: SyncEnv) -> None:
+    pod = env.pod
+    pod.stopping.set()
+    assert pod.thread is not None
+    pod.thread.join()
+    as_admin(pod, "ACL SETUSER extra on nopass +@all")
+    AppliedUsers(pod.environment).write_specs((replace(APP, rules="+ping"), DEFAULT))
+    pod.stopping.clear()
+    pod.start_sync(env.fake, {})
+    eventually(lambda: messages(env, "DriftReverted"), lambda: env.logs)
+    assert messages(env, "DriftReverted")[0].endswith("ACL: removed user extra")
 
 
 @core_on("9.1")

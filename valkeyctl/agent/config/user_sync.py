@@ -7,7 +7,7 @@ atomically, and closes only the connections of users that no longer exist or hav
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, string_reply
@@ -197,11 +197,16 @@ class UserSync:
         for name in before.keys() & after.keys():
             if _is_enabled(before[name]) and not _is_enabled(after[name]):
                 link.execute(("CLIENT", "KILL", "USER", name))
-        if text == previous_text:
+        # One load can both apply a planned change and revert a manual one.
+        changed = _changed_users(before, after)
+        planned = changed & _changed_users(
+            _rules_by_user(previous_text.splitlines()), _rules_by_user(text.splitlines())
+        )
+        if planned:
+            self._log.info(SOURCE, f"applied the ACL: {_describe(planned, before, after)}")
+        if drifted := changed - planned:
             counters.DRIFT_REVERTED.labels(counters.Drift.ACL).inc()
-            self._warn(DRIFT_REASON, f"reverted a manual change to the ACL: {_describe(before, after)}")
-        else:
-            self._log.info(SOURCE, f"applied the ACL: {_describe(before, after)}")
+            self._warn(DRIFT_REASON, f"reverted a manual change to the ACL: {_describe(drifted, before, after)}")
 
 
 def _rejection(link: ServerConnection, user: UserSpec) -> str:
@@ -214,16 +219,25 @@ def _by_name(acl_list: Reply) -> dict[str, str]:
     """Return the rules in a reply to `ACL LIST` by user name. They contain hashes. Raises MalformedReplyError."""
     if not isinstance(acl_list, list):
         raise MalformedReplyError(f"ACL LIST returned {acl_list!r}")
-    lines = (string_reply(line).decode(errors="replace").split(" ", 2) for line in acl_list)
-    return {name: rules for _, name, rules in lines}
+    return _rules_by_user(string_reply(line).decode(errors="replace") for line in acl_list)
+
+
+def _rules_by_user(lines: Iterable[str]) -> dict[str, str]:
+    """Parse lines of the form `user <name> <rules>`, and skip any others."""
+    fields = (line.split(" ", 2) for line in lines)
+    return {words[1]: words[2] for words in fields if len(words) == 3}
+
+
+def _changed_users(before: Mapping[str, str], after: Mapping[str, str]) -> set[str]:
+    return {name for name in before.keys() | after.keys() if before.get(name) != after.get(name)}
 
 
 def _is_enabled(rules: str) -> bool:
     return rules.startswith("on ")
 
 
-def _describe(before: Mapping[str, str], after: Mapping[str, str]) -> str:
-    """Return what `ACL LOAD` did to each user, by name only."""
-    names = sorted(name for name in before.keys() | after.keys() if before.get(name) != after.get(name))
+def _describe(users: Iterable[str], before: Mapping[str, str], after: Mapping[str, str]) -> str:
+    """Return what `ACL LOAD` did to each of these users, by name only."""
+    names = sorted(users)
     verbs = ("removed" if name not in after else "updated" if name in before else "created" for name in names)
     return one_line(", ".join(f"{verb} user {name}" for verb, name in zip(verbs, names, strict=True)))
