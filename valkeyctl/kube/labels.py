@@ -75,6 +75,8 @@ CONTAINER_KEYS = {
     SENTINEL_CONTAINER: "sentinel.",
     NAMES_CONTAINER: "sentinel.",
 }
+#: The container of a backup, verify or bootstrap Job that runs `valkeyctl.backup`, and its optional sidecar.
+JOB_CONTAINER, SCRATCH_CONTAINER = "job", "scratch"
 #: The volume with the data files of a server, or the state of a Sentinel.
 DATA_VOLUME = "data"
 FIRST_BUS_PORT, BUS_PORTS = 20_000, 10_000
@@ -96,6 +98,8 @@ CLUSTER, REPLICA, FAILOVER = "cluster", "replica", "failover"
 SENTINEL = "sentinel"
 #: The value of `NAME_LABEL` for Sentinels, so that the servers' Services and PodDisruptionBudget do not select them.
 SENTINEL_NAME = "valkey-sentinel"
+#: The values of `NAME_LABEL` and `COMPONENT_LABEL` on the Jobs that move data, which no selector of servers may match.
+JOB_NAME, JOB_COMPONENT = "valkey-backup", "backup"
 
 
 def instance_labels(instance: str, architecture: str = CLUSTER) -> dict[str, str]:
@@ -112,6 +116,11 @@ def instance_labels(instance: str, architecture: str = CLUSTER) -> dict[str, str
 def selector(instance: str) -> str:
     """Return the label selector for an instance's workloads and Pods."""
     return f"{NAME_LABEL}=valkey,{INSTANCE_LABEL}={instance},{SHARD_LABEL}"
+
+
+def job_selector(instance: str) -> dict[str, str]:
+    """Return the labels that select an instance's backup, verify and bootstrap Jobs, and their Pods."""
+    return {NAME_LABEL: JOB_NAME, INSTANCE_LABEL: instance}
 
 
 def workload_name(instance: str, shard: int) -> str:
@@ -189,6 +198,16 @@ def desired_state_name(instance: str) -> str:
 def config_name(instance: str) -> str:
     """Return the name of the ConfigMap with the server settings."""
     return f"{instance}-config"
+
+
+def backup_name(instance: str) -> str:
+    """Return the name of the backup CronJob, and of the ServiceAccount and the other objects that all Jobs share."""
+    return f"{instance}-backup"
+
+
+def verify_name(instance: str) -> str:
+    """Return the name of the suspended CronJob that is the template for verifying a backup."""
+    return f"{instance}-verify"
 
 
 def primary_service_name(instance: str) -> str:

@@ -1,0 +1,5 @@
+"""The entry point for `python -m valkeyctl.backup`."""
+
+from valkeyctl.backup.main import main
+
+main()

@@ -1,0 +1,108 @@
+"""The environment of a Job's Pod: its instance, storage and credentials, from the variables in the Pod template."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
+
+from valkeyctl.backup.report import PermanentError, Reporter
+from valkeyctl.backup.storage import Storage, storage_from
+from valkeyctl.dataplane.client import Client, Credentials, DirectDialer
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
+from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import DesiredState, read_desired_state
+from valkeyctl.kube.discovery import NamedMemberDiscovery
+from valkeyctl.kube.kubeconfig import in_cluster
+from valkeyctl.kube.labels import WorkloadKind, desired_state_name
+
+#: The directory that the Job's container shares with the scratch server.
+SCRATCH_DIR = "/scratch"
+#: Seconds for which a read from the API server is retried. A new Pod's NetworkPolicy may take a moment to apply.
+API_RETRY_S = 30.0
+
+
+@dataclass(frozen=True)
+class Job:
+    """The context of a subcommand. A method raises PermanentError if a variable that it needs is missing.
+
+    Attributes:
+        variables: The environment variables.
+        report: The writer of the Job's log.
+    """
+
+    variables: Mapping[str, str] = field(repr=False, hash=False)
+    report: Reporter
+
+    @property
+    def instance(self) -> str:
+        """The name of the instance."""
+        return self.required("INSTANCE")
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of the instance and the Job."""
+        return self.required("POD_NAMESPACE")
+
+    @property
+    def architecture(self) -> str:
+        """`cluster`, `replica` or `failover`."""
+        return self.required("VALKEY_ARCHITECTURE")
+
+    @property
+    def scratch(self) -> Path:
+        """The data directory of the scratch server."""
+        return Path(self.variables.get("SCRATCH_DIR", SCRATCH_DIR))
+
+    def required(self, name: str) -> str:
+        """Return the value of an environment variable that must be set."""
+        if value := self.variables.get(name):
+            return value
+        raise PermanentError(f"the environment variable {name} is missing")
+
+    def storage(self) -> Storage:
+        """Return the storage that the Job reads or writes."""
+        return storage_from(self.variables)
+
+    def api(self) -> Api:
+        """Return a Kubernetes client for the Pod's ServiceAccount. Raises KubeconfigError outside a Pod."""
+        return self._api
+
+    def desired_state(self) -> DesiredState:
+        """Read the instance's desired state. Raises ValkeyctlError if there is none or the request fails."""
+        state = read_desired_state(self.api(), self.namespace, self.instance)
+        if state is None:
+            raise ValkeyctlError(
+                "the instance is not deployed",
+                cause=f"ConfigMap {desired_state_name(self.instance)} is missing or empty",
+                remedy="Run `pulumi up` to its end.",
+            )
+        return state
+
+    def endpoints(self) -> Mapping[Member, Endpoint]:
+        """Return the endpoints of the members that have a Pod now. Raises like `desired_state`."""
+        state = self.desired_state()
+        kind = WorkloadKind(self.variables.get("VALKEY_WORKLOAD", WorkloadKind.STATEFULSET))
+        scope = self.namespace, self.instance
+        return NamedMemberDiscovery(self.api(), *scope, state.members, state.port, kind=kind, skip_forbidden=True)()
+
+    def credentials(self) -> Credentials:
+        """Read the mounted password and certificates. They can be rotated while the Job runs."""
+        user, tls = self.required("VALKEY_USER"), self.variables.get("VALKEY_TLS")
+        try:
+            password = Path(self.required("VALKEY_SYSTEM_SECRET"), user).read_text()
+            pems = [Path(tls, name).read_text() for name in (CA_FILE, CERT_FILE, KEY_FILE)] if tls else []
+        except OSError as error:
+            raise ValkeyctlError(f"cannot read {error.filename}", cause=error.strerror or "") from error
+        return Credentials(user, password, Certificates(*pems) if pems else None)
+
+    def connect(self, endpoint: Endpoint, timeout_s: float) -> Client:
+        """Connect to a member. The caller must close the client. Raises UnreachableError or AccessDeniedError."""
+        return Client(endpoint, DirectDialer(self.credentials()), timeout_s)
+
+    @cached_property
+    def _api(self) -> Api:
+        return Api(in_cluster(), retry_s=API_RETRY_S)

@@ -1,0 +1,246 @@
+"""The layout of a backup in storage, and its manifest.
+
+    <name>/shard-<n>.rdb    One RDB file per shard.
+    <name>/manifest.json    Written last. Without it, the directory is not a backup.
+
+A name is the UTC start time and a random suffix, such as `20261130-030000-4f9c`.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import secrets
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from hashlib import sha256
+from pathlib import Path
+
+from valkeyctl.backup.report import PermanentError
+from valkeyctl.backup.storage import NotFoundError, Storage, StorageError
+from valkeyctl.kube.serialization import decode, encode
+
+MANIFEST_FILE = "manifest.json"
+#: The format version. Increment it if an older reader would misinterpret a backup.
+FORMAT = 1
+#: The name that selects the newest backup.
+LATEST = "latest"
+NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
+SHARD_FILE_PATTERN = r"shard-\d+\.rdb"
+CHUNK_BYTES = 1 << 20
+_TIME_FORMAT = "%Y%m%d-%H%M%S"
+_MAX_LISTED_NAMES = 5
+
+
+class InvalidManifestError(PermanentError):
+    """A manifest is damaged, or has another format version."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ShardFile:
+    """The RDB file of one shard.
+
+    Attributes:
+        file: The file name in the backup's directory.
+        slots: The slots that the shard owned, such as `0-5460`, or "" outside a cluster.
+        source: The Pod that produced the file.
+        taken_at: The time of the snapshot, in RFC 3339 format.
+        rdb_version: The version in the file's header.
+        keys: The number of keys just before the snapshot, including expired ones that were not deleted yet.
+        keys_exact: No write happened between that count and the snapshot, so the file has exactly `keys` keys.
+        databases: `keys` by database number.
+        memory_bytes: The memory that the keys took on the source.
+    """
+
+    shard: int
+    file: str
+    slots: str = ""
+    source: str = ""
+    taken_at: str = ""
+    size_bytes: int
+    sha256: str
+    rdb_version: int = 0
+    keys: int
+    keys_exact: bool = False
+    databases: Mapping[int, int] = field(default_factory=dict[int, int], hash=False)
+    memory_bytes: int = 0
+
+    def __post_init__(self) -> None:
+        if not re.fullmatch(SHARD_FILE_PATTERN, self.file):
+            raise ValueError("the file name must have the form shard-<n>.rdb")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Manifest:
+    """The description of a complete backup. Times are in RFC 3339 format, and `version` is the newest source's."""
+
+    name: str
+    instance: str
+    namespace: str
+    architecture: str
+    version: str
+    started_at: str
+    finished_at: str
+    shards: tuple[ShardFile, ...]
+
+    def __post_init__(self) -> None:
+        if not self.shards:
+            raise ValueError("a backup must have at least one shard")
+        if self.start_time.tzinfo is None:
+            raise ValueError("started_at must have a time zone")
+
+    @property
+    def start_time(self) -> datetime:
+        """`started_at`, parsed. The backup has every write that was acknowledged before this time."""
+        return datetime.fromisoformat(self.started_at)
+
+    @property
+    def keys(self) -> int:
+        """The number of keys in all shards."""
+        return sum(shard.keys for shard in self.shards)
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of all RDB files."""
+        return sum(shard.size_bytes for shard in self.shards)
+
+    @property
+    def memory_bytes(self) -> int:
+        """The memory that all keys took."""
+        return sum(shard.memory_bytes for shard in self.shards)
+
+    def path_of(self, shard: ShardFile) -> str:
+        """Return the path of a shard's file in the storage."""
+        return f"{self.name}/{shard.file}"
+
+    def summary(self) -> dict[str, object]:
+        """Return the totals, as a Job reports them."""
+        return {
+            "name": self.name,
+            "startedAt": self.started_at,
+            "finishedAt": self.finished_at,
+            "version": self.version,
+            "architecture": self.architecture,
+            "shards": len(self.shards),
+            "keys": self.keys,
+            "sizeBytes": self.size_bytes,
+            "memoryBytes": self.memory_bytes,
+        }
+
+
+def new_name(start: datetime) -> str:
+    """Return the name for a backup that starts at `start`."""
+    return f"{start.astimezone(UTC).strftime(_TIME_FORMAT)}-{secrets.token_hex(2)}"
+
+
+def start_time_of(name: str) -> datetime | None:
+    """Return the time in a result of `new_name`, or None for any other string."""
+    if not re.fullmatch(NAME_PATTERN, name):
+        return None
+    try:
+        return datetime.strptime(name.rpartition("-")[0], _TIME_FORMAT).replace(tzinfo=UTC)
+    except ValueError:
+        return None
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Manifests in storage. All functions raise StorageError.
+
+
+def write_manifest(storage: Storage, manifest: Manifest) -> None:
+    """Write the manifest, which completes the backup."""
+    with storage.open_write(f"{manifest.name}/{MANIFEST_FILE}") as file:
+        file.write(json.dumps({"format": FORMAT, **encode(manifest)}, indent=1).encode())
+
+
+def read_manifest(storage: Storage, name: str) -> Manifest:
+    """Read the manifest in the directory `name`, which becomes its name. Raises InvalidManifestError."""
+    path = f"{name}/{MANIFEST_FILE}"
+    with storage.open_read(path) as file:
+        text = b"".join(iter(lambda: file.read(CHUNK_BYTES), b""))
+    try:
+        document = json.loads(text)
+        if document["format"] == FORMAT:
+            return decode(Manifest, {**document, "name": name})
+        cause = f"it has format {document['format']}, and this version reads format {FORMAT}"
+    except ValueError as error:
+        cause = str(error)
+    except (KeyError, TypeError):
+        cause = "it has no format version"
+    raise InvalidManifestError(f"{storage.location}/{path} is invalid", cause=cause, remedy="Use another backup.")
+
+
+def backup_names(paths: Iterable[str]) -> list[str]:
+    """Return the sorted names of the directories that have a manifest, given the result of `Storage.files`."""
+    return sorted(name for name, _, file in (path.partition("/") for path in paths) if file == MANIFEST_FILE)
+
+
+def list_backups(storage: Storage, warn: Callable[[str], None] | None = None) -> list[Manifest]:
+    """Return the complete backups, oldest first. An invalid manifest is skipped, and described to `warn`."""
+    manifests: list[Manifest] = []
+    for name in backup_names(storage.files()):
+        try:
+            manifests.append(read_manifest(storage, name))
+        except NotFoundError:
+            continue  # Another Job has just deleted it.
+        except InvalidManifestError as error:
+            if warn is not None:
+                warn(error.problem)
+    return sorted(manifests, key=lambda manifest: (manifest.start_time, manifest.name))
+
+
+def find_backup(storage: Storage, name: str | None = None) -> Manifest:
+    """Return the backup `name`, or the newest valid one for None or `LATEST`.
+
+    Raises NotFoundError or InvalidManifestError.
+    """
+    if name is None or name == LATEST:
+        if backups := list_backups(storage):
+            return backups[-1]
+        raise NotFoundError(
+            f"there is no complete backup in {storage.location}",
+            remedy="Check `path`. It defaults to <namespace>/<instance>, so it must be set to read the backups of "
+            "another namespace or instance.",
+        )
+    names = backup_names(storage.files())
+    if name in names:
+        return read_manifest(storage, name)
+    raise NotFoundError(
+        f"there is no complete backup {name} in {storage.location}",
+        cause=f"the newest backups are {', '.join(names[-_MAX_LISTED_NAMES:])}" if names else "it has no backups",
+        remedy="Check the name and `path`.",
+    )
+
+
+def download(
+    storage: Storage,
+    manifest: Manifest,
+    shard: ShardFile,
+    target: Path,
+    on_progress: Callable[[int], None] | None = None,
+) -> None:
+    """Copy a shard's file to the local file `target`. `on_progress` receives the number of bytes so far.
+
+    Raises PermanentError if the size or the checksum differs from the manifest.
+    """
+    path, digest, size = manifest.path_of(shard), sha256(), 0
+    try:
+        with storage.open_read(path) as source, target.open("wb") as file:
+            while chunk := source.read(CHUNK_BYTES):
+                file.write(chunk)
+                digest.update(chunk)
+                size += len(chunk)
+                if on_progress is not None:
+                    on_progress(size)
+    except OSError as error:
+        remedy = f"Provide {shard.size_bytes:,} bytes of ephemeral storage on the Job's Kubernetes node."
+        raise StorageError(f"cannot write {target}", cause=error.strerror or str(error), remedy=remedy) from error
+    if size != shard.size_bytes:
+        state = "truncated" if size < shard.size_bytes else "too long"
+        cause = f"it is {state}: it has {size:,} bytes, and the manifest records {shard.size_bytes:,}"
+    elif digest.hexdigest() != shard.sha256:
+        cause = f"its SHA-256 checksum is {digest.hexdigest()}, and the manifest records {shard.sha256}"
+    else:
+        return
+    raise PermanentError(f"{storage.location}/{path} is damaged", cause=cause, remedy="Use another backup.")

@@ -1,0 +1,120 @@
+"""The output of a Job: one JSON record per line of its log, and its exit code.
+
+    {"type": "progress" | "warning", "time": ..., "message": ..., <further fields>}
+    {"type": "result", "time": ..., "result": {...}}
+    {"type": "error", "time": ..., "what": ..., "where": ..., "cause": ..., "remedy": ...}
+
+A result or an error is the last record. It is also the container's termination message, which outlives the log.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import threading
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from enum import StrEnum
+from pathlib import Path
+from typing import Any, TextIO
+
+from valkeyctl.dataplane.errors import ValkeyctlError
+
+#: The exit code after an error that another attempt may not have.
+EXIT_FAILED = 1
+#: The exit code after a `PermanentError`. The Job's `podFailurePolicy` then starts no further Pod.
+EXIT_PERMANENT = 2
+#: The kubelet truncates a longer termination message, which would leave invalid JSON.
+MAX_TERMINATION_BYTES = 4096
+_ERROR_FIELDS = ("what", "where", "cause", "remedy")
+
+
+class PermanentError(ValkeyctlError):
+    """An error that a retry cannot fix, such as rejected credentials or a corrupt file."""
+
+
+class RecordType(StrEnum):
+    """The `type` of a record."""
+
+    PROGRESS = "progress"
+    WARNING = "warning"
+    RESULT = "result"
+    ERROR = "error"
+
+
+@dataclass(frozen=True)
+class Record:
+    """One parsed line. `fields` is the whole JSON object."""
+
+    type: RecordType
+    fields: Mapping[str, Any] = field(hash=False)
+
+    @property
+    def message(self) -> str:
+        """The text of a progress or warning record."""
+        return str(self.fields.get("message", ""))
+
+    @property
+    def result(self) -> dict[str, Any]:
+        """The value of a result record."""
+        return dict(self.fields.get("result") or {})
+
+    @property
+    def error(self) -> ValkeyctlError:
+        """The error of an error record."""
+        what, where, cause, remedy = (str(self.fields.get(name, "")) for name in _ERROR_FIELDS)
+        return ValkeyctlError(what, where=where, cause=cause, remedy=remedy)
+
+
+def parse_record(line: str | bytes) -> Record | None:
+    """Parse a log line or a termination message. Returns None for anything else, such as a line of a traceback."""
+    try:
+        fields = json.loads(line)
+        return Record(RecordType(fields["type"]), fields)
+    except (ValueError, KeyError, TypeError):
+        return None
+
+
+def timestamp(moment: datetime | None = None) -> str:
+    """Return `moment`, by default now, in RFC 3339 format in UTC with milliseconds. These strings sort by time."""
+    return (moment or datetime.now(UTC)).astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+class Reporter:
+    """The writer of a Job's records. Thread-safe."""
+
+    def __init__(self, to: TextIO | None = None, termination_log: Path | None = None) -> None:
+        """Write to the stream `to`, by default standard output, and the last record also to `termination_log`."""
+        self._to = to or sys.stdout
+        self._termination_log = termination_log
+        self._lock = threading.Lock()
+
+    def progress(self, message: str, **fields: object) -> None:
+        """Report that work has advanced. Never repeat a record as a heartbeat, because that would hide a stall."""
+        self._write(RecordType.PROGRESS, {"message": message, **fields})
+
+    def warning(self, message: str) -> None:
+        """Report a problem that does not fail the Job."""
+        self._write(RecordType.WARNING, {"message": message})
+
+    def result(self, result: Mapping[str, object]) -> None:
+        """Report success."""
+        self._finish(self._write(RecordType.RESULT, {"result": dict(result)}))
+
+    def error(self, error: ValkeyctlError) -> None:
+        """Report failure."""
+        self._finish(self._write(RecordType.ERROR, {name: getattr(error, name) for name in _ERROR_FIELDS}))
+
+    def _write(self, kind: RecordType, fields: Mapping[str, object]) -> str:
+        line = json.dumps({"type": kind, "time": timestamp(), **fields})
+        with self._lock:
+            self._to.write(f"{line}\n")
+            self._to.flush()
+        return line
+
+    def _finish(self, line: str) -> None:
+        if self._termination_log is not None and len(line) <= MAX_TERMINATION_BYTES:
+            with suppress(OSError):  # The log has the same record.
+                self._termination_log.write_text(line)

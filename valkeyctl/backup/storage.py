@@ -1,0 +1,367 @@
+"""Backup storage: a directory on a PVC, or a path in an S3-compatible bucket that rclone accesses.
+
+Files are streamed in both directions, so memory use does not depend on their size. Paths are relative to the storage's
+location, with `/` as the separator.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import re
+import subprocess
+import tempfile
+from collections.abc import Callable, Generator, Mapping
+from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO, Protocol, cast
+
+from valkeyctl.backup.report import PermanentError
+from valkeyctl.dataplane.errors import ValkeyctlError
+
+#: The environment variable with the location: `s3://<bucket>/<path>`, or the path of a directory.
+URL_VARIABLE = "STORAGE_URL"
+#: The environment variable with the path of rclone. Without it, rclone is looked up on PATH.
+RCLONE_VARIABLE = "STORAGE_RCLONE"
+#: The environment variable with the path of the CA bundle that verifies the S3 endpoint.
+CA_FILE_VARIABLE = "STORAGE_CA_FILE"
+S3_SCHEME = "s3://"
+
+
+class StorageError(ValkeyctlError):
+    """A storage operation failed."""
+
+
+class NotFoundError(StorageError, PermanentError):
+    """A bucket, backup or file does not exist."""
+
+
+class StorageDeniedError(StorageError, PermanentError):
+    """The storage rejected the credentials, or does not permit the operation."""
+
+
+@dataclass(frozen=True)
+class Reader:
+    """An open file. `read(n)` returns at most `n` bytes, and b"" at the end. It raises StorageError."""
+
+    read: Callable[[int], bytes]
+
+
+@dataclass(frozen=True)
+class Writer:
+    """A file that is being written. `write` takes all the bytes, or raises StorageError."""
+
+    write: Callable[[bytes], None]
+
+
+class Storage(Protocol):
+    """A tree of files. All methods raise StorageError."""
+
+    @property
+    def location(self) -> str:
+        """The URL or directory, for messages."""
+        ...
+
+    def files(self, directory: str = "") -> dict[str, int]:
+        """Return the size in bytes of each file in `directory` and its direct subdirectories, by path relative to it.
+
+        A missing directory is empty.
+        """
+        ...
+
+    def size(self, path: str) -> int:
+        """Return the size of a file in bytes. Raises NotFoundError, also for a directory."""
+        ...
+
+    def open_read(self, path: str) -> AbstractContextManager[Reader]:
+        """Open a file for reading. Opening or reading it raises NotFoundError if it does not exist."""
+        ...
+
+    def open_write(self, path: str) -> AbstractContextManager[Writer]:
+        """Create or replace a file. It is durable when the block ends, and is discarded if the block raises."""
+        ...
+
+    def delete(self, path: str) -> None:
+        """Delete a file. Idempotent."""
+        ...
+
+    def abort_uploads(self, older_than_s: float) -> None:
+        """Free the space of the writes of killed processes that `files` does not list. Idempotent."""
+        ...
+
+
+def storage_from(variables: Mapping[str, str]) -> Storage:
+    """Return the storage that the environment variables describe. Raises PermanentError if they describe none."""
+    url = variables.get(URL_VARIABLE, "")
+    if not url:
+        raise PermanentError(f"the environment variable {URL_VARIABLE} is missing")
+    return S3Storage(url, variables) if url.startswith(S3_SCHEME) else DirectoryStorage(Path(url))
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# A directory.
+
+#: Bytes after which a file is flushed to disk. Unwritten pages count toward the container's memory limit.
+_FLUSH_BYTES = 64 << 20
+#: The suffix of a file until it is complete.
+PARTIAL_SUFFIX = ".partial"
+
+
+class DirectoryStorage:
+    """A directory, which is created on the first write. See `Storage` for the methods."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    @property
+    def location(self) -> str:
+        return str(self._root)
+
+    def files(self, directory: str = "") -> dict[str, int]:
+        parent, sizes = self._root / directory, dict[str, int]()
+        with self._translating("list", directory), suppress(FileNotFoundError):
+            for entry in parent.iterdir():
+                # `lost+found` is not readable, and another Job may be deleting an expired backup.
+                with suppress(PermissionError, FileNotFoundError):
+                    for file in filter(Path.is_file, entry.iterdir() if entry.is_dir() else [entry]):
+                        sizes[file.relative_to(parent).as_posix()] = file.stat().st_size
+        return sizes
+
+    def size(self, path: str) -> int:
+        with self._translating("read", path), (self._root / path).open("rb") as file:
+            return os.fstat(file.fileno()).st_size
+
+    @contextmanager
+    def open_read(self, path: str) -> Generator[Reader]:
+        with self._translating("read", path):
+            file = (self._root / path).open("rb")
+
+        def read(size: int) -> bytes:
+            with self._translating("read", path):
+                return file.read(size)
+
+        with file:
+            yield Reader(read)
+
+    @contextmanager
+    def open_write(self, path: str) -> Generator[Writer]:
+        target = self._root / path
+        partial = target.with_name(target.name + PARTIAL_SUFFIX)
+        with self._translating("write", path):
+            target.parent.mkdir(parents=True, exist_ok=True)
+            file = partial.open("wb")
+
+        def write(data: bytes) -> None:
+            with self._translating("write", path):
+                file.write(data)
+                if file.tell() % _FLUSH_BYTES < len(data):
+                    os.fsync(file.fileno())
+
+        try:
+            yield Writer(write)
+            with self._translating("write", path):
+                file.flush()
+                os.fsync(file.fileno())
+                partial.replace(target)
+                for directory in (target.parent, self._root):
+                    _sync_directory(directory)
+        finally:
+            with suppress(OSError):  # On a full volume, `close` fails again to flush.
+                file.close()
+            with suppress(StorageError):
+                self.delete(path + PARTIAL_SUFFIX)
+
+    def delete(self, path: str) -> None:
+        file = self._root / path
+        with self._translating("delete", path):
+            file.unlink(missing_ok=True)
+        if file.parent != self._root:
+            with suppress(OSError):  # It has further files.
+                file.parent.rmdir()
+
+    def abort_uploads(self, older_than_s: float) -> None:
+        """Do nothing, because `files` lists unfinished files."""
+
+    @contextmanager
+    def _translating(self, action: str, path: str) -> Generator[None]:
+        try:
+            yield
+        except OSError as error:
+            kind, remedy = _FILE_ERRORS.get(error.errno or 0, (StorageError, "Check the state of the volume."))
+            cause = error.strerror or str(error)
+            raise kind(f"cannot {action} {self._root / path}", cause=cause, remedy=remedy) from error
+
+
+_FILE_ERRORS: Mapping[int, tuple[type[StorageError], str]] = {
+    **dict.fromkeys((errno.ENOENT, errno.EISDIR, errno.ENOTDIR), (NotFoundError, "Check the claim and the path.")),
+    **dict.fromkeys(
+        (errno.EACCES, errno.EPERM, errno.EROFS),
+        (StorageDeniedError, "Give the Pods' user or `fsGroup` access to the volume."),
+    ),
+    **dict.fromkeys(
+        (errno.ENOSPC, errno.EDQUOT),
+        (StorageError, "Enlarge the PVC, or delete old backups. It must hold one backup more than `retention` keeps."),
+    ),
+}
+
+
+def _sync_directory(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        with suppress(OSError):  # Some network file systems do not support it.
+            os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# A bucket. Source: https://rclone.org/s3/ and https://rclone.org/docs/#exit-code.
+
+_RCLONE_SETTINGS = {
+    "RCLONE_CONFIG": os.devnull,
+    "RCLONE_USE_JSON_LOG": "true",
+    # A stream cannot be sent again as a whole. rclone retries each request instead.
+    "RCLONE_RETRIES": "1",
+    "RCLONE_LOW_LEVEL_RETRIES": "5",
+    "RCLONE_CONTIMEOUT": "15s",
+    "RCLONE_S3_PROVIDER": "Other",
+    # The AWS credential chain: the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or a workload identity.
+    "RCLONE_S3_ENV_AUTH": "true",
+    # Otherwise rclone creates a bucket whose name is misspelled, and needs the permission for that.
+    "RCLONE_S3_NO_CHECK_BUCKET": "true",
+    # An upload buffers `concurrency` chunks. It can have 10,000 chunks, which limits a file to 156 GiB.
+    "RCLONE_S3_CHUNK_SIZE": "16Mi",
+    "RCLONE_S3_UPLOAD_CONCURRENCY": "4",
+}
+_NOT_FOUND_EXIT_CODES = (3, 4)
+#: The HTTP status of a failed request, as the AWS SDK formats it. rclone has no exit code for a denied request.
+_HTTP_STATUS = re.compile(r"StatusCode: (\d{3})")
+_DENIED_STATUSES = ("401", "403")
+_MAX_CAUSE_LENGTH = 1000
+
+
+class S3Storage:
+    """A path in a bucket. Each operation runs one rclone process. See `Storage` for the methods."""
+
+    def __init__(self, url: str, variables: Mapping[str, str]) -> None:
+        """`url` is `s3://<bucket>/<path>`. `variables` is rclone's environment, with the endpoint and credentials."""
+        self._url = url.rstrip("/")
+        self._rclone = variables.get(RCLONE_VARIABLE) or "rclone"
+        ca_file = variables.get(CA_FILE_VARIABLE)
+        self._environment = {**_RCLONE_SETTINGS, **({"RCLONE_CA_CERT": ca_file} if ca_file else {}), **variables}
+
+    @property
+    def location(self) -> str:
+        return self._url
+
+    def files(self, directory: str = "") -> dict[str, int]:
+        flags = ("--recursive", "--max-depth=2", "--files-only", "--no-modtime", "--no-mimetype")
+        listing = self._run("list", directory, "lsjson", *flags)
+        return {entry["Path"]: int(entry["Size"]) for entry in json.loads(listing)}
+
+    def size(self, path: str) -> int:
+        entry = json.loads(self._run("read", path, "lsjson", "--stat", "--no-modtime", "--no-mimetype"))
+        # A bucket has no directories, so rclone takes any path that is not an object for an empty one.
+        if not entry or entry["IsDir"]:
+            raise NotFoundError(
+                f"cannot read {self._url}/{path}", cause="the object does not exist", remedy="Check the path."
+            )
+        return int(entry["Size"])
+
+    @contextmanager
+    def open_read(self, path: str) -> Generator[Reader]:
+        with self._start("read", path, "cat") as process:
+            is_empty = True
+
+            def read(size: int) -> bytes:
+                nonlocal is_empty
+                if data := process.stdout.read(size):
+                    is_empty = False
+                    return data
+                process.finish()
+                if is_empty:
+                    self.size(path)  # `rclone cat` succeeds for a missing object.
+                return b""
+
+            yield Reader(read)
+
+    @contextmanager
+    def open_write(self, path: str) -> Generator[Writer]:
+        with self._start("write", path, "rcat") as process:
+            yield Writer(process.write)
+            process.finish()
+
+    def delete(self, path: str) -> None:
+        with suppress(NotFoundError):
+            self._run("delete", path, "deletefile")
+
+    def abort_uploads(self, older_than_s: float) -> None:
+        self._run("clean up", "", "backend", "cleanup", f"--option=max-age={older_than_s:.0f}s")
+
+    def _run(self, action: str, path: str, *command: str) -> bytes:
+        with self._start(action, path, *command) as process:
+            output = process.stdout.read()
+            process.finish()
+        return output
+
+    @contextmanager
+    def _start(self, action: str, path: str, *command: str) -> Generator[_Rclone]:
+        """Run an rclone command on `path`, and kill it at the end of the block unless it has finished."""
+        url = f"{self._url}/{path}".rstrip("/")
+        what, arguments = f"cannot {action} {url}", [self._rclone, *command, f":s3:{url.removeprefix(S3_SCHEME)}"]
+        with tempfile.TemporaryFile() as log:
+            try:
+                process = subprocess.Popen(
+                    arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=self._environment
+                )
+            except OSError as error:
+                raise StorageError(what, cause=f"cannot run {self._rclone}: {error.strerror}") from error
+            try:
+                yield _Rclone(process, log, what)
+            finally:
+                # Before its input is closed, which rclone would take for the end of a complete file.
+                process.kill()
+                with suppress(BrokenPipeError), process:  # Closes the pipes and waits.
+                    pass
+
+
+class _Rclone:
+    """A running rclone process. `what` describes its failure."""
+
+    def __init__(self, process: subprocess.Popen[bytes], log: IO[bytes], what: str) -> None:
+        self._process, self._log, self._what = process, log, what
+        self._stdin, self.stdout = cast("IO[bytes]", process.stdin), cast("IO[bytes]", process.stdout)
+
+    def write(self, data: bytes) -> None:
+        try:
+            self._stdin.write(data)
+        except BrokenPipeError:
+            raise self._error(self._process.wait()) from None
+
+    def finish(self) -> None:
+        """Close the input and wait for the exit. Raises StorageError unless the command succeeded."""
+        with suppress(BrokenPipeError):
+            self._stdin.close()
+        if code := self._process.wait():
+            raise self._error(code)
+
+    def _error(self, code: int) -> StorageError:
+        cause = self._last_message() or f"rclone exited with code {code}"
+        statuses = _HTTP_STATUS.findall(cause)
+        kind, remedy = StorageError, "Check `endpoint`, `region`, `caSecret` and the credentials, and the network path."
+        if code in _NOT_FOUND_EXIT_CODES or "404" in statuses:
+            kind, remedy = NotFoundError, "Check `bucket`, `path` and `endpoint`. The bucket must exist."
+        elif any(status in _DENIED_STATUSES for status in statuses):
+            kind = StorageDeniedError
+            remedy = "Check `credentialsSecret` or the workload identity, and its permissions on the bucket."
+        return kind(self._what, cause=cause[:_MAX_CAUSE_LENGTH], remedy=remedy)
+
+    def _last_message(self) -> str:
+        self._log.seek(0)
+        line = self._log.read().decode(errors="replace").strip().rpartition("\n")[2]
+        try:
+            return " ".join(json.loads(line)["msg"].split())
+        except (ValueError, KeyError, TypeError):
+            return line
