@@ -214,7 +214,6 @@ class ValkeyInstance(pulumi.ComponentResource):
             self._instance,
             connection=self._access.connection,
             provider_id=self._access.provider_id,
-            cluster_identifier=self._access.cluster_identifier,
             owner=self._owner,
             namespace=args.namespace,
             instance=self._instance,
@@ -355,7 +354,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 names.config_map,
                 metadata=metadata(names.config_map),
                 data=self._files,
-                opts=self._child_options(preflight, provider=self._access.config_maps),
+                opts=opts,
             ),
             kubernetes.core.v1.Service(
                 names.headless,

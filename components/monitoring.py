@@ -74,7 +74,7 @@ def create_monitoring(
         opts = child_options(component, assignment, provider=access.objects)
         _custom_resource(PROMETHEUS_RULE, names.service, monitoring.with_labels(metadata, settings.labels), spec, opts)
     if settings.grafana_dashboard:
-        _create_dashboard(names, identity, settings, child_options(component, preflight, provider=access.config_maps))
+        _create_dashboard(names, identity, settings, child_options(component, preflight, provider=access.objects))
 
 
 def has_sentinel_pod_monitor(settings: SentinelMonitoring, sidecar: Exporter) -> bool:

@@ -1,9 +1,9 @@
-"""Selection of the Kubernetes provider: one that the component creates, or one that the program passes in."""
+"""The Kubernetes provider of a component, derived from the program's provider or from the stack config (ADR 0005)."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -22,8 +22,6 @@ CLUSTER_IDENTIFIER = "valkey"
 _UNSUPPORTED_SETTINGS = {
     "cluster": "Pods are accessed through a kubeconfig context; set `context` to one for that cluster instead",
     "renderYamlToDirectory": "the components need running Pods to configure Valkey; remove the setting",
-    "enableServerSideApply: false": "server-side apply is required to adopt retained PVCs and the objects of an "
-    "interrupted `pulumi up`; remove the setting",
 }
 _STRING_INPUTS = ("cluster", "context", "kubeconfig", "namespace")
 #: Provider inputs that the engine stores as JSON: Python name → (name in the engine, default).
@@ -38,8 +36,10 @@ class ManagedProvider(kubernetes.Provider):
     """A Kubernetes provider with the settings that the components need, regardless of environment variables.
 
     It uses server-side apply, updates ConfigMaps and Secrets in place, and has a constant cluster identifier, so that a
-    kubeconfig change replaces nothing. A component creates one unless the program passes a provider. Pass a shared one
-    to several components to run a single provider process.
+    kubeconfig change replaces nothing. Pass one to several components to run a single provider process.
+
+    A create adopts an existing object. The components check its owner first, but other resources do not, so use
+    another provider for those.
 
     Attributes:
         connection: The kubeconfig and context of the provider. Components use it unless their arguments have one.
@@ -54,7 +54,6 @@ class ManagedProvider(kubernetes.Provider):
             # An empty string selects the default kubeconfig. With None, the SDK would store the value of $KUBECONFIG in
             # the state, which causes a diff on every other machine and fails if it lists several files.
             kubeconfig="" if kubeconfig is None else pulumi.Output.secret(kubeconfig),
-            cluster_identifier=CLUSTER_IDENTIFIER,
             **_fixed_settings(),
             opts=opts,
         )
@@ -62,30 +61,25 @@ class ManagedProvider(kubernetes.Provider):
 
 @dataclass(frozen=True)
 class KubernetesAccess:
-    """The providers and the connection through which one instance accesses Kubernetes.
+    """The provider and the connection through which one instance accesses Kubernetes.
 
     Attributes:
-        objects: Provider for the Kubernetes objects other than ConfigMaps.
-        config_maps: Provider for ConfigMaps, which it updates in place.
+        objects: Provider for the Kubernetes objects.
         connection: Connection that the dynamic resources use to reach the API server and the Pods.
         provider_id: ID of the program's provider, if `connection` is derived from it. Unknown in a preview that would
             replace that provider.
-        cluster_identifier: Cluster identifier of `objects`, or None if it has none.
     """
 
     objects: pulumi.ProviderResource
-    config_maps: pulumi.ProviderResource
     connection: Connection
     provider_id: pulumi.Input[str] | None = None
-    cluster_identifier: pulumi.Input[Any] = CLUSTER_IDENTIFIER
 
 
 def access_of(component: pulumi.ComponentResource, name: str, connection: Connection | None) -> KubernetesAccess:
-    """Select the providers and the connection for instance `name`.
+    """Select the provider and the connection for instance `name`.
 
-    If the program passes a provider to the component, that provider is used, and `connection` defaults to its
-    kubeconfig and context. ConfigMaps use a copy of it that updates them in place: by default the provider replaces a
-    ConfigMap whose data changed, and a Pod that starts at that moment would find none.
+    If the program passes a provider to the component, the objects use a copy of it that has the settings of a
+    `ManagedProvider`. `connection` then defaults to the provider's kubeconfig and context.
 
     Otherwise a `ManagedProvider` is created, and `connection` defaults to `kubernetes:context` and
     `kubernetes:kubeconfig` from the stack config, like the program's other resources.
@@ -94,24 +88,22 @@ def access_of(component: pulumi.ComponentResource, name: str, connection: Connec
     another cluster than the connection reaches.
     """
     given = component.get_provider("kubernetes:core/v1:ConfigMap")
-    child_opts = pulumi.ResourceOptions(parent=component)
-    if given is None:
-        effective_connection = connection or _connection_from_stack_config()
-        managed = ManagedProvider(f"{name}-kubernetes", effective_connection, child_opts)
-        return KubernetesAccess(managed, managed, effective_connection)
+    provider_name, opts = f"{name}-kubernetes", pulumi.ResourceOptions(parent=component)
     if isinstance(given, ManagedProvider):
-        return KubernetesAccess(given, given, connection or given.connection)
-    if not isinstance(given, kubernetes.Provider):
-        # The inputs of a provider reference from a program in another language cannot be read.
-        return KubernetesAccess(given, given, connection or Connection(), cluster_identifier=None)
-    inputs = ProviderInputs(given)
-    config_map_provider, identifier = (
-        _config_map_provider(inputs, f"{name}-kubernetes", child_opts),
-        _identifier_of(inputs),
-    )
-    if connection is not None:
-        return KubernetesAccess(given, config_map_provider, connection, cluster_identifier=identifier)
-    return KubernetesAccess(given, config_map_provider, _connection_of(inputs), given.id, identifier)
+        return KubernetesAccess(given, connection or given.connection)
+    if isinstance(given, kubernetes.Provider):
+        inputs = ProviderInputs(given)
+        copy = _copy_provider(inputs, provider_name, opts)
+        if connection is not None:
+            return KubernetesAccess(copy, connection)
+        return KubernetesAccess(copy, _connection_of(inputs), given.id)
+    if given is not None and connection is None:
+        raise pulumi.RunError(
+            f"instance {name}: cannot read the kubeconfig of a Kubernetes provider that another process created; "
+            "set `connection` to the same kubeconfig and context"
+        )
+    connection = connection or _connection_from_stack_config()
+    return KubernetesAccess(ManagedProvider(provider_name, connection, opts), connection)
 
 
 def child_options(
@@ -132,25 +124,34 @@ def child_options(
 
 
 def _fixed_settings() -> dict[str, Any]:
-    """Return the provider settings that must not depend on the environment in which Pulumi runs."""
-    return {
+    """Return the provider settings that must not depend on the program or on the environment in which Pulumi runs."""
+    settings: dict[str, Any] = {
+        "cluster_identifier": CLUSTER_IDENTIFIER,
+        # By default a changed ConfigMap or Secret is replaced, and a Pod that starts at that moment finds none.
         "enable_config_map_mutable": True,
         "enable_secret_mutable": True,
         "enable_server_side_apply": True,
         "delete_unreachable": False,
         "skip_update_unreachable": False,
     }
+    # A create must adopt retained PVCs, and the objects of a killed update or a lost state. `Preflight` has checked
+    # their owner (ADR 0006). Before pulumi-kubernetes 4.29, there is no such option and every create adopts.
+    if hasattr(kubernetes.ProviderArgs, "upsert_existing_objects"):
+        settings["upsert_existing_objects"] = True
+    return settings
 
 
-def _config_map_provider(inputs: ProviderInputs, name: str, opts: pulumi.ResourceOptions) -> kubernetes.Provider:
-    """Create a provider for the same cluster as the one with `inputs`, which updates ConfigMaps in place."""
+def _copy_provider(inputs: ProviderInputs, name: str, opts: pulumi.ResourceOptions) -> kubernetes.Provider:
+    """Create a provider with the fixed settings, for the same cluster and user as the one with `inputs`."""
     strings = {field: inputs.from_attribute(field) for field in _STRING_INPUTS}
     encoded = {
         field: inputs.from_engine(engine_name).apply(partial(_decoded, default=default))
         for field, (engine_name, default) in _ENCODED.items()
     }
-    arguments: dict[str, Any] = {**_fixed_settings(), **strings, **encoded}
-    return kubernetes.Provider(name, cluster_identifier=CLUSTER_IDENTIFIER, **arguments, opts=opts)
+    # A provider that only renders YAML has no kubeconfig, so its copy would deploy to the current context.
+    never_set = inputs.from_engine("renderYamlToDirectory").apply(partial(_reject_if_set, "renderYamlToDirectory"))
+    arguments: dict[str, Any] = {**_fixed_settings(), **strings, **encoded, "render_yaml_to_directory": never_set}
+    return kubernetes.Provider(name, **arguments, opts=opts)
 
 
 def _connection_from_stack_config() -> Connection:
@@ -167,19 +168,6 @@ def _connection_of(inputs: ProviderInputs) -> Connection:
     cluster_checked = inputs.from_attribute("cluster").apply(partial(_reject_if_set, "cluster"))
     context = pulumi.Output.all(read_input("context"), cluster_checked).apply(lambda both: both[0])
     return Connection(context=context, kubeconfig=read_input("kubeconfig"))
-
-
-def _identifier_of(inputs: ProviderInputs) -> pulumi.Output[str | None]:
-    """Return the provider's `cluster_identifier`. The output fails with pulumi.RunError on an unsupported setting."""
-
-    def identifier(values: Sequence[Any]) -> str | None:
-        identifier, server_side_apply, render_directory = values
-        _reject_if_set("renderYamlToDirectory", render_directory)
-        _reject_if_set("enableServerSideApply: false", None if _decoded(server_side_apply, default=True) else "false")
-        return identifier or None
-
-    names = ("clusterIdentifier", "enableServerSideApply", "renderYamlToDirectory")
-    return pulumi.Output.all(*map(inputs.from_engine, names)).apply(identifier)
 
 
 def _reject_if_set(key: str, value: str | None) -> None:

@@ -158,7 +158,6 @@ class ValkeySentinel(pulumi.ComponentResource):
             self._names.set_name,
             connection=self._access.connection,
             provider_id=self._access.provider_id,
-            cluster_identifier=self._access.cluster_identifier,
             owner=self._owner,
             namespace=args.namespace,
             instance=self._names.set_name,
@@ -229,7 +228,7 @@ class ValkeySentinel(pulumi.ComponentResource):
                 name,
                 metadata=pods.metadata(name),
                 data=self._files,
-                opts=self._child_options(preflight, provider=self._access.config_maps),
+                opts=child_opts,
             ),
             kubernetes.core.v1.Service(
                 name,

@@ -33,8 +33,7 @@ RESTART_ANNOTATION = "valkeyctl/restart"
 #: dynamic resources do the waiting, with their own timeouts.
 NO_WAIT = {"pulumi.com/skipAwait": "true"}
 #: Forces server-side apply. Otherwise a field changed by `kubectl patch`, `edit` or `scale` causes a conflict that
-#: fails the `pulumi up` that would revert it. This is safe because `Preflight` rejects objects of other owners. It is
-#: an annotation instead of a provider option so that it also works with a provider that the program passes in.
+#: fails the `pulumi up` that would revert it. This is safe because `Preflight` rejects objects of other owners.
 FORCE_APPLY = {"pulumi.com/patchForce": "true"}
 
 

@@ -1,19 +1,24 @@
 """Installation of Pulumi's Kubernetes provider into a plugin directory.
 
 The provider is kept off PATH: Pulumi treats a plugin on PATH as a development build, ignores its version and warns in
-every preview and update. The binary has no version flag, so the directory name identifies the version.
+every preview and update.
+
+Pulumi requests the provider in exactly the version of the Python package pulumi-kubernetes, and finds it by the name
+of its directory. If the user has installed that release, it is used. Otherwise the provider that is built from source
+takes its place, although it may be older (ADR 0022).
 """
 
 import filecmp
+import importlib.metadata
 import os
 import shutil
 from pathlib import Path
 
 from ..cache import exclusive, make_once
 from ..paths import state_dir
-from .recipes import PROVIDER, PROVIDER_VERSION
+from .recipes import PROVIDER
 
-_FOLDER = f"resource-kubernetes-v{PROVIDER_VERSION}"
+_FOLDER = f"resource-kubernetes-v{importlib.metadata.version('pulumi-kubernetes')}"
 
 
 def installed() -> Path | None:

@@ -15,8 +15,8 @@ TOOLS = Path(__file__).resolve().parent.parent / "tools"
 """One directory per tool: go.mod, go.sum, and Go sources if the upstream module has no usable main package."""
 
 PROVIDER_VERSION = "4.25.0"
-"""Version of Pulumi's Kubernetes provider. It must match the Python package pulumi-kubernetes. It is set here because
-the provider's Go module has no release version.
+"""Release of Pulumi's Kubernetes provider that the pinned commit belongs to. It is set here because the provider's Go
+module has no release version. It may be older than the Python package pulumi-kubernetes; see `plugin`.
 """
 
 _STRIPPED = "-s -w"

@@ -211,7 +211,6 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         sentinels: Mapping[str, Any] | None = None,
         sentinel_storage: Mapping[str, Any] | bool | None = None,
         provider_id: pulumi.Input[str] | None = None,
-        cluster_identifier: pulumi.Input[str] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
         """Declare the checks. See `AssignmentInputs` for the shared arguments.
@@ -238,7 +237,6 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             sentinels: The `sentinel` input of `PrimaryAssignment`. Sentinels are deregistered before a scale-in.
             sentinel_storage: Like `storage`, for the instance's own Sentinels. False if they have no PVCs.
             provider_id: ID of the program's Kubernetes provider, if `connection` is derived from it.
-            cluster_identifier: Cluster identifier of the provider that creates the objects.
         """
         props: dict[str, Any] = {
             **connection.props(),
@@ -271,7 +269,6 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "architecture": architecture,
             "sentinels": dict(sentinels) if sentinels is not None else None,
             "provider_id": provider_id,
-            "cluster_identifier": cluster_identifier,
             "sentinel_storage": dict(sentinel_storage) if isinstance(sentinel_storage, Mapping) else sentinel_storage,
         }
         super().__init__(PreflightProvider(), name, props, with_secret_outputs(opts))

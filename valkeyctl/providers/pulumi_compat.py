@@ -1,6 +1,6 @@
 """Every use of Pulumi's internals, with a self-check that reports an SDK that does not match.
 
-The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 and pulumi-kubernetes 4.25):
+The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 and pulumi-kubernetes 4.34):
 
     needed                               internal that provides it                        if it is missing
     URN of the current request           local `request` in the server's stack frame      error
@@ -43,7 +43,7 @@ import pulumi
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 
 #: The versions that the table above was verified with. Error messages recommend them.
-VERIFIED_VERSIONS = {"pulumi": "3.272.0", "pulumi-kubernetes": "4.25.0"}
+VERIFIED_VERSIONS = {"pulumi": "3.272.0", "pulumi-kubernetes": "4.34.2"}
 #: Exit code of a program that has logged its own error. With any other code, Pulumi adds "unhandled error" (ADR 0002).
 EXIT_ERROR_LOGGED = 32
 #: Above Pulumi's default `--parallel` of four per CPU. The pool starts threads on demand.

@@ -199,20 +199,11 @@ def _identity(kind: str, urn: str, props: Props) -> _Identity:
 
 
 def refuse_replaced_provider(olds: Props, news: Props) -> None:
-    """Raise ChangeRefusedError if Pulumi would treat the Kubernetes provider as pointing to another cluster.
+    """Raise ChangeRefusedError if a new API server address or CA would make Pulumi replace the program's provider.
 
-    That is the case for a new `cluster_identifier`, and in a preview for a new address or CA that replaces the
-    provider. Pulumi would then replace all of the provider's resources: each create adopts the existing object, and the
-    following delete removes that same object by name.
+    Pulumi would then replace all of that provider's resources, which often include the instance's namespace. If the
+    create adopts the existing namespace, the following delete removes it by name, with the instance and its PVCs.
     """
-    old_id, new_id = olds.get("cluster_identifier"), news.get("cluster_identifier")
-    if old_id and new_id and not is_unknown(new_id) and old_id != new_id:
-        raise ChangeRefusedError(
-            f"cannot change the Kubernetes provider's `cluster_identifier` from {old_id!r} to {new_id!r}",
-            cause="Pulumi would treat it as another cluster, delete all Pods and recreate every object",
-            where=str(news.get("instance") or ""),
-            remedy=f"Set `cluster_identifier={old_id!r}` on the provider.",
-        )
     # A provider ID that is unknown in a preview reveals the replacement. After the preview it cannot be detected.
     if not is_unknown(news.get("provider_id")) or is_unknown([news.get("kubeconfig"), news.get("context")]):
         return
@@ -220,7 +211,8 @@ def refuse_replaced_provider(olds: Props, news: Props) -> None:
     if before and after and before != after:
         raise ChangeRefusedError(
             "cannot change the API server address or CA of the program's Kubernetes provider",
-            cause="Pulumi would treat it as another cluster, replace the provider and delete all of its resources",
+            cause="Pulumi would treat it as another cluster, and replace the provider and all of its resources, which "
+            "may include the instance's namespace",
             where=str(news.get("instance") or ""),
             remedy="Restore the previous kubeconfig, set a constant `cluster_identifier` on the provider, and run "
             "`pulumi up`. If the previous address is unreachable, add `--refresh=false --target "

@@ -31,6 +31,7 @@ from tests.unit.policies.objects import (
 
 #: Creates the resources listed in its config. The value `(late)` becomes an output that is unknown during preview.
 PROGRAM = """
+import importlib.metadata
 import json
 import pulumi
 from pulumi import dynamic
@@ -51,7 +52,7 @@ class Made(dynamic.Resource):
 
 config = pulumi.Config()
 render = pulumi.ProviderResource("kubernetes", "render", {"renderYamlToDirectory": "rendered", "kubeconfig": ""},
-                                 pulumi.ResourceOptions(version="4.25.0"))
+                                 pulumi.ResourceOptions(version=importlib.metadata.version("pulumi-kubernetes")))
 late = config.get("late")
 image = Made(Late(), "late", {"value": late, "image": None}).image if late else None
 

@@ -40,7 +40,7 @@ TOPOLOGIES = {
 }
 config = pulumi.Config("valkey")
 target = config.require_object("kubernetes")
-provider = kubernetes.Provider("team", context=target["context"], cluster_identifier="team")
+provider = kubernetes.Provider("team", context=target["context"])
 for name, spec in config.require_object("instances").items():
     component, args = TOPOLOGIES[spec.pop("architecture")]
     options = pulumi.ResourceOptions(providers=[provider])

@@ -1,6 +1,6 @@
 """Tests of the resources that `ValkeyCluster` registers: names, inputs, dependencies and providers."""
 
-import inspect
+import importlib.metadata
 import json
 from typing import Any
 
@@ -384,9 +384,25 @@ def test_managed_provider_uses_connection_and_ignores_environment(monkeypatch: p
     assert all("kubeconfig" in stack[label].secret for label in DYNAMIC_RESOURCES)
 
 
-def test_kubernetes_provider_adopts_existing_objects_on_create() -> None:
-    """Retained PVCs rely on this. From pulumi-kubernetes 4.29, it requires `upsert_existing_objects`."""
-    assert "upsert_existing_objects" not in inspect.signature(kubernetes.ProviderArgs).parameters
+@pytest.mark.parametrize("custom", [False, True])
+def test_objects_are_adopted_on_create_whatever_the_program_sets(
+    custom: bool,  # noqa: FBT001
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Retained PVCs and resumed updates rely on this."""
+    monkeypatch.setenv("PULUMI_K8S_UPSERT_EXISTING_OBJECTS", "false")
+
+    def opts() -> pulumi.ResourceOptions:
+        mine = kubernetes.Provider("mine", enable_server_side_apply=False, cluster_identifier="mine")
+        return pulumi.ResourceOptions(provider=mine if custom else None)
+
+    stack = program(None, opts)
+    assert {stack[label].provider for label in OBJECTS} == {"Provider sessions-kubernetes"}
+    inputs = stack["Provider sessions-kubernetes"].inputs
+    assert (inputs["enableServerSideApply"], inputs["clusterIdentifier"]) == ("true", "valkey")
+    # Before 4.29, the provider always adopts, and the SDK has no option for it.
+    minor = int(importlib.metadata.version("pulumi-kubernetes").split(".")[1])
+    assert inputs.get("upsertExistingObjects") == ("true" if minor >= 29 else None)
 
 
 def test_ambient_kubeconfig_path_is_not_stored_in_inputs(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -447,29 +463,35 @@ def test_provider_with_cluster_override_requires_connection() -> None:
     assert program(ClusterArgs(connection=Connection(context="other")), opts)["Preflight sessions"]
 
 
-def test_a_provider_without_server_side_apply_is_refused() -> None:
+def test_provider_that_only_renders_yaml_is_refused() -> None:
     def opts() -> pulumi.ResourceOptions:
-        return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", enable_server_side_apply=False))
+        return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", render_yaml_to_directory="manifests"))
 
-    with pytest.raises(pulumi.RunError, match="retained PVCs"):
+    with pytest.raises(pulumi.RunError, match="renderYamlToDirectory"):
         program(None, opts)
 
 
-def test_preflight_receives_provider_id_and_cluster_identifier() -> None:
-    def opts(**more: str) -> pulumi.ResourceOptions:
-        return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", context="prod", **more))
+def test_provider_of_another_process_requires_connection() -> None:
+    def opts() -> pulumi.ResourceOptions:
+        return pulumi.ResourceOptions(provider=pulumi.ProviderResource("kubernetes", "theirs"))
 
-    custom = program(None, opts)["Preflight sessions"].inputs
-    assert (custom["provider_id"], custom.get("cluster_identifier")) == ("mine-id", None)
-    named = program(None, lambda: opts(cluster_identifier="prod"))["Preflight sessions"].inputs
-    assert named["cluster_identifier"] == "prod"
-    managed = program()["Preflight sessions"].inputs
-    assert (managed.get("provider_id"), managed["cluster_identifier"]) == (None, "valkey")
+    with pytest.raises(pulumi.RunError, match="set `connection`"):
+        program(None, opts)
+    stack = program(ClusterArgs(connection=Connection(context="prod")), opts)
+    assert stack[stack["Service sessions"].provider].inputs["context"] == "prod"
+
+
+def test_preflight_receives_the_id_of_a_custom_provider() -> None:
+    def opts() -> pulumi.ResourceOptions:
+        return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", context="prod"))
+
+    assert program(None, opts)["Preflight sessions"].inputs["provider_id"] == "mine-id"
+    assert program()["Preflight sessions"].inputs.get("provider_id") is None
 
 
 @pytest.mark.parametrize("preview", [False, True])
 @pytest.mark.parametrize("option", ["provider", "providers", "parent"])
-def test_custom_provider_is_used_for_all_but_config_map(
+def test_objects_use_a_copy_of_the_custom_provider(
     option: str,
     preview: bool,  # noqa: FBT001
     monkeypatch: pytest.MonkeyPatch,
@@ -481,22 +503,21 @@ def test_custom_provider_is_used_for_all_but_config_map(
             super().__init__("acme:index:Platform", "platform", None, pulumi.ResourceOptions(providers=[provider]))
 
     def opts() -> pulumi.ResourceOptions:
-        custom = kubernetes.Provider("mine", context="prod", enable_server_side_apply=True)
+        custom = kubernetes.Provider("mine", context="prod", kube_client_settings={"burst": 7})
         if option == "parent":
             return pulumi.ResourceOptions(parent=Platform(custom))
         return pulumi.ResourceOptions(**{option: custom if option == "provider" else [custom]})
 
     stack = program(None, opts, preview=preview)
-    files = "ConfigMap sessions-config"
-    assert {stack[label].provider for label in OBJECTS - {files}} == {"Provider mine"}
+    assert {stack[label].provider for label in OBJECTS} == {"Provider sessions-kubernetes"}
+    copy = stack["Provider sessions-kubernetes"]
     # By default, a provider replaces a ConfigMap whose data has changed.
-    config_map_provider = stack[stack[files].provider]
-    assert config_map_provider.inputs["enableConfigMapMutable"] == "true"
-    assert config_map_provider.inputs["enableServerSideApply"] == "true"
-    assert config_map_provider.inputs["context"] == "prod"
+    assert copy.inputs["enableConfigMapMutable"] == "true"
+    assert copy.inputs["context"] == "prod"
+    assert json.loads(copy.inputs["kubeClientSettings"])["burst"] == 7
     # Omitted arguments are unknown in a preview, and must not make other inputs unknown.
-    for argument in ("cluster", "namespace", "kubeconfig"):
-        assert argument not in config_map_provider.inputs
+    for argument in ("cluster", "namespace", "kubeconfig", "renderYamlToDirectory"):
+        assert argument not in copy.inputs
     for label in DYNAMIC_RESOURCES:
         assert stack[label].inputs["context"] == "prod"
         assert stack[label].inputs.get("kubeconfig") is None
@@ -520,4 +541,4 @@ def test_explicit_connection_overrides_provider() -> None:
     stack = program(ClusterArgs(connection=Connection(context="inside", transport="direct")), opts)
     assert {stack[label].inputs["context"] for label in DYNAMIC_RESOURCES} == {"inside"}
     assert {stack[label].inputs["transport"] for label in DYNAMIC_RESOURCES} == {"direct"}
-    assert stack["Service sessions"].provider == "Provider mine"
+    assert stack[stack["Service sessions"].provider].inputs["context"] == "outside"

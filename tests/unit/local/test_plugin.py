@@ -1,13 +1,17 @@
 """Installation of the Kubernetes provider into a Pulumi home."""
 
+import json
+from importlib import resources
 from pathlib import Path
 
 import pytest
 
 from local.toolchain import plugin
-from local.toolchain.recipes import PROVIDER, PROVIDER_VERSION
+from local.toolchain.recipes import PROVIDER
 
-FOLDER = f"resource-kubernetes-v{PROVIDER_VERSION}"
+#: The file from which the language host learns which provider a program requires.
+REQUIRED = json.loads((resources.files("pulumi_kubernetes") / "pulumi-plugin.json").read_text())
+FOLDER = f"resource-kubernetes-v{REQUIRED['version']}"
 
 
 @pytest.fixture

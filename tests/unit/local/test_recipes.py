@@ -67,9 +67,12 @@ def test_pulumi_and_its_language_host_pin_the_same_sdk() -> None:
     assert pinned("pulumi", sdk) == pinned("pulumi-language-python", sdk)
 
 
-def test_provider_version_matches_the_python_package() -> None:
-    constraints = (recipes.TOOLS.parent.parent / "constraints.txt").read_text()
-    assert f"pulumi-kubernetes=={recipes.PROVIDER_VERSION}" in constraints
+def test_docs_name_the_tested_provider_and_python_package() -> None:
+    checkout = recipes.TOOLS.parent.parent
+    pins = (checkout / "constraints.txt").read_text().split()
+    package = next(pin for pin in pins if pin.startswith("pulumi-kubernetes==")).partition("==")[2]
+    guide = (checkout / "docs/how-to/use-components.md").read_text()
+    assert f"Python package {package} with provider binary {recipes.PROVIDER_VERSION}" in " ".join(guide.split())
 
 
 def test_unpinned_module_is_rejected() -> None:

@@ -1,7 +1,6 @@
 """Tests of refusing Kubernetes provider changes that would make Pulumi replace every object."""
 
 import json
-from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -47,17 +46,6 @@ def test_new_api_server_address_is_refused() -> None:
 )
 def test_change_that_replaces_nothing_is_accepted(olds: dict[str, Any], news: dict[str, Any]) -> None:
     refuse_replaced_provider(olds, news)
-
-
-@pytest.mark.parametrize(
-    ("old_id", "new_id", "refused"),
-    [("valkey", "prod", True), ("prod", "prod", False), (None, "prod", False), ("valkey", None, False)],
-)
-def test_changed_cluster_identifier_is_refused(old_id: str | None, new_id: str | None, *, refused: bool) -> None:
-    """This happens when a running instance gets a custom provider. Adding a first identifier replaces nothing."""
-    olds, news = inputs(provider="one", cluster_identifier=old_id), inputs(provider="two", cluster_identifier=new_id)
-    with pytest.raises(ChangeRefusedError, match="cluster_identifier='valkey'") if refused else nullcontext():
-        refuse_replaced_provider(olds, news)
 
 
 def test_unknown_provider_id_does_not_skip_preflight_checks(fake: FakeApi) -> None:
