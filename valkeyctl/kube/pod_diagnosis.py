@@ -26,7 +26,7 @@ _PENDING_GRACE_S = 60.0
 _NAMES_SHOWN = 6
 _CAUSES_SHOWN = 4
 #: A Pod whose image cannot be pulled alternates between these reasons, so they count as one cause.
-_IMAGE_REASONS = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"})
+IMAGE_REASONS = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"})
 #: The parts that differ between otherwise equal messages: Pod and workload names, UIDs and backoff durations.
 _VARIABLE_PARTS = re.compile(
     r"-s\d+(-\d+(-\w+-\w*)?)?\b|pod=\S+|\b\d+(m|s)(\d+s)?\b|\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b"
@@ -172,7 +172,7 @@ def _advice(group: Sequence[PodState]) -> Iterator[str]:
     state = group[0]
     if any(image.container == state.container for image in state.changed_images):
         yield "run `pulumi up` to replace the Pods whose image was changed"
-    elif state.reason in _IMAGE_REASONS:
+    elif state.reason in IMAGE_REASONS:
         setting = f"{_image_setting(state)}: {state.image}" if state.image else _image_setting(state)
         yield f"check {setting} (the name, the tag, and that the nodes can reach the registry)"
     elif state.reason == NODE_LOST:
@@ -287,7 +287,7 @@ def _by_cause(states: Sequence[PodState]) -> list[list[PodState]]:
 
 
 def _cause(state: PodState) -> tuple[str, ...]:
-    if state.reason in _IMAGE_REASONS and state.image:
+    if state.reason in IMAGE_REASONS and state.image:
         return ("image", state.container, state.image)
     return (state.reason, state.container, _VARIABLE_PARTS.sub("", state.message))
 

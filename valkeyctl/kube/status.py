@@ -83,6 +83,25 @@ class PrimaryHistory:
 
 
 @dataclass(frozen=True)
+class LastBackup:
+    """The latest complete backup. `time` is when it started, in RFC 3339 format: it has every earlier write."""
+
+    name: str
+    time: str
+    keys: int = 0
+    size_bytes: int = field(default=0, metadata={JSON_KEY: "sizeBytes"})
+
+    def __post_init__(self) -> None:
+        if datetime.datetime.fromisoformat(self.time).tzinfo is None:
+            raise ValueError("the time has no UTC offset")
+
+    @property
+    def timestamp(self) -> float:
+        """The start of the backup in seconds since the Unix epoch."""
+        return datetime.datetime.fromisoformat(self.time).timestamp()
+
+
+@dataclass(frozen=True)
 class InstanceStatus:
     """The last observed state of an instance.
 
@@ -102,6 +121,7 @@ class InstanceStatus:
         desired: The desired state that was last applied, without `formed`. Agents can write it, so it is untrusted.
         observer: The process that made the observation: "up of acme/valkey/prod" or "agent sessions-s0-0".
         history: The stored history of primaries. Writes derive it from `primaries`, and ignore this field.
+        last_backup: The latest complete backup. Only `write_last_backup` writes it.
     """
 
     phase: str
@@ -124,6 +144,7 @@ class InstanceStatus:
     observer: str = ""
     owner: str = ""
     history: PrimaryHistory = field(default=PrimaryHistory(), compare=False)
+    last_backup: LastBackup | None = field(default=None, compare=False)
 
 
 def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | None:
@@ -208,6 +229,14 @@ def write_empty(api: Api, namespace: str, instance: str, *, empty: bool) -> None
     api.merge(path, {"data": {"empty": "true" if empty else None}})
 
 
+def write_last_backup(api: Api, namespace: str, instance: str, backup: LastBackup) -> None:
+    """Record the latest complete backup, for `valkeyctl status` and the agents' metric. Idempotent.
+
+    Raises ApiNotFoundError if the status does not exist, or another KubeError.
+    """
+    api.merge(path_of("v1", "configmaps", namespace, status_name(instance)), {"data": {"lastBackup": _json(backup)}})
+
+
 def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:
     """Mark the instance as being deleted, so that its guards allow the deletion and its agents stop healing.
 
@@ -290,6 +319,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         observed_at=data.get("observedAt", ""),
         observer=data.get("observer", ""),
         history=_load(data, "history", PrimaryHistory) or PrimaryHistory(),
+        last_backup=_load(data, "lastBackup", LastBackup),
         owner=str((config_map["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
     )
 

@@ -47,6 +47,7 @@ class FakeApi:
 
     Attributes:
         objects: The stored objects, by path.
+        logs: The log of each Pod, by the Pod's path. It is served whole, whatever the request's options.
         seen: Each request, as (method, path).
         fault: Called with the method and path of each request. An int is returned as the error status, a float delays a
             non-watch request by that many seconds, and None has no effect.
@@ -59,6 +60,7 @@ class FakeApi:
 
     def __init__(self) -> None:
         self.objects: dict[str, Object] = {}
+        self.logs: dict[str, str] = {}
         self.seen: list[tuple[str, str]] = []
         self.headers: list[dict[str, str]] = []
         self.fault: Fault = lambda _method, _path: None
@@ -89,15 +91,21 @@ class FakeApi:
                 if self.command == "GET" and "watch=true" in self.path:
                     self.watch()
                     return
+                pod, is_log, _ = self.path.partition("/log?")
+                if is_log and pod in api.logs and api.fault(self.command, self.path) is None:
+                    self.send(200, api.logs[pod].encode(), "text/plain")
+                    return
                 status, answer = api.serve(self.command, self.path, body)
                 if "as=PartialObjectMetadataList" in self.headers.get("Accept", "") and "items" in answer:
                     answer = {**answer, "items": [{"metadata": item["metadata"]} for item in answer["items"]]}
                 self.send_json(status, answer)
 
             def send_json(self, status: int, answer: Object) -> None:
-                data = json.dumps(answer).encode()
+                self.send(status, json.dumps(answer).encode(), "application/json")
+
+            def send(self, status: int, data: bytes, content_type: str) -> None:
                 self.send_response(status)
-                self.send_header("Content-Type", "application/json")
+                self.send_header("Content-Type", content_type)
                 self.send_header("Content-Length", str(len(data)))
                 self.end_headers()
                 self.wfile.write(data)

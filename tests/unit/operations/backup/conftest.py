@@ -1,0 +1,13 @@
+"""Fixtures for Jobs on the fake API server."""
+
+import pytest
+
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.operations.backup.fake_jobs import FakeJobs
+from valkeyctl.operations.backup import runner
+
+
+@pytest.fixture
+def jobs(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> FakeJobs:
+    monkeypatch.setattr(runner, "POLL_INTERVAL_S", 0.0)
+    return FakeJobs(fake)
