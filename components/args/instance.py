@@ -480,7 +480,7 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
 def config_warnings(args: InstanceSettings) -> Iterator[str]:
     """Yield a warning for each valid setting that is unsafe or has no effect, and if memory use is unbounded."""
     limit, maxmemory = args.resources.limits.memory, args.config.get("maxmemory")
-    if not limit and maxmemory is None:
+    if not limit and not memory_bytes(str(maxmemory or 0)):
         yield (
             "the servers have neither a memory limit nor maxmemory, and can exhaust the memory of their Kubernetes "
             "node. Set resources.limits.memory, from which maxmemory is derived, or config.maxmemory"

@@ -135,7 +135,7 @@ def _unique_names(users: Sequence[User]) -> Sequence[User]:
 Users = Annotated[Sequence[User], list_of("[{name: app}]"), AfterValidator(_unique_names)]
 
 #: Commands that `default` may be denied without affecting how Valkey 8 loads an AOF. See `aof_replay_problems`.
-_SAFE_TO_DENY = ("flushall", "flushdb", "keys")
+_SAFE_TO_DENY = ("flushall", "flushdb", "keys", "config", "debug", "shutdown")
 
 
 def aof_replay_problems(users: Sequence[User]) -> Iterator[Problem]:

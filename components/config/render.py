@@ -20,7 +20,7 @@ from ..args.replication import ReplicaSettings, ReplicationSettings
 from ..args.validation import memory_bytes, size_bytes
 from ..manifests import tls
 from .validate import (
-    LEGACY_NAMES,
+    ALIASES,
     canonical,
     default_maxmemory,
     is_applied,
@@ -188,7 +188,7 @@ def _server_defaults(args: Settings) -> dict[str, str]:
     return {
         name: value
         for name, value in defaults_of(args.server_image).items()
-        if is_resettable(name) and name not in LEGACY_NAMES and name not in start_only
+        if is_resettable(name) and name not in ALIASES and name not in start_only
     }
 
 

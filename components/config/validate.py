@@ -59,7 +59,7 @@ _RESERVED: tuple[tuple[str, str], ...] = (
     ("requirepass primaryauth primaryuser", "passwords do not belong in the stack config; use `auth.passwordSecret`"),
     ("aclfile user", "the agents write the ACL file; use `users`"),
     ("tls-auth-clients-user", "a client certificate could then authenticate as a system user"),
-    ("rename-command", "probes and `pulumi up` use the standard command names"),
+    ("rename-command", "probes and `pulumi up` use the standard command names; deny the command in `users` instead"),
     (
         "enable-debug-command enable-module-command enable-protected-configs",
         "it would let any authenticated client run code or write files in the container",
@@ -89,6 +89,7 @@ _FIXED_VALUES = {
     "enable-debug-command": "no",
     "enable-module-command": "no",
     "enable-protected-configs": "no",
+    "import-mode": "no",
     "logfile": "",
     "oom-score-adj": "no",
     "oom-score-adj-values": "0 200 800",
@@ -106,13 +107,26 @@ _FIXED_VALUES = {
     "supervised": "no",
     "syslog-enabled": "no",
 }
+_FIXED_IN_CLUSTER = {
+    "cluster-allow-replica-migration": "no",
+    "cluster-blacklist-ttl": "60",
+    "cluster-config-file": "nodes.conf",
+    "cluster-enabled": "yes",
+    "cluster-migration-barrier": "1",
+    "cluster-replica-no-failover": "no",
+}
+_FIXED_IN_REPLICATION = {"cluster-enabled": "no", "replica-priority": "100"}
 
 
 def fixed_values(*, cluster: bool, tls: bool) -> dict[str, str]:
     """Return the reserved directives that `config` may set, each with the only value that it may have."""
-    ports = {"port": "0", "tls-port": str(CLIENT_PORT)} if tls else {"port": str(CLIENT_PORT), "tls-port": "0"}
-    of_cluster = {"cluster-config-file": "nodes.conf", "cluster-allow-replica-migration": "no"} if cluster else {}
-    return {**_FIXED_VALUES, **ports, **of_cluster, "cluster-enabled": "yes" if cluster else "no"}
+    transport = {
+        "port": "0" if tls else str(CLIENT_PORT),
+        "tls-port": str(CLIENT_PORT) if tls else "0",
+        "tls-replication": "yes" if tls else "no",
+        "tls-cluster": "yes" if tls and cluster else "no",
+    }
+    return {**_FIXED_VALUES, **transport, **(_FIXED_IN_CLUSTER if cluster else _FIXED_IN_REPLICATION)}
 
 
 #: Directives of earlier versions that a server accepts and ignores, unless it still lists them in `CONFIG GET`.
@@ -205,8 +219,18 @@ _CLIENT_CLASSES = ("normal", "replica", "pubsub")
 CLAMPED_RANGES = {"hz": (1, 500), "repl-backlog-size": (16384, 2**63 - 1)}
 _KEYSPACE_EVENT_FLAGS = "Ag$lshzxeKEtmdn"
 
-#: Legacy directive name → current name. `to_strings` replaces the legacy names.
+#: Legacy directive name → current name.
 LEGACY_NAMES = {
+    "aof_rewrite_cpulist": "aof-rewrite-cpulist",
+    "bgsave_cpulist": "bgsave-cpulist",
+    "bio_cpulist": "bio-cpulist",
+    "server_cpulist": "server-cpulist",
+    "hash-max-ziplist-entries": "hash-max-listpack-entries",
+    "hash-max-ziplist-value": "hash-max-listpack-value",
+    "list-max-ziplist-size": "list-max-listpack-size",
+    "zset-max-ziplist-entries": "zset-max-listpack-entries",
+    "zset-max-ziplist-value": "zset-max-listpack-value",
+    "lua-time-limit": "busy-reply-threshold",
     "masterauth": "primaryauth",
     "masteruser": "primaryuser",
     "slaveof": "replicaof",
@@ -223,12 +247,19 @@ LEGACY_NAMES = {
     "slave-read-only": "replica-read-only",
     "slave-serve-stale-data": "replica-serve-stale-data",
 }
+#: Alias → the name that reaches the server. With two names for one setting, an agent would reset the one that was
+#: removed from `config` and so undo the other. Valkey 8.0 has only the `slowlog` names.
+ALIASES = {
+    **LEGACY_NAMES,
+    "commandlog-execution-slower-than": "slowlog-log-slower-than",
+    "commandlog-slow-execution-max-len": "slowlog-max-len",
+}
 
 
 def to_strings(config: object) -> tuple[dict[str, str], list[Problem]]:
     """Convert the values of `config` to strings. Return them, and a problem for each value that is invalid.
 
-    Legacy names become current ones, booleans become "yes" or "no", and lists are joined with spaces. Control
+    `ALIASES` are replaced, booleans become "yes" or "no", and lists are joined with spaces. Control
     characters are rejected, because a line break would inject another directive into `valkey.conf`.
     """
     if not isinstance(config, Mapping):
@@ -242,10 +273,10 @@ def to_strings(config: object) -> tuple[dict[str, str], list[Problem]]:
             problems.append(Problem((str(name),), value, reason))
         elif re.search(r"[\x00-\x1f\x7f\u0085\u2028\u2029]", text):
             problems.append(Problem((str(name),), value, "must not contain a line break or another control character"))
-        elif name in LEGACY_NAMES and LEGACY_NAMES[name] in config:
-            problems.append(Problem((str(name),), value, f"is the legacy name of {LEGACY_NAMES[name]}; delete one"))
+        elif name in ALIASES and ALIASES[name] in config:
+            problems.append(Problem((str(name),), value, f"is another name for {ALIASES[name]}; delete one"))
         else:
-            texts[LEGACY_NAMES.get(name, str(name))] = text
+            texts[ALIASES.get(name, str(name))] = text
     return texts, problems
 
 
@@ -278,8 +309,13 @@ def check(
     if len(reserved) == 1:
         yield from (Problem((name,), config[name], f"is reserved: {reason}") for name, reason in reserved.items())
     elif reserved:
-        lines = "".join(f"\n      {name}: {reason}" for name, reason in reserved.items())
+        lines = "".join(f"\n      {_with_alias(name)}: {reason}" for name, reason in reserved.items())
         yield Problem((), list(reserved), f"the component manages these settings; delete them:{lines}")
+
+
+def _with_alias(name: str) -> str:
+    """Return the name together with its alias, because the user may have written either one."""
+    return next((f"{name} (or {alias})" for alias, target in ALIASES.items() if target == name), name)
 
 
 def is_applied(name: str, settings: Mapping[str, str], *, cluster: bool) -> bool:
@@ -422,7 +458,10 @@ def canonical(name: str, value: str, *, kind: str, defaults: Mapping[str, str]) 
 
 
 def _bytes_or_percent(value: str) -> str:
-    return f"{int(value[:-1])}%" if value.endswith("%") else str(memory_bytes(value))
+    if not value.endswith("%"):
+        return str(memory_bytes(value))
+    percent = int(value[:-1])
+    return f"{percent}%" if percent else "0"
 
 
 #: Kind of directive → function that normalizes its value.

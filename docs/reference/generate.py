@@ -227,7 +227,7 @@ def owned_without_cluster() -> Iterator[str]:
 def needs_start() -> Iterator[str]:
     """Return the table of the settings that require a restart, with the minor versions in which they do."""
     names = sorted(frozenset[str]().union(*START_ONLY.values()))
-    offered = [name for name in names if not reserved_reason(name) and "_" not in name and name not in LEGACY_NAMES]
+    offered = [name for name in names if not reserved_reason(name) and name not in LEGACY_NAMES]
     lines = {name: [line for line in sorted(START_ONLY) if name in START_ONLY[line]] for name in offered}
     return table([("Setting", "Versions"), *((f"`{name}`", ", ".join(found)) for name, found in lines.items())])
 

@@ -197,7 +197,8 @@ def _without_others(architecture: str) -> Schema:
     if not model.cluster_mode:
         names = sorted({name for line in SETTINGS for name in SETTINGS[line] if not reserved_reason(name)})
         owned = [name for name in names if reserved_reason(name, cluster=False)]
-        refused["config"] = {"properties": dict.fromkeys(owned, False)}
+        fixed = fixed_values(cluster=False, tls=False)
+        refused["config"] = {"properties": {name: name in fixed and _one_of([fixed[name]]) for name in owned}}
     return {"properties": refused}
 
 
@@ -302,13 +303,17 @@ def _tolerated_settings(known: Schema) -> Schema:
     variants = [fixed_values(cluster=cluster, tls=tls) for cluster in (True, False) for tls in (True, False)]
     tolerated: Schema = {name: {"deprecated": True} for name in OBSOLETE_DIRECTIVES if name not in known}
     for name in variants[0]:
-        values = sorted({variant[name] for variant in variants if name in variant})
-        in_yaml = [int(text) if text.isdigit() else {"yes": True, "no": False}.get(text) for text in values]
-        tolerated[name] = {"enum": [*values, *(value for value in in_yaml if value is not None), None]}
+        tolerated[name] = _one_of(sorted({variant[name] for variant in variants if name in variant}))
     for legacy, current in LEGACY_NAMES.items():
         if current in known or current in tolerated:
             tolerated[legacy] = tolerated.get(current, {"deprecated": True})
     return tolerated
+
+
+def _one_of(values: list[str]) -> Schema:
+    """Return the schema of a server setting that may have only these values, in any YAML spelling, or be null."""
+    in_yaml = [int(text) if text.isdigit() else {"yes": True, "no": False}.get(text) for text in values]
+    return {"enum": [*values, *(value for value in in_yaml if value is not None), None]}
 
 
 def _only_in_newer_lines() -> Iterator[Schema]:

@@ -306,12 +306,12 @@ def _parse_buffers(value: str) -> object:
 
 
 def _parse_numbers(value: str) -> object:
-    return [float(word) for word in value.split()]
+    return [round(float(word), 6) for word in value.split()]  # The server reports six decimal places.
 
 
 _NORMALIZERS: dict[str, Callable[[str], object]] = {
     "notify-keyspace-events": _parse_events,
     OUTPUT_BUFFER_LIMIT: _parse_buffers,
     "latency-tracking-info-percentiles": _parse_numbers,
-    "save": str.split,
+    "save": _parse_numbers,
 }

@@ -8,11 +8,14 @@ from pathlib import Path
 import pytest
 import valkey
 
-from components import ClusterArgs
+from components import ClusterArgs, ReplicaArgs
 from components.config.render import base_file, live_file, settings_input
 from components.config.validate import (
+    ALIASES,
     OBSOLETE_DIRECTIVES,
     UNLISTED_DIRECTIVES,
+    canonical,
+    fixed_values,
     reserved_directives,
     reserved_reason,
     value_problem,
@@ -20,6 +23,7 @@ from components.config.validate import (
 from components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
 from tests.dataplane.servers import VERSIONS, binary
 from tools.generate_catalog import TARGET, WHEELS, VersionCatalog, probe, render, running
+from valkeyctl.agent.config.live import read_directives
 from valkeyctl.dataplane.info import changed_settings, directive
 
 pytestmark = pytest.mark.core
@@ -200,3 +204,40 @@ def test_server_reports_every_valid_extreme_as_it_was_set(version: str, tmp_path
 def test_server_accepts_obsolete_directives(version: str, tmp_path: Path) -> None:
     for name in set(OBSOLETE_DIRECTIVES) - set(SETTINGS[version]):
         assert config_error(version, directive(name, "1"), tmp_path) is None
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("maxmemory-clients", "0%"), ("save", "0900 01"), ("latency-tracking-info-percentiles", "99.99999999")],
+)
+def test_respelled_value_is_not_drift(version: str, name: str, value: str, tmp_path: Path) -> None:
+    desired = canonical(name, value, kind=SETTINGS[version][name], defaults=DEFAULTS[version])
+    with running(binary(version), str(tmp_path)) as client:
+        client.config_set(name, desired)
+        assert changed_settings({name: desired}, client.config_get(name)) == {}
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_each_live_setting_has_one_name_apart_from_the_known_aliases(version: str, tmp_path: Path) -> None:
+    kinds = {name: SETTINGS[version][name].split()[0] for name in DEFAULTS[version] if name not in ALIASES}
+    names = [name for name, kind in kinds.items() if kind in ("int", "memory") and not reserved_reason(name)]
+    with running(binary(version), str(tmp_path)) as client:
+        for name in set(names) - {"io-threads", "maxmemory", "maxclients"}:
+            with suppress(valkey.ResponseError):
+                before = client.config_get("*")
+                client.config_set(name, int(before[name]) + 1)
+                changed = {other for other, value in client.config_get("*").items() if value != before[other]}
+                client.config_set(name, before[name])
+                assert {ALIASES.get(other, other) for other in changed} == {name}
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("model", [ClusterArgs, ReplicaArgs])
+def test_accepted_value_of_a_reserved_setting_is_the_one_in_use(
+    version: str, model: type[ClusterArgs | ReplicaArgs]
+) -> None:
+    args = model.model_validate({"version": version})
+    in_use = {**DEFAULTS[version], **read_directives(base_file(args) + live_file(args))}
+    fixed = fixed_values(cluster=model.cluster_mode, tls=False)
+    assert {name: in_use.get(name, value) for name, value in fixed.items()} == fixed

@@ -320,7 +320,8 @@ BAD: dict[str, Bad] = {
     ),
     "directive": _bad(
         {"config": {"rename-command": "FLUSHALL x"}},
-        '.config.rename-command = "FLUSHALL x": is reserved: probes and `pulumi up` use the standard command names',
+        '.config.rename-command = "FLUSHALL x": is reserved: probes and `pulumi up` use the standard command names; '
+        "deny the command in `users` instead",
     ),
     "disabled commands": _bad(
         {"config": {"rename-command": ['FLUSHALL ""', 'KEYS ""']}},
@@ -346,7 +347,7 @@ BAD: dict[str, Bad] = {
     ),
     "old name": _bad(
         {"config": {"slave-priority": 1, "replica-priority": 1}},
-        ".config.slave-priority = 1: is the legacy name of replica-priority; delete one",
+        ".config.slave-priority = 1: is another name for replica-priority; delete one",
     ),
     "unknown enum value": _bad(
         {"config": {"maxmemory-policy": "allkeys-lur"}},

@@ -1,6 +1,7 @@
 """Settings that users bring from an existing valkey.conf."""
 
 import pytest
+import yaml
 from pydantic import ValidationError
 
 from components import ClusterArgs, ReplicaArgs
@@ -40,6 +41,42 @@ def test_legacy_names_are_translated() -> None:
     live = settings_input(args)["live"]
     assert live["replica-lazy-flush"] == "no"
     assert "replica 2097152 1048576 60" in live["client-output-buffer-limit"]
+
+
+@pytest.mark.parametrize(
+    ("alias", "name"),
+    [
+        ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
+        ("lua-time-limit", "busy-reply-threshold"),
+        ("commandlog-slow-execution-max-len", "slowlog-max-len"),
+    ],
+)
+def test_renaming_a_setting_changes_nothing(alias: str, name: str) -> None:
+    assert config_data(ReplicaArgs(config={alias: 77})) == config_data(ReplicaArgs(config={name: 77}))
+    with pytest.raises(ValidationError, match=f"another name for {name}"):
+        ReplicaArgs(config={alias: 77, name: 78})
+
+
+def test_list_of_reserved_settings_includes_the_names_that_the_user_wrote() -> None:
+    with pytest.raises(ValidationError, match=r"(?s)masterauth.*slave-read-only"):
+        ReplicaArgs(config={"masterauth": "hunter2", "slave-read-only": False, "slave-priority": 100})
+
+
+@pytest.mark.parametrize("version", ["8.1", "9.1"])
+def test_suggestion_for_rename_command_is_a_valid_spec(version: str) -> None:
+    spec = {"version": version, "persistence": {"size": "1Gi"}}
+    disabled = ['FLUSHALL ""', 'FLUSHDB ""', 'KEYS ""', 'CONFIG ""', 'DEBUG ""', 'SHUTDOWN ""']
+    with pytest.raises(ValidationError) as raised:
+        ReplicaArgs.model_validate({**spec, "config": {"rename-command": disabled}})
+    suggestion = yaml.safe_load(raised.value.errors()[0]["msg"].split("`")[1])
+    (user,) = ReplicaArgs.model_validate({**spec, **suggestion}).users
+    assert (user.name, len(user.commands.deny)) == ("default", len(disabled))
+
+
+def test_maxmemory_zero_warns_without_a_memory_limit() -> None:
+    args = ClusterArgs.model_validate({"resources": {"requests": {"cpu": "1"}}, "config": {"maxmemory": 0}})
+    (warning,) = config_warnings(args)
+    assert "exhaust the memory" in warning
 
 
 @pytest.mark.parametrize(
