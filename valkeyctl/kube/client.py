@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import functools
 import json
 import random
 import re
@@ -80,13 +81,26 @@ class ApiConnection:
 
 
 def proxy_of(target: ApiTarget) -> str | None:
-    """Return the proxy URL from the kubeconfig or the environment, or None if kubectl would connect directly."""
-    if target.proxy_url:
-        return target.proxy_url
-    parts = urlsplit(target.server)
+    """Return the proxy URL from the kubeconfig or the environment, or None if kubectl would connect directly.
+
+    Raises KubeconfigError if its scheme is not supported.
+    """
+    proxy = target.proxy_url or _proxy_from_environment(target.server)
+    if proxy and (scheme := urlsplit(proxy).scheme) not in ("http", "https", *SOCKS_SCHEMES):
+        raise KubeconfigError(
+            f"{target.origin}: the proxy scheme '{scheme}' is not supported",
+            remedy="Start `proxy-url`, or the proxy variable, with http://, https:// or socks5://.",
+        )
+    return proxy
+
+
+def _proxy_from_environment(server: str) -> str | None:
+    parts = urlsplit(server)
     host, proxies = parts.hostname or "", getproxies()
-    direct = _needs_no_proxy(host, proxies.get("no", "").split(",")) or proxy_bypass(host)
-    return None if direct else proxies.get(parts.scheme)
+    proxy = proxies.get(parts.scheme)
+    if not proxy or _needs_no_proxy(host, proxies.get("no", "").split(",")) or proxy_bypass(host):
+        return None
+    return proxy if "://" in proxy else f"http://{proxy}"
 
 
 def _needs_no_proxy(host: str, no_proxy: Iterable[str]) -> bool:
@@ -148,6 +162,20 @@ def _tls_context(target: ApiTarget, credential: Credential) -> ssl.SSLContext | 
     return context
 
 
+@functools.cache
+def proxy_tls_context(ca_pem: str | None, *, insecure: bool) -> ssl.SSLContext:
+    """Return the TLS context for an `https://` proxy. It trusts the system's CAs and the cluster's."""
+    context = ThreadSafeSslContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.set_alpn_protocols(ALPN_PROTOCOLS)
+    context.load_default_certs()
+    if insecure:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    elif ca_pem:
+        context.load_verify_locations(cadata=ca_pem)
+    return context
+
+
 def _pool(target: ApiTarget, tls: ssl.SSLContext | None, proxy: str | None) -> urllib3.PoolManager:
     settings: dict[str, Any] = {"maxsize": 16, "num_pools": 2}
     if tls is not None:
@@ -166,11 +194,8 @@ def _pool(target: ApiTarget, tls: ssl.SSLContext | None, proxy: str | None) -> u
 
         # As for kubectl, the proxy resolves the server's name.
         return SOCKSProxyManager(url._replace(scheme="socks5h").geturl(), username, password, **settings)
-    if url.scheme not in ("http", "https"):
-        raise KubeconfigError(
-            f"{target.origin}: the proxy scheme '{url.scheme}' is not supported",
-            remedy="Start `proxy-url` with http://, https:// or socks5://.",
-        )
+    if url.scheme == "https":
+        settings["proxy_ssl_context"] = proxy_tls_context(target.ca_pem, insecure=target.insecure)
     headers = urllib3.make_headers(proxy_basic_auth=f"{username}:{password}") if username else None
     return urllib3.ProxyManager(proxy, proxy_headers=headers, **settings)
 
@@ -478,7 +503,9 @@ def _unreachable(
     target: ApiTarget, error: urllib3.exceptions.HTTPError, timeout: urllib3.Timeout
 ) -> ApiUnreachableError:
     """Translate the transport error of a request that was sent with `timeout`."""
-    server = f"the API server at {target.server} ({target.origin})"
+    # The URL of the proxy may contain a password, so only its address is shown.
+    route = f", through the proxy {urlsplit(proxy).netloc.rpartition('@')[2]}" if (proxy := proxy_of(target)) else ""
+    server = f"the API server at {target.server} ({target.origin}{route})"
     if isinstance(error, urllib3.exceptions.SSLError):
         remedy = next((remedy for pattern, remedy in _TLS_REMEDIES if pattern in str(error)), "")
         return ApiUnreachableError(f"{server} is not trusted", cause=str(error), remedy=remedy)

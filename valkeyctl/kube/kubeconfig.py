@@ -248,6 +248,9 @@ def _from_document(document: Mapping[str, Any], context: str | None, where: str)
     server = str(cluster.get("server") or "").rstrip("/")
     if not server:
         raise KubeconfigError(f"{origin}: cluster '{context_entry.get('cluster')}' has no server")
+    if "://" not in server:
+        # kubectl accepts `host:port`. The HTTP client would default to plain HTTP, and expose the token.
+        server = f"https://{server}"
     return ApiTarget(
         server=server,
         origin=origin,
@@ -324,7 +327,8 @@ def credentials_of(target: ApiTarget) -> CredentialCache:
         return CredentialCache(lambda: _from_token_file(user, where))
     if user.get("token"):
         return CredentialCache(lambda: _with_certificate(user, where, f"Bearer {user['token']}"))
-    if user.get("exec"):
+    # As in kubectl, a plugin runs only if the entry has no credentials of its own.
+    if user.get("exec") and not any(map(user.get, ("username", "client-certificate", "client-certificate-data"))):
         return CredentialCache(lambda: _from_plugin(target, user["exec"]))
     if user.get("username"):
         pair = f"{user['username']}:{user.get('password', '')}"
@@ -350,14 +354,14 @@ def _from_token_file(user: Mapping[str, Any], where: str) -> Credential:
 
 def _from_plugin(target: ApiTarget, spec: Mapping[str, Any]) -> Credential:
     command = str(spec.get("command") or "")
-    base = file_of({**target.user, "here": "."}, "here")
+    # As in kubectl, a bare name is looked up in PATH, and any other relative path starts at the kubeconfig's directory.
+    program = file_of({**target.user, "command": command}, "command") if os.sep in command else command
     arguments = [str(argument) for argument in spec.get("args") or []]
     where = f"{target.origin}: credential plugin '{command}'"
     try:
         result = subprocess.run(
-            [command, *arguments],
+            [str(program), *arguments],
             env=_plugin_environment(target, spec),
-            cwd=base,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -382,8 +386,8 @@ def _from_plugin(target: ApiTarget, spec: Mapping[str, Any]) -> Credential:
         raise KubeconfigError(f"{where} returned neither a token nor a certificate")
     return Credential(
         f"Bearer {token}" if token else None,
-        status.get("clientCertificateData") or data_of(target.user, "client-certificate", where),
-        status.get("clientKeyData") or data_of(target.user, "client-key", where),
+        status.get("clientCertificateData"),
+        status.get("clientKeyData"),
         _seconds_until(status.get("expirationTimestamp"), where),
     )
 
@@ -430,7 +434,8 @@ def _from_auth_provider(target: ApiTarget) -> Credential:
         )
     except config.ConfigException as error:
         raise KubeconfigError(f"{target.origin}: the auth-provider failed", cause=str(error)) from error
-    token = settings.api_key.get("BearerToken")
+    # The name of the key depends on the version of the official client.
+    token = settings.api_key.get("BearerToken") or settings.api_key.get("authorization")
     if not token:
         raise KubeconfigError(
             f"{target.origin}: the auth-provider returned no token", remedy="Use an exec credential plugin instead."

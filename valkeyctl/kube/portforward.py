@@ -7,17 +7,21 @@ import re
 import socket
 import ssl
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
+from http import HTTPStatus
+from http.client import HTTPException, HTTPResponse
 from typing import Any, Protocol, cast
 from urllib.parse import SplitResult, unquote, urlsplit
 
 import valkey
+from urllib3 import make_headers
 
 from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer, client_over
 from valkeyctl.dataplane.model import Endpoint
-from valkeyctl.kube.client import SOCKS_SCHEMES, Api, path_of
+from valkeyctl.kube.client import SOCKS_SCHEMES, Api, path_of, proxy_tls_context
 from valkeyctl.kube.errors import KubeconfigError, KubeError
+from valkeyctl.kube.kubeconfig import ApiTarget
 
 # ----------------------------------------------------------------------------------------------------------------------
 # A byte stream to one port of one Pod.
@@ -29,6 +33,7 @@ from valkeyctl.kube.errors import KubeconfigError, KubeError
 PROTOCOL = "v4.channel.k8s.io"
 _DATA, _ERROR = 0, 1
 _CHUNK = 128 * 1024
+_DEFAULT_PORTS = {"http": 80, "https": 443, **dict.fromkeys(SOCKS_SCHEMES, 1080)}
 #: The prefix of error messages. It omits the Pod and the port, because the data plane's errors already name them.
 _ERROR_PREFIX = "port-forward"
 #: The kubelet's prefix to the cause of an error. It has only internal IDs, which mean nothing to a user.
@@ -171,6 +176,11 @@ class TlsStream:
             sent: int = self._drive(lambda: self._tls.write(view))  # noqa: B023 - called immediately
             view = view[sent:]
 
+    def send(self, data: bytes) -> int:
+        """Send all of `data`, and return its length. The WebSocket client calls this instead of `sendall`."""
+        self.sendall(data)
+        return len(data)
+
     def settimeout(self, timeout_s: float | None) -> None:
         """Set the timeout of each network operation, in seconds."""
         self._stream.settimeout(timeout_s)
@@ -225,45 +235,91 @@ def open_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float)
     options: dict[str, Any] = {"suppress_origin": True, "subprotocols": [PROTOCOL], "timeout": timeout_s}
     headers = [*([("Authorization", authorization)] if authorization else []), *api.target.impersonation_headers]
     options["header"] = [f"{name}: {value}" for name, value in headers]
-    tls: dict[str, Any] = {}
-    if context is not None:
-        tls = {"context": context, "server_hostname": api.target.tls_server_name or server.hostname}
-    connection = websocket.WebSocket(sslopt=tls, enable_multithread=False, skip_utf8_validation=True)
+    connection = websocket.WebSocket(enable_multithread=False, skip_utf8_validation=True)
     scheme = "wss" if context is not None else "ws"
+    # The WebSocket client would apply its own rules to the proxy variables, which differ from kubectl's.
+    stream = _connect_to_api_server(api.target, proxy, context, timeout_s)
     try:
-        connection.connect(
-            f"{scheme}://{server.netloc}{path}", **options, **_proxy_options(proxy, server, tls, timeout_s)
-        )
+        connection.connect(f"{scheme}://{server.netloc}{path}", **options, socket=stream)
     except websocket.WebSocketTimeoutException as error:
         raise TimeoutError(f"{_ERROR_PREFIX}: timed out after {timeout_s:.1f} s") from error
     except websocket.WebSocketBadStatusException as error:
         raise TunnelError(f"{_ERROR_PREFIX}: {_describe_rejection(error)}") from error
     except websocket.WebSocketException as error:
         raise TunnelError(f"{_ERROR_PREFIX}: {error}") from error
-    except ConnectionRefusedError as error:
-        # Callers would take a ConnectionRefusedError to mean that the Valkey server is not listening.
-        raise TunnelError(f"{_ERROR_PREFIX}: the API server cannot be reached: {error.strerror}") from error
     return Tunnel(connection)
 
 
-def _proxy_options(proxy: str | None, server: SplitResult, tls: dict[str, Any], timeout_s: float) -> dict[str, Any]:
-    """Return the WebSocket options that route the connection through `proxy`, if there is one. Raises OSError."""
-    if not proxy:
-        return {"http_no_proxy": ["*"]}
-    url = urlsplit(proxy)
-    username, password = unquote(url.username or ""), unquote(url.password or "")
-    if url.scheme == "http":
-        auth = (username, password) if username else None
-        return {"http_proxy_host": url.hostname, "http_proxy_port": url.port or 80, "http_proxy_auth": auth}
-    if url.scheme not in SOCKS_SCHEMES:
-        raise TunnelError(f"{_ERROR_PREFIX}: an {url.scheme}:// `proxy-url` is not supported; use http:// or socks5://")
-    import socks  # noqa: PLC0415 - agents do not have PySocks
+def _connect_to_api_server(
+    target: ApiTarget, proxy: str | None, context: ssl.SSLContext | None, timeout_s: float
+) -> SocketLike:
+    """Connect directly or through `proxy`, with TLS if there is a `context`.
 
-    stream = socks.socksocket()
-    stream.set_proxy(socks.SOCKS5, url.hostname, url.port, username=username or None, password=password or None)
-    stream.settimeout(timeout_s)
-    stream.connect((server.hostname or "", server.port or (443 if tls else 80)))
-    return {"socket": tls["context"].wrap_socket(stream, server_hostname=tls["server_hostname"]) if tls else stream}
+    Raises TimeoutError, ssl.SSLError, or TunnelError.
+    """
+    from websocket import DEFAULT_SOCKET_OPTION  # noqa: PLC0415 - already loaded by open_tunnel
+
+    server = urlsplit(target.server)
+    host, port = server.hostname or "", server.port or _DEFAULT_PORTS[server.scheme]
+    try:
+        if proxy:
+            stream = _connect_through(urlsplit(proxy), target, (host, port), timeout_s)
+        else:
+            stream = socket.create_connection((host, port), timeout_s)
+    except TimeoutError as error:
+        raise TimeoutError(f"{_ERROR_PREFIX}: timed out after {timeout_s:.1f} s") from error
+    except OSError as error:
+        # Callers would take a ConnectionRefusedError to mean that the Valkey server is not listening.
+        route = " through the proxy" if proxy else ""
+        cause = error.strerror or error
+        raise TunnelError(f"{_ERROR_PREFIX}: the API server cannot be reached{route}: {cause}") from error
+    for option in DEFAULT_SOCKET_OPTION:  # TCP_NODELAY and keepalives.
+        stream.setsockopt(*option)
+    if context is None:
+        return stream
+    name = target.tls_server_name or host
+    if isinstance(stream, ssl.SSLSocket):
+        return TlsStream(stream, context, name)
+    return context.wrap_socket(stream, server_hostname=name)
+
+
+def _connect_through(
+    proxy: SplitResult, target: ApiTarget, address: tuple[str, int], timeout_s: float
+) -> socket.socket:
+    """Open a connection to `address` through a SOCKS5 proxy, or an HTTP proxy with CONNECT. Raises OSError."""
+    username, password = unquote(proxy.username or ""), unquote(proxy.password or "")
+    proxy_host, proxy_port = proxy.hostname or "", proxy.port or _DEFAULT_PORTS[proxy.scheme]
+    if proxy.scheme in SOCKS_SCHEMES:
+        import socks  # noqa: PLC0415 - agents do not have PySocks
+
+        return socks.create_connection(
+            address,
+            timeout_s,  # pyright: ignore[reportArgumentType] - the stub omits float
+            proxy_type=socks.SOCKS5,
+            proxy_addr=proxy_host,
+            proxy_port=proxy_port,
+            proxy_username=username,
+            proxy_password=password,
+        )
+    stream = socket.create_connection((proxy_host, proxy_port), timeout_s)
+    if proxy.scheme == "https":
+        context = proxy_tls_context(target.ca_pem, insecure=target.insecure)
+        stream = context.wrap_socket(stream, server_hostname=proxy_host)
+    host, port = address
+    authority = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    headers = {"Host": authority, **(make_headers(proxy_basic_auth=f"{username}:{password}") if username else {})}
+    lines = [f"CONNECT {authority} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items())]
+    with ExitStack() as on_failure, closing(HTTPResponse(stream, method="CONNECT")) as response:
+        on_failure.enter_context(stream)
+        stream.sendall("\r\n".join([*lines, "", ""]).encode())
+        try:
+            response.begin()
+        except HTTPException as error:
+            raise TunnelError("its response is not HTTP") from error
+        if response.status != HTTPStatus.OK:
+            raise TunnelError(f"it returned {response.status} {response.reason}")
+        on_failure.pop_all()
+    return stream
 
 
 def _describe_rejection(error: Any) -> str:

@@ -166,6 +166,18 @@ def test_exec_plugin_gets_arguments_and_environment(tmp_path: Path) -> None:
     assert plugin(tmp_path, body, **given).current().authorization == "Bearer T"
 
 
+def test_exec_plugin_is_relative_to_the_kubeconfig_but_runs_in_the_current_directory(tmp_path: Path) -> None:
+    plugin(tmp_path, _PRINT_CREDENTIAL % "'token': os.getcwd()")
+    path = write_config(tmp_path / "config", config(user={"exec": {"command": "./plugin"}}))
+    assert credentials_of(resolve(path, None)).current().authorization == f"Bearer {Path.cwd()}"
+
+
+def test_client_certificate_takes_precedence_over_exec_plugin() -> None:
+    user = {"exec": {"command": "no-such-plugin"}, "client-certificate-data": base64.b64encode(b"PEM").decode()}
+    credential = credentials_of(resolve(json.dumps(config(user=user)), None)).current()
+    assert (credential.cert_pem, credential.authorization) == ("PEM", None)
+
+
 def test_exec_plugin_is_rerun_when_token_expires(tmp_path: Path) -> None:
     count = tmp_path / "count"
     body = (

@@ -1,19 +1,19 @@
 """Each kubeconfig field is honored for API requests and port-forwards, or refused by name."""
 
 import json
-import socket
-import threading
-from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 
+from tests.certificates import Authority
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.test_portforward import echo, serving
+from tests.unit.kube.proxy_server import HOST, ProxyServer
+from tests.unit.kube.test_portforward import echo, read_exactly, serving
 from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.errors import KubeconfigError
+from valkeyctl.kube.errors import ApiUnreachableError, KubeconfigError
 from valkeyctl.kube.portforward import TunnelError, open_tunnel
 
 PODS = "/api/v1/namespaces/valkey/pods"
@@ -27,33 +27,6 @@ def api_for(server: str, cluster: dict[str, Any] | None = None, **user: Any) -> 
         "users": [{"name": "u", "user": user}],
     }
     return connect(json.dumps(kubeconfig), None)
-
-
-@pytest.fixture
-def socks_proxy() -> Iterator[str]:
-    """Run a SOCKS5 proxy (RFC 1928) that is the only way to resolve the host `api.invalid`, and yield its URL."""
-
-    def copy(source: socket.socket, target: socket.socket) -> None:
-        with suppress(OSError), target:
-            while data := source.recv(65536):
-                target.sendall(data)
-
-    def serve() -> None:
-        with suppress(OSError):
-            while True:
-                client, _ = listener.accept()
-                client.recv(256)
-                client.sendall(b"\x05\x00")
-                request = client.recv(256)
-                assert request[5:-2] == b"api.invalid"
-                server = socket.create_connection(("127.0.0.1", int.from_bytes(request[-2:])))
-                client.sendall(b"\x05\x00\x00\x01" + bytes(6))
-                for pair in ((client, server), (server, client)):
-                    threading.Thread(target=copy, args=pair, daemon=True).start()
-
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        threading.Thread(target=serve, daemon=True).start()
-        yield f"socks5://127.0.0.1:{listener.getsockname()[1]}"
 
 
 def test_impersonation_applies_to_requests_and_port_forwards(fake: FakeApi) -> None:
@@ -71,16 +44,61 @@ def test_impersonation_applies_to_requests_and_port_forwards(fake: FakeApi) -> N
         assert server.sessions[0].headers.items() >= expected.items()
 
 
-def test_socks_proxy_applies_to_requests_and_port_forwards(fake: FakeApi, socks_proxy: str) -> None:
-    def behind_proxy(url: str) -> Api:
-        return api_for(f"http://api.invalid:{urlsplit(url).port}", {"proxy-url": socks_proxy})
+def address_of(url: str) -> tuple[str, int]:
+    return "127.0.0.1", urlsplit(url).port or 0
 
-    assert behind_proxy(fake.url).items(PODS) == []
+
+def test_socks_proxy_applies_to_requests(fake: FakeApi) -> None:
+    with closing(ProxyServer("socks5", address_of(fake.url))) as proxy:
+        assert api_for(f"http://{HOST}", {"proxy-url": proxy.url}).items(PODS) == []
+
+
+@pytest.mark.parametrize("scheme", ["socks5", "http", "https"])
+def test_proxy_applies_to_port_forwards(scheme: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("no_proxy", "*")  # It does not apply to `proxy-url`.
+    authority, data = Authority(tmp_path), bytes(range(256)) * 100
+
+    def api_behind(proxy_url: str) -> Api:
+        return api_for(f"https://{HOST}", {"proxy-url": proxy_url, "certificate-authority": str(authority.ca)})
+
+    with (
+        serving(echo, tls=authority.server(HOST)) as server,
+        closing(ProxyServer(scheme, address_of(server.url), authority.server("127.0.0.1"))) as proxy,
+    ):
+        with closing(open_tunnel(api_behind(proxy.url), "valkey", "p", 6379, 5)) as tunnel:
+            tunnel.sendall(data)
+            assert read_exactly(tunnel, len(data)) == data
+            tunnel.settimeout(0.05)
+            with pytest.raises(TimeoutError):
+                tunnel.recv(1)
+        with pytest.raises(TunnelError, match=r"through the proxy: .*(407|authentication failed)"):
+            open_tunnel(api_behind(proxy.url.replace("me:", "you:")), "valkey", "p", 6379, 5)
+
+
+def test_port_forward_to_loopback_bypasses_the_proxy_variable(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
     with serving(echo) as server:
-        tunnel = open_tunnel(behind_proxy(server.url), "valkey", "p", 6379, 5)
-        tunnel.sendall(b"ping")
-        assert tunnel.recv(4) == b"ping"
-        tunnel.close()
+        open_tunnel(api_for(server.url), "valkey", "p", 6379, 5).close()
+
+
+def test_proxy_variable_may_omit_the_scheme(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("no_proxy", "other.example")
+    monkeypatch.setenv("https_proxy", "proxy.example:3128")
+    assert api_for(f"https://{HOST}").proxy() == "http://proxy.example:3128"
+
+
+@pytest.mark.parametrize("scheme", ["socks5", "http"])
+def test_unreachable_proxy_is_named_without_its_password(scheme: str) -> None:
+    with pytest.raises(ApiUnreachableError, match=r"through the proxy 127\.0\.0\.1:1\b") as raised:
+        api_for(f"https://{HOST}", {"proxy-url": f"{scheme}://me:hunter2@127.0.0.1:1"}).items(PODS)
+    assert "hunter2" not in raised.value.render()
+    assert "Connection refused" in raised.value.render()
+
+
+def test_server_without_a_scheme_uses_tls() -> None:
+    assert api_for("10.0.0.1:6443", token="T").target.server == "https://10.0.0.1:6443"  # noqa: S106 - made up
 
 
 @pytest.mark.parametrize(
@@ -96,8 +114,3 @@ def test_socks_proxy_applies_to_requests_and_port_forwards(fake: FakeApi, socks_
 def test_unsupported_field_is_refused_by_name(cluster: dict[str, Any], user: dict[str, Any], named: str) -> None:
     with pytest.raises(KubeconfigError, match=named):
         api_for("http://127.0.0.1:1", cluster, **user).items(PODS)
-
-
-def test_https_proxy_is_refused_for_port_forwards() -> None:
-    with pytest.raises(TunnelError, match="proxy-url"):
-        open_tunnel(api_for("http://127.0.0.1:1", {"proxy-url": "https://a"}), "valkey", "p", 6379, 5)
