@@ -19,19 +19,24 @@ def documented_role() -> Object:
     return yaml.safe_load(role)
 
 
-def write_deployer_kubeconfig(kube: Kube, namespace: str, file: Path) -> None:
-    """Bind the documented Role to a new ServiceAccount in `namespace`, and write a kubeconfig with its token."""
-    metadata = {"name": DEPLOYER}
+def create_account(kube: Kube, namespace: str, name: str, role: Object) -> str:
+    """Create a ServiceAccount whose only permissions are those of `role`, and return a token for it."""
+    metadata = {"name": name}
     kube.create("serviceaccounts", namespace, {"metadata": metadata})
-    kube.create("roles", namespace, {**documented_role(), "metadata": metadata})
+    kube.create("roles", namespace, {**role, "metadata": metadata})
     binding = {
         "metadata": metadata,
-        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": DEPLOYER},
-        "subjects": [{"kind": "ServiceAccount", "name": DEPLOYER, "namespace": namespace}],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": name},
+        "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": namespace}],
     }
     kube.create("rolebindings", namespace, binding)
-    path = f"{kube.path('serviceaccounts', namespace, DEPLOYER)}/token"
-    token = kube.request("POST", path, {"spec": {"expirationSeconds": 7200}})["status"]["token"]
+    path = f"{kube.path('serviceaccounts', namespace, name)}/token"
+    return kube.request("POST", path, {"spec": {"expirationSeconds": 7200}})["status"]["token"]
+
+
+def write_deployer_kubeconfig(kube: Kube, namespace: str, file: Path) -> None:
+    """Bind the documented Role to a new ServiceAccount in `namespace`, and write a kubeconfig with its token."""
+    token = create_account(kube, namespace, DEPLOYER, documented_role())
     kubeconfig = yaml.safe_load(Path(kube.kubeconfig).read_text())
     for user in kubeconfig["users"]:
         user["user"] = {"token": token}
