@@ -25,7 +25,7 @@ from components.args.defaults import (
     to_args,
     with_defaults,
 )
-from components.args.instance import secret_name_problems
+from components.args.instance import name_problems
 from components.args.replication import referenced_sentinel_owner, resolve_references, sentinel_problems
 from components.args.validation import (
     Model,
@@ -97,7 +97,7 @@ def _validate_instances(instances: dict[str, AnyInstance]) -> dict[str, AnyInsta
     secrets = (
         replace(problem, path=(name, *problem.path))
         for name, instance in instances.items()
-        for problem in secret_name_problems(name, instance)
+        for problem in name_problems(name, instance)
     )
     raise_problems([*name_collisions, *secrets, *sentinel_problems(instances)])
     return resolve_references(instances)

@@ -15,18 +15,9 @@ from pulumi import ResourceOptions
 from valkeyctl.providers import Connection, Namespace
 
 from .args.access import Access, Hostnames
+from .args.backup import S3, Backup, CaSecret, Destination, JobResources, Pvc, Retention, S3Credentials
 from .args.cluster import ClusterArgs, Migration, Rollout, Takeover
-from .args.instance import (
-    Agent,
-    AgentResources,
-    Amounts,
-    Auth,
-    Exporter,
-    ExporterResources,
-    Persistence,
-    Resources,
-    SecretKey,
-)
+from .args.instance import Agent, AgentResources, Auth, Exporter, ExporterResources, Persistence
 from .args.modules import Module
 from .args.monitoring import Monitoring, SentinelMonitoring
 from .args.networking import (
@@ -40,9 +31,11 @@ from .args.networking import (
 )
 from .args.pod import ImagePullSecret, PodDisruptionBudget
 from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs, referenced_sentinel_owner
+from .args.resources import Amounts, Resources
 from .args.scheduling import NodeScheduling, Scheduling, Spread, SpreadRule, Toleration, ZonePinning, ZoneScheduling
 from .args.sentinel import Sentinel, SentinelArgs, SentinelReference, SentinelResources
 from .args.users import User, UserChannels, UserCommands, UserKeys, UserPasswords
+from .args.validation import SecretKey
 from .base import Args
 from .cluster import ValkeyCluster
 from .provider import ManagedProvider
@@ -50,6 +43,7 @@ from .replication import ValkeyFailover, ValkeyReplica, ValkeyReplicationGroup
 from .sentinel import ValkeySentinel
 
 __all__ = [
+    "S3",
     "Access",
     "Agent",
     "AgentResources",
@@ -57,9 +51,12 @@ __all__ = [
     "ApiServerEgress",
     "Auth",
     "AutomaticFailover",
+    "Backup",
+    "CaSecret",
     "Certificate",
     "ClusterArgs",
     "Connection",
+    "Destination",
     "Exporter",
     "ExporterResources",
     "FailoverArgs",
@@ -67,6 +64,7 @@ __all__ = [
     "Hostnames",
     "ImagePullSecret",
     "IssuerReference",
+    "JobResources",
     "ManagedProvider",
     "Migration",
     "Module",
@@ -78,9 +76,12 @@ __all__ = [
     "NodeScheduling",
     "Persistence",
     "PodDisruptionBudget",
+    "Pvc",
     "ReplicaArgs",
     "Resources",
+    "Retention",
     "Rollout",
+    "S3Credentials",
     "Scheduling",
     "SecretKey",
     "Sentinel",

@@ -25,11 +25,14 @@ from valkeyctl.kube.serialization import encode
 from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignment, SlotAssignment, SystemPasswords
 from valkeyctl.providers.agent_bundle import agent_bundle
 
+from .args.backup import JobSettings
 from .args.cluster import ClusterArgs
-from .args.instance import SecretKey, config_warnings, secret_name_problems
+from .args.instance import config_warnings, name_problems
 from .args.modules import bundle_warning
 from .args.replication import FailoverArgs, ReplicaArgs
 from .args.users import user_specs
+from .args.validation import SecretKey, render_path
+from .backup import backup_objects, create_backup, create_job_resources, job_objects
 from .certificate import certificate_objects, create_certificate
 from .config.render import (
     config_data,
@@ -113,8 +116,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         """Register the component. Raises pulumi.RunError if `name` or the name of the password Secret is invalid."""
         if problem := instance_name_problem(name):
             raise pulumi.RunError(f"invalid Valkey instance name {name!r}: {problem}")
-        for violation in secret_name_problems(name, args):
-            raise pulumi.RunError(f"instance {name}: {violation.reason}")
+        for violation in name_problems(name, args):
+            raise pulumi.RunError(f"instance {name}: {render_path('', violation.path)}: {violation.reason}")
         super().__init__(component_type(architecture), name, {}, opts)
         bundle = bundle_warning(args.server_image, args.modules)
         for warning in filter(None, (*config_warnings(args), bundle, *configuration_warnings(args).values())):
@@ -321,6 +324,8 @@ class ValkeyInstance(pulumi.ComponentResource):
             (f"{rbac.RBAC}/v1", "Role", names.agent),
             (f"{rbac.RBAC}/v1", "RoleBinding", names.agent),
             *monitoring_objects(names, args),
+            *(job_objects(names, args) if self._job_settings() else []),
+            *backup_objects(names, args),
         ]
         objects += [("v1", "Service", name) for name in self._exposed_names()]
         if args.auth.password_secret is None:
@@ -383,7 +388,24 @@ class ValkeyInstance(pulumi.ComponentResource):
             *self._create_agent_resources(preflight),
             *self._create_admission_policies(preflight),
         ]
-        return [*resources, *self._create_passwords(preflight)]
+        passwords = self._create_passwords(preflight)
+        return [*resources, *passwords, *self._create_jobs(preflight, [*passwords, *self._certificate])]
+
+    def _job_settings(self) -> list[JobSettings]:
+        """Return the parts of the spec that run Jobs."""
+        return [settings for settings in (self._spec.backup,) if settings is not None]
+
+    def _create_jobs(self, preflight: Preflight, secrets: Sequence[pulumi.Resource]) -> list[pulumi.Resource]:
+        """Create the Jobs' shared objects and the CronJobs. `secrets` provide the Secrets that the Jobs mount."""
+        args, identity, access = self._spec, self._identity, self._access
+        if not self._job_settings():
+            return []
+        members = [member for shard in range(self._shards) for member in self._members(shard)]
+        shared = create_job_resources(
+            self, args, identity, access, settings=self._job_settings(), members=members, preflight=preflight
+        )
+        opts = self._child_options(*shared, *secrets, provider=access.objects)
+        return [*shared, *create_backup(args, identity, opts)]
 
     def _create_network_policy(self, preflight: Preflight) -> list[pulumi.Resource]:
         name, policy = self._names.service, self._spec.networking.policy
@@ -398,6 +420,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                     self._spec.networking,
                     cluster=self._spec.cluster_mode,
                     exporter=self._spec.exporter.enabled,
+                    jobs=bool(self._job_settings()),
                 ),
                 opts=self._child_options(preflight, provider=self._access.objects),
             )
@@ -477,8 +500,8 @@ class ValkeyInstance(pulumi.ComponentResource):
             kubernetes.rbac.v1.RoleBinding(
                 names.agent,
                 metadata=metadata,
-                role_ref=rbac.role_ref(names),
-                subjects=rbac.subjects(names, args.namespace),
+                role_ref=rbac.role_ref(names.agent),
+                subjects=rbac.subjects(names.agent, args.namespace),
                 opts=opts,
             ),
         ]

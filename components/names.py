@@ -10,6 +10,7 @@ from itertools import combinations
 from valkeyctl.dataplane.model import MAX_SHARDS
 from valkeyctl.kube.labels import (
     CLUSTER,
+    backup_name,
     config_name,
     desired_state_name,
     primary_lease_name,
@@ -19,6 +20,7 @@ from valkeyctl.kube.labels import (
     sentinel_set_name,
     status_name,
     system_secret_name,
+    verify_name,
     workload_name,
 )
 
@@ -30,6 +32,9 @@ MAX_INSTANCE_NAME = MAX_WORKLOAD_NAME - len(f"-s{MAX_SHARDS - 1}")
 
 #: Maximum length of the name of an owner of Sentinels. Leaves room for the suffix `-sentinel`.
 MAX_SENTINEL_OWNER = MAX_WORKLOAD_NAME - len(sentinel_set_name(""))
+
+#: The CronJob controller appends 11 characters to name a Job, whose name is a label value.
+MAX_CRON_JOB_NAME = 52
 
 # RFC 1035, which is stricter than RFC 1123: a Service name starts with a letter.
 _LABEL = re.compile(r"[a-z]([a-z0-9-]*[a-z0-9])?")
@@ -94,6 +99,16 @@ class Names:
         """The ConfigMap with the Grafana dashboard. The PodMonitor and the PrometheusRule are named like `service`."""
         return f"{self.instance}-dashboard"
 
+    @property
+    def backup(self) -> str:
+        """The backup CronJob, and the ServiceAccount, Role, RoleBinding, NetworkPolicy and code of all Jobs."""
+        return backup_name(self.instance)
+
+    @property
+    def verify(self) -> str:
+        """The suspended CronJob that is the template for verifying a backup."""
+        return verify_name(self.instance)
+
     def workload(self, shard: int) -> str:
         """Return the name of a shard's StatefulSet."""
         return workload_name(self.instance, shard)
@@ -128,6 +143,8 @@ class Names:
             self.desired_state,
             certificate_name(self.instance),
             self.dashboard,
+            self.backup,
+            self.verify,
         )
         if architecture == CLUSTER:
             yield from (self.workload(shard) for shard in range(MAX_SHARDS))
@@ -185,6 +202,16 @@ def sentinel_name_problem(name: str) -> str:
             f"(the StatefulSet name, <name>-sentinel, is limited to {MAX_WORKLOAD_NAME})"
         )
     return instance_name_problem(name)
+
+
+def cron_job_name_problem(name: str) -> str:
+    """Return why the CronJob `name`, which starts with the instance's name, is not valid, or "" if it is valid."""
+    if len(name) > MAX_CRON_JOB_NAME:
+        return (
+            f"requires a shorter instance name: the name of CronJob {name} has {len(name)} characters, and "
+            f"Kubernetes allows {MAX_CRON_JOB_NAME}"
+        )
+    return ""
 
 
 def namespace_problem(name: str) -> str:

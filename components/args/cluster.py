@@ -18,10 +18,11 @@ from ..config.versions import (
     version_of,
 )
 from .access import cluster_problems, port_problems
-from .instance import InstanceSettings, Location, between, common_problems
+from .instance import InstanceSettings, Location, common_problems
 from .validation import (
     Model,
     Problem,
+    between,
     fail,
     raise_problems,
 )

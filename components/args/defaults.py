@@ -12,7 +12,7 @@ from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 from ..config.validate import LEGACY_NAMES, reserved_reason
 from ..config.versions import SETTINGS
 from .cluster import ClusterArgs, ClusterSettings
-from .instance import MOVED_KEYS, UNSUPPORTED_KEYS
+from .instance import MOVED_KEYS
 from .replication import FailoverArgs, FailoverSettings, ReplicaArgs, ReplicaSettings
 from .sentinel import SENTINEL_POD_KEYS
 from .validation import Model, Path, Problem, did_you_mean, fail, raise_problems, reraise_with, unknown_key
@@ -209,8 +209,6 @@ def _unsupported_keys(architecture: str, value: Mapping[str, Any]) -> dict[str, 
             reasons[key] = f"is supported only by {topologies}, not by architecture: {architecture}"
         elif key in MOVED_KEYS:
             reasons[key] = f"has moved to {MOVED_KEYS[key]}"
-        elif key in UNSUPPORTED_KEYS:
-            reasons[key] = UNSUPPORTED_KEYS[key]
         elif reserved := reserved_reason(key, cluster=INSTANCE_MODELS[architecture].cluster_mode):
             reasons[key] = f"is reserved: {reserved}"
         elif any(key in settings for settings in SETTINGS.values()):

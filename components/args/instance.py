@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, Self
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
 import pulumi
-from pydantic import AfterValidator, Field, PlainValidator, model_validator
+from pydantic import AfterValidator, Field, PlainValidator
 
 from valkeyctl.providers import Connection
 
@@ -16,7 +16,6 @@ from ..config.validate import (
     MAXMEMORY_PERCENT_IN_MEMORY,
     MAXMEMORY_PERCENT_PERSISTENT,
     MIN_AGENT_MEMORY,
-    MIN_SERVER_MEMORY,
     ConfigValue,
     to_strings,
 )
@@ -30,36 +29,33 @@ from ..config.versions import (
     version_of,
     version_problem,
 )
-from ..names import Names, SentinelNames, namespace_problem
+from ..names import Names, SentinelNames, cron_job_name_problem, namespace_problem
+from .backup import Backup
 from .modules import Modules, is_module_setting, module_setting_problems
 from .monitoring import Monitoring
 from .networking import Networking, Tls
 from .pod import KubernetesObject, PodSettings
+from .resources import Amounts, Resources, VolumeSize
 from .scheduling import SCHEDULING_KEYS
 from .users import UserPasswords, Users, aof_replay_problems
 from .validation import (
-    MAX_MEMORY,
     MIN_BYTES,
     Model,
     ObjectName,
     Path,
     Problem,
-    SecretKeyName,
+    SecretKey,
+    between,
     fail,
     list_of,
     memory_bytes,
-    quantity,
     raise_problems,
     size_bytes,
 )
 
 # ----------------------------------------------------------------------------------------------------------------------
-# Unsupported features.
+# Keys that have moved.
 
-#: Key that users may expect → error message with the alternative. README.md lists each of them as *Not yet*.
-UNSUPPORTED_KEYS: Mapping[str, str] = {
-    "backup": "is not supported yet; to copy the data to another instance, see docs/how-to/copy-data.md",
-}
 #: Key that users may write at the top level of an instance → its place in the spec.
 MOVED_KEYS: Mapping[str, str] = {
     **{key: f"scheduling.{key}" for key in SCHEDULING_KEYS},
@@ -81,44 +77,6 @@ MOVED_KEYS: Mapping[str, str] = {
 AGENT_IMAGE = "python:3.13-slim"
 EXPORTER_IMAGE = "oliver006/redis_exporter:v1.86.0"
 _PASSWORD_FLAG = re.compile(r"--?(redis\.password|basic-auth-password)(=|$)")
-
-
-def _cpu(value: object) -> str:
-    if isinstance(value, bool) or not isinstance(value, str | int | float):
-        fail("must be a CPU quantity, such as 100m or 0.5")
-    try:
-        amount = quantity(str(value))
-    except ValueError as error:
-        fail(str(error))
-    if not amount:
-        fail("must be greater than 0")
-    return str(value)
-
-
-def _bytes(value: object, unit: Callable[[int], str]) -> str:
-    """Validate a quantity of bytes. `unit` returns the unit to suggest for a small number that has none."""
-    if isinstance(value, bool) or not isinstance(value, str | int):
-        fail("must be a quantity of bytes, such as 128Mi or 1Gi")
-    try:
-        size = size_bytes(str(value))
-    except ValueError as error:
-        fail(str(error))
-    if size < MIN_BYTES:
-        bare = str(value).isdigit() and size < 10_000
-        hint = f"did you mean {value}{unit(size)}?" if bare else "the minimum is 1Mi"
-        fail(f"{size} {'byte' if size == 1 else 'bytes'}; {hint}")
-    if size > MAX_MEMORY:
-        fail("is too large")
-    return str(value)
-
-
-def _memory(value: object) -> str:
-    # A server needs at least 32Mi, so a smaller number probably means Gi.
-    return _bytes(value, lambda number: "Gi" if number < 32 else "Mi")
-
-
-def _volume(value: object) -> str:
-    return _bytes(value, lambda _: "Gi")
 
 
 def _version(value: object) -> str:
@@ -156,15 +114,6 @@ def _exporter_args(args: Sequence[str]) -> Sequence[str]:
     return args
 
 
-def between(lowest: int, highest: int, reason: str) -> AfterValidator:
-    """Return a pydantic validator that fails with `reason` unless `lowest <= value <= highest`."""
-
-    def check(value: int) -> int:
-        return value if lowest <= value <= highest else fail(reason)
-
-    return AfterValidator(check)
-
-
 def _short_string(value: object) -> str:
     text = str(value) if isinstance(value, int) and not isinstance(value, bool) else value
     if not isinstance(text, str) or not text.strip() or len(text) > 253:
@@ -178,50 +127,10 @@ def _config(value: object) -> dict[str, str]:
     return texts
 
 
-Cpu = Annotated[str, PlainValidator(_cpu)]
-Memory = Annotated[str, PlainValidator(_memory)]
-VolumeSize = Annotated[str, PlainValidator(_volume)]
 Image = Annotated[str, AfterValidator(_image)]
 Version = Annotated[str, PlainValidator(_version)]
 #: An arbitrary non-blank string of at most 253 characters, such as a date.
 ShortString = Annotated[str, PlainValidator(_short_string)]
-
-
-class Amounts(Model):
-    """CPU and memory quantities, used as requests or limits."""
-
-    cpu: Cpu | None = Field(default=None, description="CPU quantity, such as `100m`, `0.5` or `2`.")
-    memory: Memory | None = Field(default=None, description="Memory quantity, such as `128Mi` or `1Gi`.")
-
-
-class Resources(Model):
-    """Resource requests and limits of the server container."""
-
-    container: ClassVar[str] = "a server"
-    min_memory: ClassVar[str] = MIN_SERVER_MEMORY
-
-    requests: Amounts = Field(default=Amounts(), description="Resources that the scheduler reserves for the container.")
-    limits: Amounts = Field(
-        default=Amounts(),
-        description="Resource limits of the container. The default `maxmemory` is derived from the memory limit. If "
-        "neither is set, memory use is unbounded and the preview warns.",
-    )
-
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        raise_problems(_resources_problems(self))
-        return self
-
-
-def _resources_problems(resources: Resources) -> Iterator[Problem]:
-    """Yield a problem for each request above its limit, and for a memory limit below the container's minimum."""
-    for name in ("cpu", "memory"):
-        request, limit = getattr(resources.requests, name), getattr(resources.limits, name)
-        if request and limit and quantity(request) > quantity(limit):
-            yield Problem(("requests", name), request, f"must not exceed the limit of {limit}")
-    limit = resources.limits.memory
-    if limit and size_bytes(limit) < size_bytes(resources.min_memory):
-        yield Problem(("limits", "memory"), limit, f"{resources.container} needs at least {resources.min_memory}")
 
 
 class AgentResources(Resources):
@@ -306,13 +215,6 @@ class Persistence(Model):
     )
 
 
-class SecretKey(Model):
-    """A reference to a key in a Kubernetes Secret."""
-
-    name: ObjectName = Field(description="Name of a Secret in the instance's namespace.")
-    key: SecretKeyName = Field(default="password", description="Key in the Secret.")
-
-
 class Auth(Model):
     """The password of the `default` user, which applications use, and the rotation of generated passwords."""
 
@@ -380,6 +282,10 @@ class InstanceSettings(PodSettings):
     )
     monitoring: Monitoring = Field(
         default=Monitoring(), description="Objects for the Prometheus Operator and Grafana. All are off by default."
+    )
+    backup: Backup | None = Field(
+        default=None,
+        description="Scheduled and on-demand backups to a bucket or a PVC. Adding or changing it replaces no Pod.",
     )
     timeout_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
         default=600,
@@ -498,7 +404,14 @@ def config_warnings(args: InstanceSettings) -> Iterator[str]:
         yield "config.databases has no effect in a cluster. Delete it, or set cluster-databases (Valkey 9.0+)"
 
 
-def secret_name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
+def name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
+    """Yield the problems that depend on the name of the instance."""
+    yield from _secret_name_problems(instance, args)
+    if args.backup is not None and (reason := cron_job_name_problem(Names(instance).backup)):
+        yield Problem(("backup",), args.backup, reason)
+
+
+def _secret_name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
     """Yield a problem if the user's Secret has the name of a generated one, because it would be deleted with that."""
     names, sentinels = Names(instance), SentinelNames(instance)
     generated = [names.secret, names.system_secret]

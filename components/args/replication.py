@@ -12,10 +12,10 @@ from valkeyctl.dataplane.sentinel.model import sentinel
 
 from ..names import sentinel_name_problem
 from .access import group_problems, port_problems
-from .instance import InstanceSettings, Location, ShortString, between, common_problems, too_few_replicas_reason
+from .instance import InstanceSettings, Location, ShortString, common_problems, too_few_replicas_reason
 from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems
-from .validation import Model, Problem, fail, raise_problems
+from .validation import Model, Problem, between, fail, raise_problems
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Rules that involve several keys.

@@ -11,12 +11,13 @@ from valkeyctl.dataplane.sentinel.model import Parameters, majority
 
 from ..config.versions import DEFAULT_VERSION, image_of
 from ..names import sentinel_name_problem
-from .instance import Amounts, Exporter, Image, Location, Persistence, Resources, ShortString, Version, between
+from .instance import Exporter, Image, Location, Persistence, ShortString, Version
 from .monitoring import SentinelMonitoring
 from .networking import Networking, Tls
 from .pod import PodSettings
+from .resources import Amounts, Resources
 from .scheduling import SCHEDULING_KEYS
-from .validation import Model, Problem, fail, raise_problems, yaml_key
+from .validation import Model, Problem, between, fail, raise_problems, yaml_key
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Validation rules.

@@ -12,7 +12,7 @@ from fractions import Fraction
 from types import UnionType
 from typing import Annotated, Any, NoReturn, cast
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, PlainValidator, ValidationError
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, PlainValidator, ValidationError
 from pydantic.alias_generators import to_camel
 from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError
 
@@ -331,6 +331,15 @@ def list_of(example: str) -> BeforeValidator:
     return BeforeValidator(check)
 
 
+def between(lowest: int, highest: int, reason: str) -> AfterValidator:
+    """Return a pydantic validator that fails with `reason` unless `lowest <= value <= highest`."""
+
+    def check(value: int) -> int:
+        return value if lowest <= value <= highest else fail(reason)
+
+    return AfterValidator(check)
+
+
 def _object_name(value: str) -> str:
     if problem := object_name_problem(value):
         fail(problem)
@@ -346,6 +355,13 @@ def _secret_key(value: str) -> str:
 SECRET_KEY = r"[-._a-zA-Z0-9]{1,253}"  # noqa: S105 - a pattern
 ObjectName = Annotated[str, AfterValidator(_object_name)]
 SecretKeyName = Annotated[str, AfterValidator(_secret_key)]
+
+
+class SecretKey(Model):
+    """A reference to a key in a Kubernetes Secret."""
+
+    name: ObjectName = Field(description="Name of a Secret in the instance's namespace.")
+    key: SecretKeyName = Field(default="password", description="Key in the Secret.")
 
 
 def _kubernetes_object(value: object) -> dict[str, Any]:

@@ -39,6 +39,11 @@ def patched_security_context(patch: Object) -> SecurityContextArgsDict:
     return cast("SecurityContextArgsDict", _merge(_api_format(restricted_security_context()), patch))
 
 
+def added_container(container: Object) -> dict[str, Any]:
+    """Return a container that the user adds, merged over the defaults for such containers."""
+    return _merge(_ADDED_CONTAINER, container)
+
+
 def customize(
     template: PodTemplateSpecArgsDict, settings: PodSettings, *, instance: str, key: str = ""
 ) -> PodTemplateSpecArgsDict:
@@ -65,7 +70,7 @@ def customize(
         return [_merge(item, patches.get(item["name"], {})) for item in spec.get(field, ())]
 
     def added(items: Sequence[Object] | None) -> list[Object]:
-        return [_merge(_ADDED_CONTAINER, item) for item in items or () if item["name"] not in built_in]
+        return [added_container(item) for item in items or () if item["name"] not in built_in]
 
     fields = {
         "containers": [*patched("containers"), *added(settings.containers)],

@@ -1,17 +1,17 @@
-"""The NetworkPolicies of servers and Sentinels. The rules are in API format, because users' peers are mixed in.
+"""The NetworkPolicies of servers, Sentinels and Jobs. The rules are in API format, because users' peers are mixed in.
 
 Kubelet probes and port-forwards need no rule: Kubernetes always allows traffic from a Pod's own node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from valkeyctl.agent.env import EXPORTER_PORT, METRICS_PORT
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
-from valkeyctl.kube.labels import MANAGED_BY_LABEL, NAME_LABEL, PART_OF_LABEL, SENTINEL_NAME
+from valkeyctl.kube.labels import MANAGED_BY_LABEL, NAME_LABEL, PART_OF_LABEL, SENTINEL_NAME, job_selector
 
 from ..args.access import NODE_PORT, Access
 from ..args.networking import ApiServerEgress, Networking, NetworkPolicy, NetworkPolicyPeer
@@ -53,12 +53,12 @@ _DNS: Sequence[Rule] = (
 
 
 def server_policy_spec(
-    instance: str, networking: Networking, *, cluster: bool, exporter: bool
+    instance: str, networking: Networking, *, cluster: bool, exporter: bool, jobs: bool = False
 ) -> NetworkPolicySpecArgsDict:
     """Return a NetworkPolicy that admits `policy.clients` and `policy.scrapers` to their ports, and members to all.
 
     This protects the cluster bus, which has no authentication, and the agents' peer API. Members can reach each other
-    on any port, so Pods that were created with other ports stay connected.
+    on any port, so Pods that were created with other ports stay connected. With `jobs`, the instance's Jobs are clients.
     """
     members, policy = selector(instance), networking.policy
     metrics_ports = (EXPORTER_PORT, METRICS_PORT) if exporter else (METRICS_PORT,)
@@ -67,6 +67,8 @@ def server_policy_spec(
         {"from": _pods(members)},
         *_open_to(policy.scrapers, *metrics_ports),
     ]
+    if jobs and policy.clients is not None:
+        ingress.append({"from": _pods(job_selector(instance)), "ports": _tcp(CLIENT_PORT)})
     egress = [{"to": _pods(members)}, _api_server_rule(policy.api_server or ApiServerEgress())]
     if not cluster:
         egress.append({"to": _SENTINELS, "ports": _tcp(SENTINEL_PORT)})
@@ -90,6 +92,22 @@ def sentinel_policy_spec(
         ingress += _open_to(policy.scrapers, EXPORTER_PORT)
     egress = [{"to": _pods(labels), "ports": _tcp(SENTINEL_PORT)}, {"to": _SERVERS, "ports": _tcp(CLIENT_PORT)}]
     return _policy_spec(labels, policy, ingress, [*egress, *_to_exposed_servers(networking.access)])
+
+
+def job_policy_spec(instance: str, policy: NetworkPolicy, ports: Iterable[int]) -> NetworkPolicySpecArgsDict:
+    """Return a NetworkPolicy that admits nothing to the instance's Jobs.
+
+    With `policy.egress`, they can reach the servers, the API server, and the TCP `ports` of any address, because a
+    NetworkPolicy cannot select an endpoint by its DNS name.
+    """
+    outside = _tcp(*sorted(set(ports)))
+    egress = [
+        {"to": _pods(selector(instance)), "ports": _tcp(CLIENT_PORT)},
+        _api_server_rule(policy.api_server or ApiServerEgress()),
+        # A rule with empty `ports` would allow all ports.
+        *([{"ports": outside}] if outside else []),
+    ]
+    return _policy_spec(job_selector(instance), policy, [], egress)
 
 
 def _policy_spec(

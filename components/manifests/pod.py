@@ -22,8 +22,10 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.providers.agent_bundle import BUNDLE_FILE
 
-from ..args.instance import Agent, Amounts, Resources, SecretKey
+from ..args.instance import Agent
 from ..args.pod import PodSettings
+from ..args.resources import Amounts, Resources
+from ..args.validation import SecretKey
 from ..config.render import DATA_DIR
 from ..config.versions import is_9_or_newer
 from ..names import Names
@@ -118,6 +120,8 @@ def _amounts(amounts: Amounts) -> dict[str, str]:
 
 AGENT_METRICS_PORT_NAME = "agent-metrics"
 BUNDLE_DIR = "/opt/agent"
+#: Unbuffered output, isolated from PYTHON* variables, and no site-packages, which would only slow the start.
+PYTHON = ("python", "-u", "-I", "-S")
 #: The standard path at which Kubernetes clients find the ServiceAccount credentials.
 TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a directory, not a secret
 #: The token lifetime that Kubernetes uses by default. The kubelet renews the token well before it expires.
@@ -157,8 +161,7 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
         "image": agent.settings.image,
         "image_pull_policy": "IfNotPresent",
         "restart_policy": "Always",
-        # Unbuffered output, isolated from PYTHON* variables, and no site-packages, which would only slow the start.
-        "command": ["python", "-u", "-I", "-S", f"{BUNDLE_DIR}/{BUNDLE_FILE}"],
+        "command": [*PYTHON, f"{BUNDLE_DIR}/{BUNDLE_FILE}"],
         "env": [
             *pod_environment(agent.names, agent.environment, hostname),
             *([from_field("NODE_IP", "status.hostIP")] if agent.announces_node_ports else []),
@@ -221,27 +224,32 @@ def agent_volumes(names: Names) -> list[VolumeArgsDict]:
     return [
         {"name": _CODE, "config_map": {"name": names.agent}},
         {"name": _DESIRED_STATE, "config_map": {"name": names.desired_state, "optional": True}},
-        {
-            "name": _TOKEN,
-            "projected": {
-                "default_mode": 0o440,
-                "sources": [
-                    {"service_account_token": {"path": "token", "expiration_seconds": TOKEN_LIFETIME_S}},
-                    {"config_map": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
-                    {
-                        "downward_api": {
-                            "items": [
-                                {
-                                    "path": "namespace",
-                                    "field_ref": {"api_version": "v1", "field_path": "metadata.namespace"},
-                                }
-                            ]
-                        }
-                    },
-                ],
-            },
-        },
+        token_volume(_TOKEN),
     ]
+
+
+def token_volume(name: str) -> VolumeArgsDict:
+    """Return a volume with the ServiceAccount's credentials, to be mounted at `TOKEN_DIR`."""
+    return {
+        "name": name,
+        "projected": {
+            "default_mode": 0o440,
+            "sources": [
+                {"service_account_token": {"path": "token", "expiration_seconds": TOKEN_LIFETIME_S}},
+                {"config_map": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+                {
+                    "downward_api": {
+                        "items": [
+                            {
+                                "path": "namespace",
+                                "field_ref": {"api_version": "v1", "field_path": "metadata.namespace"},
+                            }
+                        ]
+                    }
+                },
+            ],
+        },
+    }
 
 
 # ----------------------------------------------------------------------------------------------------------------------

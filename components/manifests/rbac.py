@@ -1,4 +1,4 @@
-"""RBAC rules, Role and RoleBinding of the agent's ServiceAccount."""
+"""RBAC rules, Role and RoleBinding of the ServiceAccounts of the agents and the Jobs."""
 
 from __future__ import annotations
 
@@ -18,8 +18,6 @@ from valkeyctl.kube.labels import (
     status_name,
     system_secret_name,
 )
-
-from ..names import Names
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.rbac.v1 import PolicyRuleArgsDict, RoleRefArgsDict, SubjectArgsDict
@@ -78,6 +76,16 @@ def replication_rules(instance: str, *, replicas: int, config_map: str, secret: 
     )
 
 
+def job_rules(instance: str, members: Iterable[Member], kind: WorkloadKind) -> tuple[Rule, ...]:
+    """Return the RBAC rules of the Jobs: they find the members, and record their outcome in the status."""
+    pods = [pod_name(instance, member) for member in members]
+    return (
+        _rule("", "configmaps", "get", desired_state_name(instance)),
+        _rule("", "configmaps", "get patch", status_name(instance)),
+        _rule("", "pods", "list") if kind is WorkloadKind.DEPLOYMENT else _rule("", "pods", "get", *pods),
+    )
+
+
 def user_rules(users: Iterable[UserSpec]) -> tuple[Rule, ...]:
     """Return the rule that lets the agent read the password Secrets of `users`, if they have any."""
     secrets = sorted({user.secret for user in users if user.secret})
@@ -111,14 +119,14 @@ def policy_rules(rules: Iterable[Rule]) -> list[PolicyRuleArgsDict]:
     return result
 
 
-def role_ref(names: Names) -> RoleRefArgsDict:
-    """Return the `roleRef` of the RoleBinding. The field is immutable, so it depends only on the instance name."""
-    return {"api_group": RBAC, "kind": "Role", "name": names.agent}
+def role_ref(name: str) -> RoleRefArgsDict:
+    """Return the `roleRef` of a RoleBinding to the Role `name`. The field is immutable."""
+    return {"api_group": RBAC, "kind": "Role", "name": name}
 
 
-def subjects(names: Names, namespace: pulumi.Input[str]) -> list[SubjectArgsDict]:
-    """Return the subjects of the RoleBinding: the agent's ServiceAccount."""
-    return [{"kind": "ServiceAccount", "name": names.agent, "namespace": namespace}]
+def subjects(name: str, namespace: pulumi.Input[str]) -> list[SubjectArgsDict]:
+    """Return the subjects of a RoleBinding for the ServiceAccount `name`."""
+    return [{"kind": "ServiceAccount", "name": name, "namespace": namespace}]
 
 
 def _inputs(values: Sequence[str]) -> list[pulumi.Input[str]]:

@@ -24,20 +24,11 @@ from pydantic.fields import FieldInfo  # noqa: E402
 from pydantic_core import PydanticUndefined  # noqa: E402
 
 from components.args.access import Access, Hostnames  # noqa: E402
+from components.args.backup import S3, Backup, CaSecret, Destination, Pvc, Retention, S3Credentials  # noqa: E402
 from components.args.cluster import ClusterArgs, Migration, Rollout, Takeover  # noqa: E402
 from components.args.defaults import INSTANCE_MODELS  # noqa: E402
 from components.args.instance import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE  # noqa: E402
-from components.args.instance import (  # noqa: E402
-    Agent,
-    Amounts,
-    Auth,
-    Exporter,
-    InstanceSettings,
-    Location,
-    Persistence,
-    Resources,
-    SecretKey,
-)
+from components.args.instance import Agent, Auth, Exporter, InstanceSettings, Location, Persistence  # noqa: E402
 from components.args.modules import Module  # noqa: E402
 from components.args.monitoring import Monitoring  # noqa: E402
 from components.args.networking import (  # noqa: E402
@@ -51,6 +42,7 @@ from components.args.networking import (  # noqa: E402
 )
 from components.args.pod import PodDisruptionBudget, PodSettings  # noqa: E402
 from components.args.replication import AutomaticFailover, Handover, ReplicaArgs  # noqa: E402
+from components.args.resources import Amounts, Resources  # noqa: E402
 from components.args.scheduling import (  # noqa: E402
     Scheduling,
     Spread,
@@ -61,6 +53,7 @@ from components.args.scheduling import (  # noqa: E402
 )
 from components.args.sentinel import Sentinel, SentinelReference  # noqa: E402
 from components.args.users import User, UserChannels, UserCommands, UserKeys, UserPasswords  # noqa: E402
+from components.args.validation import SecretKey  # noqa: E402
 from components.config.render import NODE_TIMEOUT_MS, base_file, live_file  # noqa: E402
 from components.config.validate import (  # noqa: E402
     LEGACY_NAMES,
@@ -281,6 +274,13 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "agent": partial(keys, Agent),
     "exporter": partial(keys, Exporter),
     "monitoring": partial(keys, Monitoring),
+    "backup": partial(keys, Backup),
+    "retention": partial(keys, Retention),
+    "destination": partial(keys, Destination),
+    "bucket": partial(keys, S3),
+    "bucket-credentials": partial(keys, S3Credentials),
+    "ca-secret": partial(keys, CaSecret),
+    "pvc": partial(keys, Pvc),
     "migration": partial(keys, Migration),
     "rollout": partial(keys, Rollout),
     "takeover": partial(keys, Takeover),

@@ -1,4 +1,4 @@
-"""The entry point of the agent bundle: `__main__.py` in `agent.pyz` (ADR 0011).
+"""The entry point of a code bundle: `__main__.py` in `agent.pyz` and in the Jobs' `backup.pyz` (ADR 0011).
 
 Modules are imported from memory, for two reasons. The container's root file system is read-only. And the kubelet
 replaces the mounted file when the ConfigMap changes, so a later import from the file would mix two versions.
@@ -10,8 +10,9 @@ import _signal  # pyright: ignore[reportMissingImports]
 import os
 
 
-def _exit_on_signal(*_: object) -> None:
-    os._exit(0)
+def _exit_on_signal(number: int, _frame: object) -> None:
+    # Not 0, with which a Job would count as complete.
+    os._exit(128 + number)
 
 
 if __name__ == "__main__":
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 
 #: The zip entry with the modules: a JSON object from path to source, compressed with bzip2.
 MODULES_ENTRY = "modules.json.bz2"
+#: The generated module that imports the bundle's `main` function.
+MAIN_MODULE = "bundle_main"
 
 
 class MemoryImporter:
@@ -80,6 +83,4 @@ def install() -> None:
 
 if __name__ == "__main__":
     install()
-    from valkeyctl.agent.main import main
-
-    main()
+    __import__(MAIN_MODULE).main()

@@ -25,10 +25,12 @@ SENTINEL = "_sentinel"
 """The user with which a Sentinel authenticates to the servers and to other Sentinels."""
 EXPORTER = "_exporter"
 """The user of the metrics exporter."""
+BACKUP = "_backup"
+"""The user of the backup Job. It exists even without `backup`, so that adding that key replaces no Pod."""
 ADMIN = "_admin"
 """The unrestricted user of `cli.sh`. It is meant for people, and no program depends on it."""
 
-INSTANCE_USERS = (OPERATOR, REPLICATION, EXPORTER, ADMIN)
+INSTANCE_USERS = (OPERATOR, REPLICATION, EXPORTER, BACKUP, ADMIN)
 """The users with a password in an instance's system Secret."""
 SENTINEL_SET_USERS = (OPERATOR, SENTINEL)
 """The users whose passwords are rotated in a Sentinel set's system Secret. This `OPERATOR` is valid only on Sentinels.
@@ -221,6 +223,11 @@ EXPORTER_RULES: Rules = _allow(
 )
 """The rules of `EXPORTER`. They omit `CONFIG GET`, which returns the replication password."""
 
+BACKUP_COMMANDS = ("info", "replconf", "sync")
+"""The commands of `BACKUP`. `SYNC` returns the whole dataset, but none of them changes it."""
+BACKUP_COMMANDS_IN_CLUSTER = ("cluster|nodes", "client|list")
+"""The commands with which `BACKUP` reads a node's slots and detects slot migrations."""
+
 SENTINEL_RULES_ON_SERVERS: Rules = (
     "resetchannels",
     f"&{HELLO_CHANNEL}",
@@ -248,6 +255,7 @@ def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
         OPERATOR: operator,
         REPLICATION: (*_SLOT_IMPORT_RULES, *_REPLICA_RULES) if cluster else _REPLICA_RULES,
         EXPORTER: EXPORTER_RULES,
+        BACKUP: _allow(*BACKUP_COMMANDS, *(BACKUP_COMMANDS_IN_CLUSTER if cluster else ())),
         ADMIN: ("~*", "&*", "+@all"),
     }
 

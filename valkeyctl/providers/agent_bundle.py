@@ -1,4 +1,4 @@
-"""The agent bundle, `agent.pyz`, and the dynamic resource that stores it in a ConfigMap."""
+"""The code bundles of the agent and of the Jobs, and the dynamic resource that stores one in a ConfigMap."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.agent.bootstrap import MODULES_ENTRY
+from valkeyctl.agent.bootstrap import MAIN_MODULE, MODULES_ENTRY
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.operations.preflight.immutable import owners
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of
@@ -153,27 +153,28 @@ def _indent(line: str) -> int:
 #
 # The bundle's digest is part of the Pod template, so a new digest replaces every Pod. The digest therefore covers only
 # code that the agent imports, without docstrings and comments, and is the same on every machine that runs Pulumi.
+# The Jobs that move data have a bundle of their own, `backup.pyz`, so that a change to their code replaces no Pod.
 
-#: The key in the ConfigMap, and so the name of the mounted file.
-BUNDLE_FILE = "agent.pyz"
+#: The bundles' keys in their ConfigMaps, and so the names of the mounted files.
+BUNDLE_FILE, JOB_BUNDLE_FILE = "agent.pyz", "backup.pyz"
 #: The libraries in the bundle and their versions. pyproject.toml pins the same versions.
 LIBRARIES = {"prometheus_client": "0.27.0", "urllib3": "2.8.0", "valkey": "6.2.0"}
 
-_ENTRY_MODULE = "valkeyctl.agent.main"
+_ENTRY_MODULES = {BUNDLE_FILE: "valkeyctl.agent.main", JOB_BUNDLE_FILE: "valkeyctl.backup.main"}
 _ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
 _ZIP_SYSTEM_UNIX = 3
 
 
 @dataclass(frozen=True)
 class Bundle:
-    """The contents of `agent.pyz`: the source of its `__main__.py`, and the source of each module by path."""
+    """The contents of a bundle: the source of its `__main__.py`, and the source of each module by path."""
 
     loader: bytes
     modules: Mapping[str, str] = field(repr=False)
 
     @cached_property
     def content(self) -> bytes:
-        """The bytes of `agent.pyz`.
+        """The bytes of the `.pyz` file.
 
         The zip entries are stored and the modules are compressed with bzip2, because the output of deflate differs
         between zlib, zlib-ng and others.
@@ -187,7 +188,7 @@ class Bundle:
 
     @cached_property
     def digest(self) -> str:
-        """The version of the agent's code, as 16 hexadecimal digits.
+        """The version of the code, as 16 hexadecimal digits.
 
         A library counts by its pinned version, not by its files: builds of one release differ in generated files such
         as `urllib3/_version.py`.
@@ -197,19 +198,20 @@ class Bundle:
 
 
 @cache
-def agent_bundle() -> Bundle:
-    """Return the bundle of the running copy of `valkeyctl`, built once per process. Raises as `build`."""
-    return build(Path(__file__).parents[1])
+def agent_bundle(file: str = BUNDLE_FILE) -> Bundle:
+    """Return the bundle `file` of the running copy of `valkeyctl`, built once per process. Raises as `build`."""
+    return build(Path(__file__).parents[1], file)
 
 
-def build(package: Path) -> Bundle:
-    """Build the bundle from the `valkeyctl` package in directory `package` and the installed libraries.
+def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
+    """Build the bundle `file` from the `valkeyctl` package in directory `package` and the installed libraries.
 
     Raises pulumi.RunError if a library is not installed in its pinned version.
     """
     packages = {"valkeyctl": package, **{name: _library_directory(name) for name in LIBRARIES}}
     loader = strip(package / "agent" / "bootstrap.py")
-    return Bundle(loader.encode(), collect(_ENTRY_MODULE, packages))
+    entry = _ENTRY_MODULES[file]
+    return Bundle(loader.encode(), {**collect(entry, packages), f"{MAIN_MODULE}.py": f"from {entry} import main"})
 
 
 def _library_directory(name: str) -> Path:
@@ -243,7 +245,7 @@ def _zip(entries: Mapping[str, bytes]) -> bytes:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The AgentCode resource: the ConfigMap with the agent bundle. Pulumi's state holds only hashes of the bundle.
+# The AgentCode resource: the ConfigMap with a bundle. Pulumi's state holds only hashes of the bundle.
 
 # The Kubernetes client is imported inside functions, because the program imports this module and never needs it.
 # ruff: noqa: PLC0415
@@ -288,7 +290,7 @@ class AgentCodeProvider(Provider):
         from valkeyctl.kube.ownership import write_bundle
         from valkeyctl.operations.session import kube_client
 
-        ref, bundle = instance_ref_of(news), agent_bundle()
+        ref, bundle = instance_ref_of(news), agent_bundle(_file_of(news))
         if bundle.digest != news["digest"]:
             raise ValkeyctlError(
                 "cannot write the agent bundle",
@@ -300,7 +302,7 @@ class AgentCodeProvider(Provider):
             kube_client(ref, retry_s=WRITE_RETRY_S),
             ref.namespace,
             str(news["config_map"]),
-            files={BUNDLE_FILE: bundle.base64},
+            files={_file_of(news): bundle.base64},
             owners=owners(olds, news),
             labels={str(key): str(value) for key, value in (news.get("labels") or {}).items()},
         )
@@ -319,6 +321,10 @@ class AgentCodeProvider(Provider):
             kube_client(ref).delete(path, uid=str(config_map["metadata"]["uid"]))
 
 
+def _file_of(props: Props) -> str:
+    return str(props.get("file") or BUNDLE_FILE)
+
+
 def _read_config_map(props: Props) -> Object | None:
     from valkeyctl.kube.ownership import read_bundle
     from valkeyctl.operations.session import kube_client
@@ -331,11 +337,11 @@ def _has_drifted(config_map: Object | None, outputs: Props) -> bool:
     """Return whether the bundle in the ConfigMap is missing or differs in any byte from the one last written."""
     from valkeyctl.kube.ownership import binary_file
 
-    return sha256(binary_file(config_map, BUNDLE_FILE)).hexdigest() != outputs.get("sha256")
+    return sha256(binary_file(config_map, _file_of(outputs))).hexdigest() != outputs.get("sha256")
 
 
 class AgentCode(dynamic.Resource, module="valkey", name="AgentCode"):
-    """The ConfigMap with the agent bundle.
+    """The ConfigMap with the agent's bundle, or with that of the Jobs.
 
     A pulumi-kubernetes ConfigMap would put several hundred kilobytes into the state twice per instance, and
     `pulumi preview --diff` would compare two such strings character by character, with no time limit.
@@ -350,14 +356,16 @@ class AgentCode(dynamic.Resource, module="valkey", name="AgentCode"):
         config_map: pulumi.Input[str],
         digest: str,
         owner: pulumi.Input[str],
+        file: str = BUNDLE_FILE,
         labels: Mapping[str, pulumi.Input[str]] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
-        """`digest` is `agent_bundle().digest`; the provider process builds the bundle again and checks it."""
+        """`digest` is `agent_bundle(file).digest`; the provider process builds the bundle again and checks it."""
         props: dict[str, Any] = {
             **connection.props(),
             "namespace": namespace,
             "config_map": config_map,
+            "file": file,
             "digest": digest,
             "owner": owner,
             "labels": dict(labels or {}),

@@ -22,8 +22,8 @@ from components import (
     ValkeySentinel,
     create_instances,
 )
-from components.args.instance import Amounts
 from components.args.networking import Networking
+from components.args.resources import Amounts
 from components.args.sentinel import SentinelResources
 from components.config.render import start_hash
 from tests.unit.components.recording import Program, record

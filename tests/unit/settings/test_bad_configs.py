@@ -2,14 +2,11 @@
 
 import json
 import re
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from components.args import validation
-from components.args.defaults import INSTANCE_MODELS, keys_of
-from components.args.instance import UNSUPPORTED_KEYS
 from settings import load, parse
 from tests.unit.settings.bad_configs import BAD, DEFAULTS
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED
@@ -232,12 +229,3 @@ def test_secret_like_instance_name_hides_only_its_direct_value() -> None:
         "valkey:instances.auth-tokens.shards = 0: a cluster has 3 to 128 shards"
     ]
     assert errors_of({"password": "hunter2"}) == [f"valkey:instances.password = (hidden): {DEFAULTS}"]
-
-
-def test_readme_lists_unsupported_keys() -> None:
-    """A key must leave the list as soon as an architecture supports it."""
-    readme = (Path(__file__).parents[3] / "README.md").read_text()
-    missing = readme.partition("*Not yet*")[2].partition("\n\n")[0]
-    for key in UNSUPPORTED_KEYS:
-        assert not any(key in keys_of(architecture) for architecture in INSTANCE_MODELS)
-        assert f"`{key}`" in missing

@@ -17,7 +17,7 @@ from components import (
     Resources,
     SecretKey,
 )
-from components.args.instance import Amounts
+from components.args.resources import Amounts
 from settings import Settings, parse
 
 CHECKOUT = Path(__file__).parents[3]

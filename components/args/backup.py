@@ -1,0 +1,283 @@
+"""The spec key `backup`, and the storage locations and Job settings that `bootstrap` shares with it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Annotated, ClassVar, Self
+from urllib.parse import urlsplit
+
+from pydantic import AfterValidator, Field, PlainValidator, model_validator
+
+from ..config.versions import reference_problem
+from .pod import string_map
+from .resources import Amounts, Resources
+from .validation import Model, ObjectName, Problem, SecretKeyName, between, did_you_mean, fail, raise_problems
+
+RCLONE_IMAGE = "rclone/rclone:1.73.3"
+#: Wider than the rules of Amazon S3, because other servers allow more.
+BUCKET = r"[A-Za-z0-9][A-Za-z0-9._-]{1,253}[A-Za-z0-9]"
+MAX_BACKUPS, MAX_AGE_DAYS = 1000, 3650
+TIMEOUT_RANGE_S = (60, 86400)
+_HTTP_PORT, _HTTPS_PORT = 80, 443
+#: The ports of the credential endpoints: AWS STS, EKS Pod Identity and the EC2 instance metadata.
+_IDENTITY_PORTS = (_HTTP_PORT, _HTTPS_PORT)
+_PATH_SEGMENT = re.compile(r"(?!\.\.?$)[\w.=@+-]+", re.ASCII)
+_DEFAULT_PATH = 'Defaults to `<namespace>/<instance>`; `""` is the root. Give each instance a path of its own.'
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Schedules. Source: https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/#schedule-syntax.
+
+_MACROS = ("@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly")
+_MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
+_WEEKDAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
+#: The name of each field, its values, and the names that can replace them.
+_CRON_FIELDS = (
+    ("minute", range(60), ()),
+    ("hour", range(24), ()),
+    ("day of the month", range(1, 32), ()),
+    ("month", range(1, 13), _MONTHS),
+    ("day of the week", range(7), _WEEKDAYS),
+)
+_CRON_TERM = re.compile(r"(?:[*?]|(\w+)(?:-(\w+))?)(?:/0*[1-9]\d*)?", re.ASCII)
+
+
+def _schedule(value: str) -> str:
+    if "TZ=" in value:
+        fail("must not contain a time zone; set timeZone")
+    if value.startswith("@"):
+        return value if value in _MACROS else fail(f"is not one of {', '.join(_MACROS)}{did_you_mean(value, _MACROS)}")
+    fields = value.lower().split()
+    if len(fields) != len(_CRON_FIELDS):
+        fail('must be a cron schedule with five fields, such as "0 3 * * *"')
+    for text, (name, values, words) in zip(fields, _CRON_FIELDS, strict=True):
+        if not all(_is_cron_term(term, values, words) for term in text.split(",")):
+            fail(f"{text} is not a valid {name}, which ranges from {values[0]} to {values[-1]}")
+    return value
+
+
+def _is_cron_term(term: str, values: range, words: tuple[str, ...]) -> bool:
+    match = _CRON_TERM.fullmatch(term)
+    if match is None:
+        return False
+    named = dict(zip(words, values, strict=False))
+    bounds = [int(bound) if bound.isdigit() else named.get(bound, -1) for bound in match.groups() if bound]
+    return all(bound in values for bound in bounds) and bounds == sorted(bounds)
+
+
+def _time_zone(value: str) -> str:
+    # The API server checks the name, because this machine may have no time zone database.
+    if not re.fullmatch(r"[A-Za-z][\w+-]*(/[\w+-]+)*", value, re.ASCII) or value.lower() == "local":
+        fail("must be a name from the tz database, such as Europe/Berlin")
+    return value
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Storage locations.
+
+
+def _bucket(value: str) -> str:
+    if not re.fullmatch(BUCKET, value):
+        fail("must be only the name of a bucket, such as backups; a prefix goes into path")
+    return value
+
+
+def _storage_path(value: str) -> str:
+    path = value.strip("/")
+    if path and not all(map(_PATH_SEGMENT.fullmatch, path.split("/"))):
+        fail("must be a path such as prod/sessions, of letters, digits and the characters . _ - = @ +, without ..")
+    return path
+
+
+def _endpoint(value: str) -> str:
+    if "@" in value:
+        # The problem has no value, so that a password in the URL is not printed.
+        raise_problems([Problem((), None, "must not contain credentials; set credentialsSecret")])
+    try:
+        url = urlsplit(value)
+        is_valid = value.startswith(("http://", "https://")) and bool(url.hostname) and url.port != 0 and not url.query
+    except ValueError:
+        is_valid = False
+    return value if is_valid else fail("must be a URL, such as https://s3.example.com or http://minio.storage.svc:9000")
+
+
+def _word(value: str) -> str:
+    return value if re.fullmatch(r"[\w-]+", value, re.ASCII) else fail("must consist of letters, digits and hyphens")
+
+
+#: A relative path without `..`. Leading and trailing slashes are removed.
+StoragePath = Annotated[str, AfterValidator(_storage_path)]
+_Word = Annotated[str, AfterValidator(_word)]
+
+
+class S3Credentials(Model):
+    """A reference to an access key in a Kubernetes Secret."""
+
+    name: ObjectName = Field(description="Name of a Secret in the instance's namespace.")
+    access_key_id_key: SecretKeyName = Field(
+        default="AWS_ACCESS_KEY_ID", description="Key of the access key ID in the Secret."
+    )
+    secret_access_key_key: SecretKeyName = Field(
+        default="AWS_SECRET_ACCESS_KEY", description="Key of the secret access key in the Secret."
+    )
+
+
+class CaSecret(Model):
+    """A reference to a PEM bundle of CA certificates in a Kubernetes Secret."""
+
+    name: ObjectName = Field(description="Name of a Secret in the instance's namespace.")
+    key: SecretKeyName = Field(default="ca.crt", description="Key of the bundle in the Secret.")
+
+
+class S3(Model):
+    """A path in an S3-compatible bucket."""
+
+    bucket: Annotated[str, AfterValidator(_bucket)] = Field(description="Name of the bucket, which must exist.")
+    path: StoragePath | None = Field(default=None, description=f"Prefix in the bucket. {_DEFAULT_PATH}")
+    endpoint: Annotated[str, AfterValidator(_endpoint)] | None = Field(
+        default=None, description="URL of the S3 API. Omit it for Amazon S3."
+    )
+    region: _Word | None = Field(default=None, description="Region of the bucket, if the server needs one.")
+    provider: _Word | None = Field(
+        default=None,
+        description="[rclone's name](https://rclone.org/s3/#s3-provider) for the kind of server, such as `Minio`, "
+        "`Ceph`, `Cloudflare` or `GCS`. Defaults to `Other` with an `endpoint`, and otherwise to `AWS`.",
+    )
+    credentials_secret: S3Credentials | None = Field(
+        default=None,
+        description="Secret with an access key. If omitted, the workload identity of the ServiceAccount "
+        "`<instance>-backup` is used.",
+    )
+    ca_secret: CaSecret | None = Field(
+        default=None, description="Secret with the CAs that verify `endpoint`, in place of the public ones."
+    )
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        if self.ca_secret is not None and (self.endpoint or "").startswith("http://"):
+            raise_problems([Problem(("endpoint",), self.endpoint, "must start with https://, because caSecret is set")])
+        return self
+
+    @property
+    def ports(self) -> set[int]:
+        """The TCP ports that rclone connects to."""
+        url = urlsplit(self.endpoint or "")
+        port = url.port or (_HTTP_PORT if url.scheme == "http" else _HTTPS_PORT)
+        return {port, *(() if self.credentials_secret else _IDENTITY_PORTS)}
+
+
+class Pvc(Model):
+    """A directory on a PersistentVolumeClaim."""
+
+    claim_name: ObjectName = Field(
+        description="Name of an existing PVC in the instance's namespace. The instance never deletes it."
+    )
+    path: StoragePath | None = Field(default=None, description=f"Directory on the volume. {_DEFAULT_PATH}")
+
+
+class Destination(Model):
+    """A storage location: a bucket or a PVC."""
+
+    #: Whether `s3` and `pvc` may both be omitted.
+    is_optional: ClassVar[bool] = False
+
+    s3: S3 | None = Field(default=None, description="An S3-compatible bucket. Mutually exclusive with `pvc`.")
+    pvc: Pvc | None = Field(default=None, description="A PersistentVolumeClaim. Mutually exclusive with `s3`.")
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        if self.s3 is not None and self.pvc is not None:
+            fail("s3 and pvc are mutually exclusive; remove one")
+        if self.s3 is None and self.pvc is None and not self.is_optional:
+            fail("must have s3 or pvc, as in {s3: {bucket: backups}} or {pvc: {claimName: backups}}")
+        return self
+
+    @property
+    def ports(self) -> set[int]:
+        """The TCP ports that a Job connects to for this location."""
+        return self.s3.ports if self.s3 else set()
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Jobs.
+
+
+def _rclone_image(value: str) -> str:
+    if problem := reference_problem(value, RCLONE_IMAGE):
+        fail(problem)
+    return value
+
+
+def _annotations(value: object) -> dict[str, str]:
+    return string_map(value)
+
+
+class JobResources(Resources):
+    """Resource requests and limits of a Job's container."""
+
+    container: ClassVar[str] = "a Job"
+    min_memory: ClassVar[str] = "192Mi"
+
+    limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
+
+
+class JobSettings(Model):
+    """Settings of the Jobs that move data. Their Pods also follow the instance's Pod settings and `agent.image`."""
+
+    resources: JobResources = Field(
+        default=JobResources(requests=Amounts(cpu="100m", memory="192Mi"), limits=Amounts(memory="384Mi")),
+        description="CPU and memory of the Job, which does not need more memory for a larger dataset. A value "
+        "replaces the whole default.",
+    )
+    rclone_image: Annotated[str, AfterValidator(_rclone_image)] = Field(
+        default=RCLONE_IMAGE,
+        description="Image with `cp` and a static `/usr/local/bin/rclone`, with a tag or digest. It is used only for "
+        "a bucket.",
+    )
+    service_account_annotations: Annotated[Mapping[str, str], PlainValidator(_annotations)] | None = Field(
+        default=None,
+        description="Annotations of the Jobs' ServiceAccount `<instance>-backup`, such as the role of a workload "
+        "identity.",
+    )
+
+    @property
+    def egress_ports(self) -> set[int]:
+        """The TCP ports outside the instance that the Jobs connect to."""
+        return set()
+
+
+class Retention(Model):
+    """The limits beyond which backups are deleted."""
+
+    count: Annotated[int, between(1, MAX_BACKUPS, f"must be 1 to {MAX_BACKUPS}")] | None = Field(
+        default=None, description="Number of backups to keep, including those taken on demand."
+    )
+    max_age_days: Annotated[int, between(1, MAX_AGE_DAYS, f"must be 1 to {MAX_AGE_DAYS} days")] | None = Field(
+        default=None, description="Days for which a backup is kept."
+    )
+
+
+class Backup(JobSettings):
+    """Backups of an instance: an RDB file of each shard, and a manifest."""
+
+    destination: Destination = Field(description="Where the backups are stored.")
+    schedule: Annotated[str, AfterValidator(_schedule)] | None = Field(
+        default=None,
+        description='Cron schedule, such as `"0 3 * * *"`. If omitted, backups are taken only on demand.',
+    )
+    time_zone: Annotated[str, AfterValidator(_time_zone)] = Field(
+        default="Etc/UTC", description="Time zone of `schedule`."
+    )
+    retention: Retention = Field(
+        default=Retention(count=7),
+        description="Limits that are applied after each successful backup. A value replaces the whole default, so "
+        "`{}` keeps all backups.",
+    )
+    timeout_s: Annotated[int, between(*TIMEOUT_RANGE_S, "must be 60 to 86400 seconds")] = Field(
+        default=3600, description="Time limit in seconds for one backup, including its retries."
+    )
+
+    @property
+    def egress_ports(self) -> set[int]:
+        """The TCP ports of the destination."""
+        return self.destination.ports

@@ -1,0 +1,91 @@
+"""Quantities of CPU, memory and storage, and the resource requirements of a container."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Annotated, ClassVar, Self
+
+from pydantic import Field, PlainValidator, model_validator
+
+from ..config.validate import MIN_SERVER_MEMORY
+from .validation import MAX_MEMORY, MIN_BYTES, Model, Problem, fail, quantity, raise_problems, size_bytes
+
+
+def _cpu(value: object) -> str:
+    if isinstance(value, bool) or not isinstance(value, str | int | float):
+        fail("must be a CPU quantity, such as 100m or 0.5")
+    try:
+        amount = quantity(str(value))
+    except ValueError as error:
+        fail(str(error))
+    if not amount:
+        fail("must be greater than 0")
+    return str(value)
+
+
+def _bytes(value: object, unit: Callable[[int], str]) -> str:
+    """Validate a quantity of bytes. `unit` returns the unit to suggest for a small number that has none."""
+    if isinstance(value, bool) or not isinstance(value, str | int):
+        fail("must be a quantity of bytes, such as 128Mi or 1Gi")
+    try:
+        size = size_bytes(str(value))
+    except ValueError as error:
+        fail(str(error))
+    if size < MIN_BYTES:
+        bare = str(value).isdigit() and size < 10_000
+        hint = f"did you mean {value}{unit(size)}?" if bare else "the minimum is 1Mi"
+        fail(f"{size} {'byte' if size == 1 else 'bytes'}; {hint}")
+    if size > MAX_MEMORY:
+        fail("is too large")
+    return str(value)
+
+
+def _memory(value: object) -> str:
+    # A server needs at least 32Mi, so a smaller number probably means Gi.
+    return _bytes(value, lambda number: "Gi" if number < 32 else "Mi")
+
+
+def _volume(value: object) -> str:
+    return _bytes(value, lambda _: "Gi")
+
+
+Cpu = Annotated[str, PlainValidator(_cpu)]
+Memory = Annotated[str, PlainValidator(_memory)]
+VolumeSize = Annotated[str, PlainValidator(_volume)]
+
+
+class Amounts(Model):
+    """CPU and memory quantities, used as requests or limits."""
+
+    cpu: Cpu | None = Field(default=None, description="CPU quantity, such as `100m`, `0.5` or `2`.")
+    memory: Memory | None = Field(default=None, description="Memory quantity, such as `128Mi` or `1Gi`.")
+
+
+class Resources(Model):
+    """Resource requests and limits of the server container."""
+
+    container: ClassVar[str] = "a server"
+    min_memory: ClassVar[str] = MIN_SERVER_MEMORY
+
+    requests: Amounts = Field(default=Amounts(), description="Resources that the scheduler reserves for the container.")
+    limits: Amounts = Field(
+        default=Amounts(),
+        description="Resource limits of the container. The default `maxmemory` is derived from the memory limit. If "
+        "neither is set, memory use is unbounded and the preview warns.",
+    )
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        raise_problems(_resources_problems(self))
+        return self
+
+
+def _resources_problems(resources: Resources) -> Iterator[Problem]:
+    """Yield a problem for each request above its limit, and for a memory limit below the container's minimum."""
+    for name in ("cpu", "memory"):
+        request, limit = getattr(resources.requests, name), getattr(resources.limits, name)
+        if request and limit and quantity(request) > quantity(limit):
+            yield Problem(("requests", name), request, f"must not exceed the limit of {limit}")
+    limit = resources.limits.memory
+    if limit and size_bytes(limit) < size_bytes(resources.min_memory):
+        yield Problem(("limits", "memory"), limit, f"{resources.container} needs at least {resources.min_memory}")
