@@ -8,7 +8,7 @@ import pytest
 from pydantic import ValidationError
 
 from components import ClusterArgs
-from components.args.instance import secret_name_problems
+from components.args.instance import name_problems
 from components.args.users import user_specs
 from components.args.validation import format_errors
 from components.manifests.rbac import user_rules
@@ -135,7 +135,7 @@ def test_duplicate_name_is_refused() -> None:
 
 def test_generated_secret_cannot_hold_the_password_of_a_user() -> None:
     args = ClusterArgs.model_validate({"users": [{"name": "a", "passwordSecret": {"name": "sessions-system"}}]})
-    (problem,) = secret_name_problems("sessions", args)
+    (problem,) = name_problems("sessions", args)
     assert problem.path == ("users", 0, "passwordSecret", "name")
 
 
