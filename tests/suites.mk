@@ -3,7 +3,7 @@
 # `make test` runs these, always all of them and in this order.
 SUITES := unit core journeys node-loss
 # `make test-full` runs these. Together they contain every test that is not in `make test`.
-E2E_PARTS := deployment config rollouts scaling storage kills recovery replication security customization monitoring
+E2E_PARTS := deployment config rollouts scaling storage kills recovery replication security customization monitoring backup
 EXCLUSIVE_PARTS := outages platform
 PARTS := properties integration dataplane dataplane-large agent agent-faults clients $(E2E_PARTS) $(EXCLUSIVE_PARTS)
 

@@ -313,11 +313,9 @@ def _scratch_part(pod: JobPod) -> _Part:
     spec, mount = pod.spec, {"name": "job-scratch", "mountPath": scratch.DIRECTORY}
     config = {name: str(value) for name, value in spec.config.items()}
     modules = [(module.path, *(module.args or ())) for module in spec.modules or ()]
-    sources = _module_sources(spec)
+    sources, arguments = _module_sources(spec), scratch.server_arguments(config, modules)
     server = {
-        **_container(
-            SCRATCH_CONTAINER, spec.server_image, ["valkey-server", *scratch.server_arguments(config, modules)]
-        ),
+        **_container(SCRATCH_CONTAINER, spec.server_image, ["valkey-server", *arguments]),
         "restartPolicy": "Always",
         "resources": resource_requirements(spec.resources),
         "volumeMounts": [mount, *sources.mounts],

@@ -58,7 +58,7 @@ def server_policy_spec(
     """Return a NetworkPolicy that admits `policy.clients` and `policy.scrapers` to their ports, and members to all.
 
     This protects the cluster bus, which has no authentication, and the agents' peer API. Members can reach each other
-    on any port, so Pods that were created with other ports stay connected. With `jobs`, the instance's Jobs are clients.
+    on any port, so Pods that were created with other ports stay connected. With `jobs`, its Jobs are clients too.
     """
     members, policy = selector(instance), networking.policy
     metrics_ports = (EXPORTER_PORT, METRICS_PORT) if exporter else (METRICS_PORT,)

@@ -7,9 +7,9 @@ from ..cache import cache_key
 from ..paths import images_dir
 from ..progress import Progress
 from ..toolchain import build as tool_build
-from ..toolchain import golang
+from ..toolchain import golang, rclone
 from . import archive, layer, registry, rootfs
-from .recipes import Debian, Recipe, version_in
+from .recipes import Debian, File, Program, Rclone, Recipe, version_in
 
 _BUILD_MODULES = (archive, layer, rootfs)
 """Modules that determine the image contents. Their source is part of the cache key, so any edit rebuilds all images."""
@@ -18,7 +18,7 @@ _BUILD_MODULES = (archive, layer, rootfs)
 def entry_of(recipe: Recipe) -> Path:
     """Return the path of the image's archive in the cache, whether or not it exists."""
     parts = [repr(recipe).encode(), *(Path(str(module.__file__)).read_bytes() for module in _BUILD_MODULES)]
-    if not isinstance(recipe.source, Debian):
+    if isinstance(recipe.source, Program):
         parts.append(recipe.source.tool.key().encode())
     return images_dir() / f"{recipe.name}-{cache_key(parts)}.tar"
 
@@ -38,6 +38,10 @@ def make(recipe: Recipe, target: Path, progress: Progress) -> None:
         rootfs.unpack(recipe.source, root, log_name=recipe.name)
         if recipe.source.bytecode:
             rootfs.compile_modules(recipe.source.bytecode, root, log_name=recipe.name)
+    elif isinstance(recipe.source, Rclone):
+        rootfs.unpack(recipe.source.base, root, log_name=recipe.name)
+        rootfs.add((File("usr/local/bin", mode=0o755, folder=True),), root)
+        shutil.copy2(rclone.ensure(progress), root / "usr/local/bin/rclone")
     else:
         go = golang.find(progress)
         tool = recipe.source.tool

@@ -10,6 +10,7 @@ The `repr` of a recipe is part of the image's cache key. Renaming a class or fie
 import re
 from dataclasses import dataclass, field
 
+from ..toolchain import rclone
 from ..toolchain.recipes import PAUSE
 from ..toolchain.recipes import Recipe as Tool
 
@@ -36,6 +37,13 @@ class Program:
     """An image source: one static binary, built from a tool recipe."""
 
     tool: Tool
+
+
+@dataclass(frozen=True)
+class Rclone:
+    """An image source: the rclone of `toolchain.rclone`, at its path in the public image, on top of Debian packages."""
+
+    base: Debian
 
 
 @dataclass(frozen=True)
@@ -74,7 +82,7 @@ class Recipe:
     """Fully qualified repository, e.g. "docker.io/valkey/valkey"."""
     tag: str
     """Tag of the public image, which is pulled if the registry is reachable."""
-    source: Debian | Program
+    source: Debian | Program | Rclone
     config: Config
     files: tuple[File, ...] = ()
     ask_version: tuple[str, ...] = ()
@@ -181,6 +189,14 @@ ALL = (
         ask_version=("prometheus-redis-exporter", "--version"),
         tags=("v{version}",),
         stands_for_tag=True,
+    ),
+    Recipe(
+        name="rclone",
+        repository="docker.io/rclone/rclone",
+        tag=rclone.VERSION,
+        source=Rclone(Debian("trixie", _BASE)),
+        config=Config(entrypoint=("rclone",), folder="/data"),
+        files=(*_users(), File("data", mode=0o755, folder=True)),
     ),
     Recipe(
         name="pause",

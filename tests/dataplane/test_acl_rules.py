@@ -29,6 +29,7 @@ ALLOWED = {
     acl.OPERATOR: ("CLUSTER MYID", "CONFIG SET hz 10", "ACL LOAD"),
     acl.REPLICATION: ("PSYNC ? -1", "SET k v", "RESTORE k 0 v", "PFCOUNT k"),
     acl.EXPORTER: ("INFO", "CLUSTER INFO"),
+    acl.BACKUP: ("INFO", "SYNC", "REPLCONF rdb-only 1", "CLUSTER NODES", "CLIENT LIST"),
 }
 DENIED = {
     acl.DEFAULT: (
@@ -40,6 +41,7 @@ DENIED = {
     acl.OPERATOR: ("GET k", "SET k v", "EVAL s 0", "SHUTDOWN", "DEBUG SLEEP 0", "CLUSTER FLUSHSLOTS", "PSYNC ? -1"),
     acl.REPLICATION: ("GET k", "FLUSHALL", "EVAL s 0", "CONFIG GET *", "CLUSTER RESET", "PUBLISH news m"),
     acl.EXPORTER: ("GET k", "SET k v", "CONFIG GET *"),
+    acl.BACKUP: ("GET k", "SET k v", "FLUSHALL", "CONFIG GET *", "REPLICAOF NO ONE", "CLUSTER SETSLOT 1 STABLE"),
 }
 
 

@@ -6,13 +6,18 @@ import argparse
 import os
 import signal
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import NoReturn
 
+from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import list_backups
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter
+from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
+from valkeyctl.backup.sources import Servers
 from valkeyctl.dataplane.errors import ValkeyctlError
 
 Result = Mapping[str, object]
@@ -49,8 +54,35 @@ def _exit_on_signal(number: int, _frame: object) -> NoReturn:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="valkeyctl.backup")
     commands = parser.add_subparsers(required=True)
+    create = commands.add_parser("create", help="back up the instance, and delete expired backups")
+    create.add_argument("--keep", type=int, help="number of backups to keep")
+    create.add_argument("--max-age-days", type=int, help="days for which a backup is kept")
+    create.add_argument("--timeout", type=int, default=86400, help="seconds after which Kubernetes stops such a Job")
+    create.set_defaults(handler=_create)
     commands.add_parser("list", help="list the complete backups").set_defaults(handler=_list)
     return parser
+
+
+def _create(job: Job, args: argparse.Namespace) -> Result:
+    storage, report = job.storage(), job.report
+    # First, so that bad credentials are reported before a server forks, and so that the space is free.
+    paths = storage.files()
+    with _warning_on_error(report):
+        delete_abandoned(storage, paths, timeout_s=args.timeout, now=datetime.now(UTC), report=report)
+    servers = Servers(job.endpoints, job.credentials)
+    manifest = BackupRun(servers, storage, report, job.instance, job.namespace, job.architecture).run()
+    with _warning_on_error(report):
+        delete_expired(storage, Retention(args.keep, args.max_age_days), manifest, report)
+    return {**manifest.summary(), "location": storage.location}
+
+
+@contextmanager
+def _warning_on_error(report: Reporter) -> Generator[None]:
+    """Continue after an error. A backup is good even if older ones cannot be deleted, as in a write-once bucket."""
+    try:
+        yield
+    except ValkeyctlError as error:
+        report.warning(error.message)
 
 
 def _list(job: Job, _args: argparse.Namespace) -> Result:

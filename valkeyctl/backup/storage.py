@@ -87,10 +87,6 @@ class Storage(Protocol):
         """Delete a file. Idempotent."""
         ...
 
-    def abort_uploads(self, older_than_s: float) -> None:
-        """Free the space of the writes of killed processes that `files` does not list. Idempotent."""
-        ...
-
 
 def storage_from(variables: Mapping[str, str]) -> Storage:
     """Return the storage that the environment variables describe. Raises PermanentError if they describe none."""
@@ -181,9 +177,6 @@ class DirectoryStorage:
             with suppress(OSError):  # It has further files.
                 file.parent.rmdir()
 
-    def abort_uploads(self, older_than_s: float) -> None:
-        """Do nothing, because `files` lists unfinished files."""
-
     @contextmanager
     def _translating(self, action: str, path: str) -> Generator[None]:
         try:
@@ -240,6 +233,7 @@ _NOT_FOUND_EXIT_CODES = (3, 4)
 _HTTP_STATUS = re.compile(r"StatusCode: (\d{3})")
 _DENIED_STATUSES = ("401", "403")
 _MAX_CAUSE_LENGTH = 1000
+_ABORT_TIMEOUT_S = 5.0
 
 
 class S3Storage:
@@ -297,9 +291,6 @@ class S3Storage:
         with suppress(NotFoundError):
             self._run("delete", path, "deletefile")
 
-    def abort_uploads(self, older_than_s: float) -> None:
-        self._run("clean up", "", "backend", "cleanup", f"--option=max-age={older_than_s:.0f}s")
-
     def _run(self, action: str, path: str, *command: str) -> bytes:
         with self._start(action, path, *command) as process:
             output = process.stdout.read()
@@ -308,7 +299,7 @@ class S3Storage:
 
     @contextmanager
     def _start(self, action: str, path: str, *command: str) -> Generator[_Rclone]:
-        """Run an rclone command on `path`, and kill it at the end of the block unless it has finished."""
+        """Run an rclone command on `path`, and stop it at the end of the block unless it has finished."""
         url = f"{self._url}/{path}".rstrip("/")
         what, arguments = f"cannot {action} {url}", [self._rclone, *command, f":s3:{url.removeprefix(S3_SCHEME)}"]
         with tempfile.TemporaryFile() as log:
@@ -321,7 +312,11 @@ class S3Storage:
             try:
                 yield _Rclone(process, log, what)
             finally:
-                # Before its input is closed, which rclone would take for the end of a complete file.
+                # Stop rclone before closing its input, which would mark the end of a complete file. On SIGTERM, it
+                # aborts its multipart upload.
+                process.terminate()
+                with suppress(subprocess.TimeoutExpired):
+                    process.wait(_ABORT_TIMEOUT_S)
                 process.kill()
                 with suppress(BrokenPipeError), process:  # Closes the pipes and waits.
                     pass

@@ -1,0 +1,188 @@
+"""The creation of a backup: a snapshot of each shard in turn, and then the manifest (ADR 28).
+
+Each file holds exactly the keys of the slots that the manifest records for it, and these slots partition the key space.
+A slot migration therefore invalidates only the files of the shards that it changes, and those are taken again.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from hashlib import sha256
+
+from valkeyctl.backup.manifest import Manifest, ShardFile, new_name, write_manifest
+from valkeyctl.backup.report import PermanentError, Reporter, timestamp
+from valkeyctl.backup.retention import delete_backup
+from valkeyctl.backup.snapshot import open_snapshot, rdb_version
+from valkeyctl.backup.sources import Servers, ServerState, Shard, plan_shards
+from valkeyctl.backup.storage import Storage, StorageError
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, parse_memory, server_version
+from valkeyctl.dataplane.progress import format_bytes
+
+#: Seconds for which a backup waits for the end of a failover or a slot migration, without storing a shard.
+WAIT_S = 300.0
+#: Seconds that a replica has to reach the offset that its primary had, before it counts as not in sync.
+CATCH_UP_S = 10.0
+_FIRST_RETRY_S, _MAX_RETRY_S = 0.5, 15.0
+_POLL_S = 0.05
+_PROGRESS_INTERVAL_S = 2.0
+
+
+@dataclass
+class BackupRun:
+    """One attempt to back up an instance. Not idempotent: each run creates a backup with a new name."""
+
+    servers: Servers
+    storage: Storage
+    report: Reporter
+    instance: str
+    namespace: str
+    architecture: str
+    wait_s: float = WAIT_S
+    catch_up_s: float = CATCH_UP_S
+    _start: datetime = field(init=False, default_factory=lambda: datetime.now(UTC))
+    _files: dict[int, ShardFile] = field(init=False, default_factory=dict[int, ShardFile])
+    _versions: set[str] = field(init=False, default_factory=set[str])
+
+    def __post_init__(self) -> None:
+        self.name = new_name(self._start)
+
+    def run(self) -> Manifest:
+        """Store the backup, and return its manifest. After an error or SIGTERM, it deletes what it has stored.
+
+        Raises StorageError, or ValkeyctlError if the instance is not stable within `wait_s`.
+        """
+        self.report.progress(f"starting backup {self.name} in {self.storage.location}", backup=self.name)
+        try:
+            manifest = self._manifest(self._store_shards())
+            self._reconcile_files(manifest)
+            write_manifest(self.storage, manifest)
+        except BaseException:
+            with suppress(StorageError):  # A later backup deletes the rest.
+                delete_backup(self.storage, self.name, self.storage.files(self.name))
+            raise
+        return manifest
+
+    def _store_shards(self) -> list[ShardFile]:
+        """Store each shard that has no file with its current slots, until all have one."""
+        deadline, delay_s, reported = None, _FIRST_RETRY_S, ""
+        while True:
+            try:
+                shards = plan_shards(*self.servers.observe_all())
+                for shard in shards:
+                    if shard.number not in self._files or self._files[shard.number].slots != shard.slots:
+                        self._files.pop(shard.number, None)
+                        self._files[shard.number] = self._store(shard)
+                        deadline, delay_s, reported = None, _FIRST_RETRY_S, ""
+                return [self._files[shard.number] for shard in shards]
+            except (StorageError, PermanentError):
+                raise
+            except ValkeyctlError as error:
+                problem = f"{error.where}: {error.problem}" if error.where else error.problem
+                deadline = deadline or time.monotonic() + self.wait_s
+                if time.monotonic() >= deadline:
+                    raise ValkeyctlError(
+                        f"the instance could not be backed up within {self.wait_s:.0f} s",
+                        cause=problem,
+                        remedy="Run `valkeyctl status`, and back up again when the instance is Ready.",
+                    ) from error
+                if problem != reported:
+                    self.report.progress(f"waiting: {problem}")
+                reported = problem
+            time.sleep(delay_s)
+            delay_s = min(2 * delay_s, _MAX_RETRY_S)
+
+    def _store(self, shard: Shard) -> ShardFile:
+        """Store a snapshot of the shard. Raises UnstableError if it may not hold exactly the keys of its slots.
+
+        The snapshot's offset lies between two observations of the primary that show the same slots and no migration.
+        """
+        primary = self.servers.observe(shard.primary.endpoint)
+        shard.require_unchanged(primary)
+        source = self._choose_source(shard, primary)
+        version, file = server_version(source.info), f"shard-{shard.number}.rdb"
+        with open_snapshot(source.endpoint, self.servers.credentials(), version) as chunks:
+            taken_at, forked = timestamp(), self.servers.observe(source.endpoint)
+            shard.require_unchanged(self.servers.observe(primary.endpoint), since=primary)
+            size, checksum, format_version = self._upload(file, chunks)
+        databases, memory = keys_by_database(source.info), parse_memory(source.info)
+        self._versions.add(version)
+        keys, role = sum(databases.values()), "primary" if source.is_primary else "replica"
+        self.report.progress(f"stored {file} from {role} {source.endpoint.pod}: {keys:,} keys, {format_bytes(size)}")
+        return ShardFile(
+            shard=shard.number,
+            file=file,
+            slots=shard.slots,
+            source=source.endpoint.pod,
+            taken_at=taken_at,
+            size_bytes=size,
+            sha256=checksum,
+            rdb_version=format_version,
+            keys=keys,
+            keys_exact=_write_counters(source) == _write_counters(forked),
+            databases={int(name.removeprefix("db")): count for name, count in databases.items()},
+            memory_bytes=memory.data if memory else 0,
+        )
+
+    def _choose_source(self, shard: Shard, primary: ServerState) -> ServerState:
+        """Return a new observation of a replica that has reached the offset of `primary`, or else of the primary."""
+        deadline = time.monotonic() + self.catch_up_s
+        candidates = [replica.endpoint for replica in shard.replicas]
+        while candidates and time.monotonic() < deadline:
+            endpoint = candidates.pop(0)
+            with suppress(ValkeyctlError):
+                replica = self.servers.observe(endpoint)
+                if replica.follows(primary):
+                    if replica.offset >= primary.offset:
+                        return replica
+                    candidates.append(endpoint)
+                    time.sleep(_POLL_S)
+        return self.servers.observe(primary.endpoint)
+
+    def _upload(self, file: str, chunks: Iterator[bytes]) -> tuple[int, str, int]:
+        """Write a file of the backup, and return its size in bytes, its SHA-256 checksum and its RDB version."""
+        digest, size, version, reported_at = sha256(), 0, 0, time.monotonic()
+        with self.storage.open_write(f"{self.name}/{file}") as target:
+            for chunk in chunks:
+                version = version if size else rdb_version(chunk)
+                target.write(chunk)
+                digest.update(chunk)
+                size += len(chunk)
+                if time.monotonic() - reported_at >= _PROGRESS_INTERVAL_S:
+                    self.report.progress(f"storing {file}: {format_bytes(size)}", bytes=size)
+                    reported_at = time.monotonic()
+        return size, digest.hexdigest(), version
+
+    def _manifest(self, files: list[ShardFile]) -> Manifest:
+        return Manifest(
+            name=self.name,
+            instance=self.instance,
+            namespace=self.namespace,
+            architecture=self.architecture,
+            version=max(sorted(self._versions), key=lambda version: minor_version_tuple(version) or (0, 0)),
+            started_at=timestamp(self._start),
+            finished_at=timestamp(),
+            shards=tuple(files),
+        )
+
+    def _reconcile_files(self, manifest: Manifest) -> None:
+        """Check that the storage lists each file with its size, and delete those of shards that have been removed."""
+        stored = self.storage.files(self.name)
+        for shard in manifest.shards:
+            if (size := stored.pop(shard.file, None)) != shard.size_bytes:
+                found = "it is missing" if size is None else f"it has {size:,} bytes"
+                raise StorageError(
+                    f"{self.storage.location}/{manifest.path_of(shard)} was not stored correctly",
+                    cause=f"{shard.size_bytes:,} bytes were written, but {found}",
+                    remedy="Check the storage, and that nothing else changes the files in this path.",
+                )
+        delete_backup(self.storage, self.name, stored)
+
+
+def _write_counters(state: ServerState) -> object:
+    """Return a value that changes with every write, expiry and eviction."""
+    return state.info["rdb_changes_since_last_save"], keys_by_database(state.info)

@@ -1,0 +1,95 @@
+"""The transfer of an RDB snapshot from a server, over the replication protocol, as in `valkey-cli --rdb`.
+
+The server forks, and its child process writes the snapshot to the connection. It touches no disk.
+Source: https://valkey.io/topics/replication/ and https://valkey.io/commands/sync/.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack, contextmanager
+from io import BufferedReader
+
+from valkey.exceptions import ResponseError
+
+from valkeyctl.dataplane.client import Command, Credentials, open_tcp, translate_reply, translating_errors
+from valkeyctl.dataplane.errors import ConnectFailedError, InvalidReplyError
+from valkeyctl.dataplane.model import Endpoint, describe_endpoint
+
+#: Seconds without a byte after which the server counts as lost. It sends a newline every second until it forks.
+READ_TIMEOUT_S = 60.0
+_CHUNK_BYTES = 1 << 20
+_MAX_LINE_BYTES = 4096
+#: The start of a diskless transfer. The same 40 bytes follow the data, because its length is not known in advance.
+_DISKLESS_HEADER = re.compile(rb"\$EOF:(.{40})\r\n", re.DOTALL)
+_RDB_HEADER = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})")
+
+
+@contextmanager
+def open_snapshot(endpoint: Endpoint, credentials: Credentials, version: str) -> Generator[Iterator[bytes]]:
+    """Request a snapshot, wait until the server has forked, and yield an iterator over the bytes of the RDB file.
+
+    `version` is the server's own. A client that announces none gets an older RDB format, which cannot hold all types.
+    Opening and iterating raise ValkeyctlError, in particular if the transfer ends early.
+    """
+    handshake: list[Command] = [
+        *([("AUTH", credentials.user or "default", credentials.password)] if credentials.password else []),
+        # With `rdb-only`, the server buffers no writes for this client, and closes the connection after the snapshot.
+        ("REPLCONF", "capa", "eof", "rdb-only", "1", "version", version),
+    ]
+    with ExitStack() as stack:
+        with translating_errors(endpoint):
+            link = stack.enter_context(open_tcp(endpoint.address, endpoint.port, READ_TIMEOUT_S))
+            if (tls := credentials.tls) is not None:
+                link = stack.enter_context(tls.wrap_socket(link, server_hostname=endpoint.host))
+            stream = stack.enter_context(link.makefile("rb"))
+            # Not pipelined, because the server rejects `SYNC` while a reply is pending.
+            for command in handshake:
+                link.sendall(_encode(command))
+                _read_line(stream, endpoint)
+            link.sendall(_encode(("SYNC",)))
+            header = _DISKLESS_HEADER.fullmatch(_read_line(stream, endpoint))
+        if header is None:
+            raise InvalidReplyError(
+                "the reply to SYNC is not a diskless transfer",
+                where=describe_endpoint(endpoint),
+                cause="repl-diskless-sync may be disabled",
+            )
+        yield _until_mark(stream, header[1], endpoint)
+
+
+def rdb_version(start: bytes) -> int:
+    """Return the format version from the first nine bytes of an RDB file, or 0 if they are not an RDB header."""
+    match = _RDB_HEADER.match(start)
+    return int(match[1] or match[2]) if match else 0
+
+
+def _encode(command: Command) -> bytes:
+    words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+
+
+def _read_line(stream: BufferedReader, endpoint: Endpoint) -> bytes:
+    """Return the next line that is not a keepalive. Raises ValkeyctlError for an error reply."""
+    while (line := stream.readline(_MAX_LINE_BYTES)) == b"\n":
+        pass
+    if not line:
+        raise ConnectFailedError("the server closed the connection", where=describe_endpoint(endpoint))
+    if line.startswith(b"-"):
+        raise translate_reply(ResponseError(line[1:].decode(errors="replace").strip()), endpoint)
+    return line
+
+
+def _until_mark(stream: BufferedReader, mark: bytes, endpoint: Endpoint) -> Iterator[bytes]:
+    """Yield the data before `mark`. The last bytes are always held back, because they may be its beginning."""
+    tail = b""
+    while tail != mark:
+        with translating_errors(endpoint):
+            # Returns less only at the end, where the server closes the connection.
+            chunk = stream.read(_CHUNK_BYTES)
+        if not chunk:
+            raise ConnectFailedError("the transfer of the snapshot ended early", where=describe_endpoint(endpoint))
+        data = tail + chunk
+        tail = data[-len(mark) :]
+        yield data[: -len(mark)]
