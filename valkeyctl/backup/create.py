@@ -1,4 +1,4 @@
-"""The creation of a backup: a snapshot of each shard in turn, and then the manifest (ADR 28).
+"""The creation of a backup: a snapshot of each shard in turn, and then the manifest (ADR 26).
 
 Each file holds exactly the keys of the slots that the manifest records for it, and these slots partition the key space.
 A slot migration therefore invalidates only the files of the shards that it changes, and those are taken again.

@@ -13,10 +13,9 @@ from valkeyctl.dataplane.client import Client, Credentials, DirectDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
-from valkeyctl.kube.client import Api
+from valkeyctl.kube.client import Api, connect
 from valkeyctl.kube.desired_state import DesiredState, read_desired_state
 from valkeyctl.kube.discovery import NamedMemberDiscovery
-from valkeyctl.kube.kubeconfig import in_cluster
 from valkeyctl.kube.labels import WorkloadKind, desired_state_name
 
 #: The directory that the Job's container shares with the scratch server.
@@ -68,7 +67,7 @@ class Job:
         return storage_from(self.variables)
 
     def api(self) -> Api:
-        """Return a Kubernetes client for the Pod's ServiceAccount. Raises KubeconfigError outside a Pod."""
+        """Return a Kubernetes client for the Pod's ServiceAccount, or for $KUBECONFIG. Raises KubeconfigError."""
         return self._api
 
     def desired_state(self) -> DesiredState:
@@ -105,4 +104,4 @@ class Job:
 
     @cached_property
     def _api(self) -> Api:
-        return Api(in_cluster(), retry_s=API_RETRY_S)
+        return connect(None, None).with_retries(API_RETRY_S)

@@ -1,4 +1,4 @@
-"""The choice of the server that supplies each shard's snapshot, and the checks that no slot moves meanwhile (ADR 28)."""
+"""The choice of the server that supplies each shard's snapshot, and the checks that no slot moves (ADR 26)."""
 
 from __future__ import annotations
 
@@ -153,10 +153,7 @@ def plan_shards(states: Sequence[ServerState], errors: Sequence[ValkeyctlError] 
     cause = "; ".join(f"{error.where}: {error.problem}" for error in errors[:3])
     if not states:
         raise UnstableError("no server is reachable", cause=cause or "the instance has no running Pod")
-    if states[0].slots is None:
-        primaries = [_group_primary(states, cause)]
-    else:
-        primaries = _cluster_primaries(states, cause)
+    primaries = [_group_primary(states, cause)] if states[0].slots is None else _cluster_primaries(states, cause)
     shards: list[Shard] = []
     for primary in primaries:
         replicas = (state for state in states if state is not primary and state.follows(primary))

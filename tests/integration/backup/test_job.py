@@ -1,0 +1,174 @@
+"""The Job as a process, with real servers, a real S3 server and a fake API server."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.dataplane.replication_group import FIRST, ReplicationGroup
+from tests.dataplane.servers import NEWEST, PORT
+from tests.desired_states import group_state
+from tests.integration.backup.instances import INSTANCE, NAMESPACE, PASSWORD, assert_exact_copy, group
+from tests.passwords import mount_secret
+from tests.s3 import SECRET_ACCESS_KEY, S3Server
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import PODS, pod
+from valkeyctl.backup.manifest import find_backup, list_backups
+from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, Record, RecordType, parse_record
+from valkeyctl.backup.storage import CA_FILE_VARIABLE, URL_VARIABLE, NotFoundError, Storage, storage_from
+from valkeyctl.dataplane.acl import BACKUP
+from valkeyctl.kube.client import connect
+from valkeyctl.kube.desired_state import write_desired_state
+from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE, agent_bundle
+
+TIMEOUT_S = 120.0
+MODULE = (sys.executable, "-m", "valkeyctl.backup")
+#: Runs a command, and prints the peak memory in KiB of the largest of its processes.
+MEASURE = (
+    "import resource, subprocess, sys; subprocess.run(sys.argv[1:], check=True, stdout=subprocess.DEVNULL);"
+    "print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)"
+)
+
+
+@dataclass
+class JobPod:
+    """The environment of a Job for a single server. `files` is the directory that holds the stored files."""
+
+    servers: ReplicationGroup
+    variables: dict[str, str]
+    files: Path
+
+    @property
+    def storage(self) -> Storage:
+        return storage_from(self.variables)
+
+    def run(self, *arguments: str, command: tuple[str, ...] = MODULE, **changed: str) -> tuple[int, Record]:
+        """Return the exit code and the last record. Asserts that all output is records, without a password."""
+        done = subprocess.run(
+            [*command, *arguments], env=self.variables | changed, capture_output=True, text=True, check=False
+        )
+        records = [parse_record(line) for line in done.stdout.splitlines()]
+        assert not done.stderr
+        assert all(records), done.stdout
+        assert PASSWORD not in done.stdout
+        assert SECRET_ACCESS_KEY not in done.stdout
+        last = parse_record(Path(self.variables["TERMINATION_LOG"]).read_text())
+        assert last is not None
+        assert last == records[-1]
+        return done.returncode, last
+
+    def create(self, *arguments: str) -> str:
+        code, record = self.run("create", *arguments)
+        assert (code, record.type) == (0, RecordType.RESULT), record
+        return record.result["name"]
+
+
+@pytest.fixture(params=["s3", "pvc"])
+def job(request: pytest.FixtureRequest, s3: S3Server, fake: FakeApi, tmp_path: Path) -> Iterator[JobPod]:
+    in_bucket = request.param == "s3"
+    files = s3.bucket / tmp_path.name if in_bucket else tmp_path / "backups"
+    (tmp_path / "kubeconfig").write_text(fake.kubeconfig)
+    with group(NEWEST, 0) as servers:
+        state = group_state("owner", INSTANCE, "replica", 0, port=PORT, formed=True)
+        write_desired_state(connect(fake.kubeconfig, None), NAMESPACE, state)
+        fake.put(f"{PODS}/sessions-s0-0", pod(0, podIP=servers.servers[FIRST].address))
+        variables = {
+            **(s3.variables(tmp_path.name) if in_bucket else {URL_VARIABLE: str(files)}),
+            "KUBECONFIG": str(tmp_path / "kubeconfig"),
+            "TERMINATION_LOG": str(tmp_path / "termination-log"),
+            "INSTANCE": INSTANCE,
+            "POD_NAMESPACE": NAMESPACE,
+            "VALKEY_ARCHITECTURE": "replica",
+            "VALKEY_USER": BACKUP,
+            "VALKEY_SYSTEM_SECRET": str(mount_secret(tmp_path / "system", {BACKUP: PASSWORD})),
+        }
+        yield JobPod(servers, variables, files)
+
+
+only_s3 = pytest.mark.parametrize("job", ["s3"], indirect=True)
+
+
+def test_backups_are_listed_and_expire(job: JobPod, tmp_path: Path) -> None:
+    oldest = job.create("--keep=2")
+    shutil.copytree(job.files / oldest, job.files / "kept-by-hand")
+    abandoned, running = "20200101-000000-aaaa", time.strftime("%Y%m%d-%H%M%S-bbbb", time.gmtime())
+    for name in (abandoned, running, "other-data"):
+        (job.files / name).mkdir()
+        (job.files / name / "shard-0.rdb").write_bytes(b"REDIS")
+    older = job.create("--keep=2", "--timeout=3600")
+    keys = job.servers.write(FIRST, "key")
+    newest = job.create("--keep=2", "--timeout=3600")
+
+    assert {path.partition("/")[0] for path in job.storage.files()} == {
+        *("kept-by-hand", older, newest, running, "other-data")
+    }
+    # The bundle, with nothing but the standard library, as in the Pod.
+    bundle = tmp_path / JOB_BUNDLE_FILE
+    bundle.write_bytes(agent_bundle(JOB_BUNDLE_FILE).content)
+    code, record = job.run("list", command=(sys.executable, "-I", "-S", "-B", str(bundle)))
+    listed = [(backup["name"], backup["keys"]) for backup in record.result["backups"]]
+    assert (code, listed) == (0, [("kept-by-hand", 0), (older, 0), (newest, len(keys))])
+    assert_exact_copy(NEWEST, job.storage, find_backup(job.storage), keys)
+    for read in (job.storage.size, lambda path: job.storage.open_read(path).__enter__().read(1)):
+        with pytest.raises(NotFoundError):
+            read("missing.rdb")
+
+
+@pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGTERM], ids=lambda stop: stop.name)
+def test_interrupted_backup_is_never_listed(job: JobPod, stop: signal.Signals) -> None:
+    good = job.create("--keep=1")
+    job.servers.execute(FIRST, "CONFIG", "SET", "rdbcompression", "no", "rdb-key-save-delay", 50_000)
+    job.servers.execute(FIRST, "DEBUG", "POPULATE", 400, "key", 100_000)
+    with subprocess.Popen([*MODULE, "create", "--keep=1"], env=job.variables, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        assert any(b"storing shard-0.rdb" in line for line in process.stdout)
+        process.send_signal(stop)
+        assert process.wait(TIMEOUT_S) != 0
+
+    assert [backup.name for backup in list_backups(job.storage)] == [good]
+    if stop is signal.SIGTERM:
+        assert all(path.startswith(good) for path in job.storage.files())
+    job.servers.execute(FIRST, "CONFIG", "SET", "rdb-key-save-delay", 0)
+    newest = job.create("--keep=1")
+    assert [(backup.name, backup.keys) for backup in list_backups(job.storage)] == [(newest, 400)]
+
+
+def test_memory_does_not_grow_with_the_dataset(job: JobPod) -> None:
+    """The bound is the smallest memory limit that the spec accepts."""
+    job.servers.execute(FIRST, "CONFIG", "SET", "rdbcompression", "no")
+    job.servers.execute(FIRST, "DEBUG", "POPULATE", 4000, "key", 100_000)
+    peak_kib = subprocess.check_output([sys.executable, "-c", MEASURE, *MODULE, "create"], env=job.variables)
+    assert find_backup(job.storage).size_bytes > 400_000_000
+    print("PEAK", peak_kib, find_backup(job.storage))
+    assert int(peak_kib) < 192 * 1024
+    shutil.rmtree(job.files)
+
+
+@only_s3
+@pytest.mark.parametrize(
+    ("changed", "code", "facts"),
+    [
+        ({"AWS_SECRET_ACCESS_KEY": "wrong"}, EXIT_PERMANENT, ("403", "credentialsSecret")),
+        ({URL_VARIABLE: "s3://misspelled/path"}, EXIT_PERMANENT, ("s3://misspelled/path", "bucket must exist")),
+        ({CA_FILE_VARIABLE: ""}, EXIT_FAILED, ("unknown authority", "caSecret")),
+        ({"RCLONE_S3_ENDPOINT": "https://127.0.0.1:1"}, EXIT_FAILED, ("connection refused", "endpoint")),
+    ],
+    ids=["wrong credentials", "missing bucket", "unknown CA", "unreachable endpoint"],
+)
+def test_storage_error_is_reported_before_a_server_forks(
+    job: JobPod, changed: dict[str, str], code: int, facts: tuple[str, ...]
+) -> None:
+    exit_code, record = job.run("create", RCLONE_LOW_LEVEL_RETRIES="1", **changed)
+    print(record.error.render())
+    assert exit_code == code, record
+    assert all(fact in record.error.render() for fact in facts), record
+    with job.servers.client(FIRST) as client:
+        assert client.info("stats")["total_forks"] == 0
