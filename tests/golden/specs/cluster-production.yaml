@@ -19,6 +19,15 @@ valkey:instances:
       - {name: default, commands: {deny: [flushall]}}
       - {name: reports, commands: {allow: ["@read"]}, keys: {readOnly: ["catalog:*"]}}
     agent: {log: json}
+    backup:
+      schedule: "0 3 * * *"
+      retention: {count: 14, maxAgeDays: 30}
+      destination:
+        s3:
+          bucket: backups
+          endpoint: https://s3.example.com
+          credentialsSecret: {name: backup-credentials}
+          caSecret: {name: s3-ca}
     scheduling:
       nodeSelector: {disk: ssd}
       tolerations:

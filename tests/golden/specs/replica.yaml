@@ -5,5 +5,6 @@ valkey:instances:
     replicas: 2
     automaticFailover: {leaseDurationSeconds: 15}
     restart: first
+    backup: {destination: {pvc: {claimName: backups}}}
     networking:
       access: {type: LoadBalancer, sourceRanges: [10.0.0.0/8], hostnames: {domain: valkey.example.com}}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import secrets
 import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
@@ -111,8 +112,10 @@ def test_transfer_is_repeated_if_its_source_dies(tmp_path: Path) -> None:
                 with super().open_write(path) as writer:
                     yield writer
 
-        keys = servers.write(FIRST, "key", 200)
-        servers.execute(SECOND, "CONFIG", "SET", "rdb-key-save-delay", 10_000)
+        # Large enough to fill the server's write buffer, so that the transfer starts long before it would end.
+        keys = {str(number): secrets.token_hex(4096) for number in range(500)}
+        servers.execute(FIRST, "MSET", *(word for pair in keys.items() for word in pair))
+        servers.execute(SECOND, "CONFIG", "SET", "rdb-key-save-delay", 50_000)
         storage = KillingStorage(tmp_path)
         manifest = backup_run(servers, storage).run()
     assert manifest.shards[0].source == "sessions-s0-0"

@@ -147,7 +147,6 @@ def test_memory_does_not_grow_with_the_dataset(job: JobPod) -> None:
     job.servers.execute(FIRST, "DEBUG", "POPULATE", 4000, "key", 100_000)
     peak_kib = subprocess.check_output([sys.executable, "-c", MEASURE, *MODULE, "create"], env=job.variables)
     assert find_backup(job.storage).size_bytes > 400_000_000
-    print("PEAK", peak_kib, find_backup(job.storage))
     assert int(peak_kib) < 192 * 1024
     shutil.rmtree(job.files)
 
@@ -167,7 +166,6 @@ def test_storage_error_is_reported_before_a_server_forks(
     job: JobPod, changed: dict[str, str], code: int, facts: tuple[str, ...]
 ) -> None:
     exit_code, record = job.run("create", RCLONE_LOW_LEVEL_RETRIES="1", **changed)
-    print(record.error.render())
     assert exit_code == code, record
     assert all(fact in record.error.render() for fact in facts), record
     with job.servers.client(FIRST) as client:
