@@ -95,6 +95,542 @@ metadata:
   name: catalog-config
   namespace: shop
 ---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/catalog
+  labels:
+    app.kubernetes.io/component: cluster
+    app.kubernetes.io/instance: catalog
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: catalog-backup
+  namespace: shop
+spec:
+  concurrencyPolicy: Forbid
+  failedJobsHistoryLimit: 1
+  jobTemplate:
+    metadata:
+      labels:
+        app.kubernetes.io/component: backup
+        app.kubernetes.io/instance: catalog
+        app.kubernetes.io/managed-by: pulumi
+        app.kubernetes.io/name: valkey-backup
+        app.kubernetes.io/part-of: valkey
+    spec:
+      activeDeadlineSeconds: 3600
+      backoffLimit: 2
+      podFailurePolicy:
+        rules:
+        - action: FailJob
+          onExitCodes:
+            containerName: job
+            operator: In
+            values:
+            - 2
+      template:
+        metadata:
+          annotations:
+            example.com/owner: payments
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: backup
+            app.kubernetes.io/instance: catalog
+            app.kubernetes.io/managed-by: pulumi
+            app.kubernetes.io/name: valkey-backup
+            app.kubernetes.io/part-of: valkey
+            istio.io/dataplane-mode: none
+            sidecar.istio.io/inject: 'false'
+            team: payments
+        spec:
+          affinity:
+            nodeAffinity:
+              requiredDuringSchedulingIgnoredDuringExecution:
+                nodeSelectorTerms:
+                - matchExpressions:
+                  - key: topology.kubernetes.io/zone
+                    operator: In
+                    values:
+                    - zone-a
+                    - zone-b
+                    - zone-c
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - create
+            - --keep=14
+            - --max-age-days=30
+            - --timeout=3600
+            command:
+            - python
+            - -u
+            - -I
+            - -S
+            - /opt/backup/backup.pyz
+            env:
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.namespace
+            - name: INSTANCE
+              value: catalog
+            - name: VALKEY_ARCHITECTURE
+              value: cluster
+            - name: VALKEY_WORKLOAD
+              value: StatefulSet
+            - name: VALKEY_USER
+              value: _backup
+            - name: VALKEY_SYSTEM_SECRET
+              value: /etc/valkey-system
+            - name: VALKEY_TLS
+              value: /etc/valkey-tls
+            - name: STORAGE_URL
+              value: s3://backups/$(POD_NAMESPACE)/catalog
+            - name: STORAGE_RCLONE
+              value: /opt/rclone/rclone
+            - name: STORAGE_CA_FILE
+              value: /etc/storage-ca/ca.crt
+            - name: RCLONE_S3_PROVIDER
+              value: Other
+            - name: RCLONE_S3_ENDPOINT
+              value: https://s3.example.com
+            - name: AWS_ACCESS_KEY_ID
+              valueFrom:
+                secretKeyRef:
+                  key: AWS_ACCESS_KEY_ID
+                  name: backup-credentials
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef:
+                  key: AWS_SECRET_ACCESS_KEY
+                  name: backup-credentials
+            image: python:3.13-slim
+            imagePullPolicy: IfNotPresent
+            name: job
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/backup
+              name: job-code
+              readOnly: true
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: job-api
+              readOnly: true
+            - mountPath: /tmp
+              name: job-tmp
+            - mountPath: /etc/valkey-system
+              name: system
+              readOnly: true
+            - mountPath: /etc/valkey-tls
+              name: tls
+              readOnly: true
+            - mountPath: /opt/rclone
+              name: job-rclone
+              readOnly: true
+            - mountPath: /etc/storage-ca
+              name: job-storage-ca
+              readOnly: true
+          enableServiceLinks: false
+          imagePullSecrets:
+          - name: registry
+          initContainers:
+          - command:
+            - cp
+            - /usr/local/bin/rclone
+            - /opt/rclone
+            image: rclone/rclone:1.73.3
+            imagePullPolicy: IfNotPresent
+            name: rclone
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/rclone
+              name: job-rclone
+          nodeSelector:
+            disk: ssd
+          restartPolicy: Never
+          securityContext:
+            fsGroup: 999
+            runAsGroup: 999
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: catalog-backup
+          terminationGracePeriodSeconds: 30
+          tolerations:
+          - effect: NoSchedule
+            key: dedicated
+            operator: Equal
+            value: valkey
+          volumes:
+          - configMap:
+              name: catalog-backup
+            name: job-code
+          - name: job-api
+            projected:
+              defaultMode: 288
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3607
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      apiVersion: v1
+                      fieldPath: metadata.namespace
+                    path: namespace
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 16Mi
+            name: job-tmp
+          - name: system
+            secret:
+              defaultMode: 288
+              items:
+              - key: _backup
+                path: _backup
+              secretName: catalog-system
+          - name: tls
+            secret:
+              defaultMode: 288
+              items:
+              - key: ca.crt
+                path: ca.crt
+              - key: tls.crt
+                path: tls.crt
+              - key: tls.key
+                path: tls.key
+              secretName: catalog-tls
+          - emptyDir: {}
+            name: job-rclone
+          - name: job-storage-ca
+            secret:
+              defaultMode: 288
+              items:
+              - key: ca.crt
+                path: ca.crt
+              secretName: s3-ca
+  schedule: 0 3 * * *
+  successfulJobsHistoryLimit: 1
+  suspend: false
+  timeZone: Etc/UTC
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/catalog
+  labels:
+    app.kubernetes.io/component: cluster
+    app.kubernetes.io/instance: catalog
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: catalog-verify
+  namespace: shop
+spec:
+  concurrencyPolicy: Forbid
+  failedJobsHistoryLimit: 1
+  jobTemplate:
+    metadata:
+      labels:
+        app.kubernetes.io/component: backup
+        app.kubernetes.io/instance: catalog
+        app.kubernetes.io/managed-by: pulumi
+        app.kubernetes.io/name: valkey-backup
+        app.kubernetes.io/part-of: valkey
+    spec:
+      activeDeadlineSeconds: 3600
+      backoffLimit: 2
+      podFailurePolicy:
+        rules:
+        - action: FailJob
+          onExitCodes:
+            containerName: job
+            operator: In
+            values:
+            - 2
+      template:
+        metadata:
+          annotations:
+            example.com/owner: payments
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: backup
+            app.kubernetes.io/instance: catalog
+            app.kubernetes.io/managed-by: pulumi
+            app.kubernetes.io/name: valkey-backup
+            app.kubernetes.io/part-of: valkey
+            istio.io/dataplane-mode: none
+            sidecar.istio.io/inject: 'false'
+            team: payments
+        spec:
+          affinity:
+            nodeAffinity:
+              requiredDuringSchedulingIgnoredDuringExecution:
+                nodeSelectorTerms:
+                - matchExpressions:
+                  - key: topology.kubernetes.io/zone
+                    operator: In
+                    values:
+                    - zone-a
+                    - zone-b
+                    - zone-c
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - verify
+            command:
+            - python
+            - -u
+            - -I
+            - -S
+            - /opt/backup/backup.pyz
+            env:
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.namespace
+            - name: INSTANCE
+              value: catalog
+            - name: VALKEY_ARCHITECTURE
+              value: cluster
+            - name: VALKEY_WORKLOAD
+              value: StatefulSet
+            - name: STORAGE_URL
+              value: s3://backups/$(POD_NAMESPACE)/catalog
+            - name: STORAGE_RCLONE
+              value: /opt/rclone/rclone
+            - name: STORAGE_CA_FILE
+              value: /etc/storage-ca/ca.crt
+            - name: RCLONE_S3_PROVIDER
+              value: Other
+            - name: RCLONE_S3_ENDPOINT
+              value: https://s3.example.com
+            - name: AWS_ACCESS_KEY_ID
+              valueFrom:
+                secretKeyRef:
+                  key: AWS_ACCESS_KEY_ID
+                  name: backup-credentials
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef:
+                  key: AWS_SECRET_ACCESS_KEY
+                  name: backup-credentials
+            image: python:3.13-slim
+            imagePullPolicy: IfNotPresent
+            name: job
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/backup
+              name: job-code
+              readOnly: true
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: job-api
+              readOnly: true
+            - mountPath: /tmp
+              name: job-tmp
+            - mountPath: /opt/rclone
+              name: job-rclone
+              readOnly: true
+            - mountPath: /etc/storage-ca
+              name: job-storage-ca
+              readOnly: true
+            - mountPath: /scratch
+              name: job-scratch
+          enableServiceLinks: false
+          imagePullSecrets:
+          - name: registry
+          initContainers:
+          - command:
+            - cp
+            - /usr/local/bin/rclone
+            - /opt/rclone
+            image: rclone/rclone:1.73.3
+            imagePullPolicy: IfNotPresent
+            name: rclone
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/rclone
+              name: job-rclone
+          - image: example.com/modules:1
+            name: modules
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /out
+              name: modules
+          - command:
+            - valkey-server
+            - --port
+            - '0'
+            - --unixsocket
+            - /scratch/server.sock
+            - --unixsocketperm
+            - '666'
+            - --dir
+            - /scratch
+            - --dbfilename
+            - dump.rdb
+            - --logfile
+            - /scratch/server.log
+            - --loglevel
+            - warning
+            - --save
+            - ''
+            - --databases
+            - '1024'
+            - --rdbcompression
+            - 'no'
+            - --enable-debug-command
+            - local
+            - --loadmodule
+            - /opt/modules/libjson.so
+            image: valkey/valkey:9.1.2
+            imagePullPolicy: IfNotPresent
+            name: scratch
+            resources:
+              limits:
+                memory: 4Gi
+              requests:
+                cpu: '1'
+                memory: 4Gi
+            restartPolicy: Always
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /scratch
+              name: job-scratch
+            - mountPath: /opt/modules
+              name: modules
+          nodeSelector:
+            disk: ssd
+          restartPolicy: Never
+          securityContext:
+            fsGroup: 999
+            runAsGroup: 999
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: catalog-backup
+          terminationGracePeriodSeconds: 30
+          tolerations:
+          - effect: NoSchedule
+            key: dedicated
+            operator: Equal
+            value: valkey
+          volumes:
+          - configMap:
+              name: catalog-backup
+            name: job-code
+          - name: job-api
+            projected:
+              defaultMode: 288
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3607
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      apiVersion: v1
+                      fieldPath: metadata.namespace
+                    path: namespace
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 16Mi
+            name: job-tmp
+          - emptyDir: {}
+            name: job-rclone
+          - name: job-storage-ca
+            secret:
+              defaultMode: 288
+              items:
+              - key: ca.crt
+                path: ca.crt
+              secretName: s3-ca
+          - emptyDir: {}
+            name: job-scratch
+          - emptyDir: {}
+            name: modules
+  schedule: '@yearly'
+  successfulJobsHistoryLimit: 1
+  suspend: true
+---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -128,6 +664,29 @@ spec:
     matchLabels:
       app.kubernetes.io/instance: catalog
       app.kubernetes.io/name: valkey
+  policyTypes:
+  - Ingress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/catalog
+  labels:
+    app.kubernetes.io/component: cluster
+    app.kubernetes.io/instance: catalog
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: catalog-backup
+  namespace: shop
+spec:
+  ingress: []
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/instance: catalog
+      app.kubernetes.io/name: valkey-backup
   policyTypes:
   - Ingress
 ---
@@ -321,6 +880,49 @@ rules:
   - watch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/catalog
+  labels:
+    app.kubernetes.io/component: cluster
+    app.kubernetes.io/instance: catalog
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: catalog-backup
+  namespace: shop
+rules:
+- apiGroups:
+  - ''
+  resourceNames:
+  - catalog-declared
+  resources:
+  - configmaps
+  verbs:
+  - get
+- apiGroups:
+  - ''
+  resourceNames:
+  - catalog-status
+  resources:
+  - configmaps
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - ''
+  resourceNames:
+  - catalog-s0-0
+  - catalog-s0-1
+  - catalog-s0-2
+  resources:
+  - pods
+  verbs:
+  - get
+---
+apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   annotations:
@@ -341,6 +943,29 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: catalog-agent
+  namespace: shop
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/catalog
+  labels:
+    app.kubernetes.io/component: cluster
+    app.kubernetes.io/instance: catalog
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: catalog-backup
+  namespace: shop
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: catalog-backup
+subjects:
+- kind: ServiceAccount
+  name: catalog-backup
   namespace: shop
 ---
 apiVersion: v1
@@ -411,6 +1036,22 @@ metadata:
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
   name: catalog-agent
+  namespace: shop
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/catalog
+  labels:
+    app.kubernetes.io/component: cluster
+    app.kubernetes.io/instance: catalog
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: catalog-backup
   namespace: shop
 ---
 apiVersion: apps/v1

@@ -68,6 +68,362 @@ metadata:
   name: cache-config
   namespace: valkey
 ---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/cache
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: cache
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: cache-backup
+  namespace: valkey
+spec:
+  concurrencyPolicy: Forbid
+  failedJobsHistoryLimit: 1
+  jobTemplate:
+    metadata:
+      labels:
+        app.kubernetes.io/component: backup
+        app.kubernetes.io/instance: cache
+        app.kubernetes.io/managed-by: pulumi
+        app.kubernetes.io/name: valkey-backup
+        app.kubernetes.io/part-of: valkey
+    spec:
+      activeDeadlineSeconds: 3600
+      backoffLimit: 2
+      podFailurePolicy:
+        rules:
+        - action: FailJob
+          onExitCodes:
+            containerName: job
+            operator: In
+            values:
+            - 2
+      template:
+        metadata:
+          annotations:
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: backup
+            app.kubernetes.io/instance: cache
+            app.kubernetes.io/managed-by: pulumi
+            app.kubernetes.io/name: valkey-backup
+            app.kubernetes.io/part-of: valkey
+            istio.io/dataplane-mode: none
+            sidecar.istio.io/inject: 'false'
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - create
+            - --keep=7
+            - --timeout=3600
+            command:
+            - python
+            - -u
+            - -I
+            - -S
+            - /opt/backup/backup.pyz
+            env:
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.namespace
+            - name: INSTANCE
+              value: cache
+            - name: VALKEY_ARCHITECTURE
+              value: replica
+            - name: VALKEY_WORKLOAD
+              value: StatefulSet
+            - name: VALKEY_USER
+              value: _backup
+            - name: VALKEY_SYSTEM_SECRET
+              value: /etc/valkey-system
+            - name: STORAGE_URL
+              value: /backups/$(POD_NAMESPACE)/cache
+            image: python:3.13-slim
+            imagePullPolicy: IfNotPresent
+            name: job
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/backup
+              name: job-code
+              readOnly: true
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: job-api
+              readOnly: true
+            - mountPath: /tmp
+              name: job-tmp
+            - mountPath: /etc/valkey-system
+              name: system
+              readOnly: true
+            - mountPath: /backups
+              name: job-storage
+          enableServiceLinks: false
+          restartPolicy: Never
+          securityContext:
+            fsGroup: 999
+            runAsGroup: 999
+            runAsNonRoot: true
+            runAsUser: 999
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: cache-backup
+          terminationGracePeriodSeconds: 30
+          volumes:
+          - configMap:
+              name: cache-backup
+            name: job-code
+          - name: job-api
+            projected:
+              defaultMode: 288
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3607
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      apiVersion: v1
+                      fieldPath: metadata.namespace
+                    path: namespace
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 16Mi
+            name: job-tmp
+          - name: system
+            secret:
+              defaultMode: 288
+              items:
+              - key: _backup
+                path: _backup
+              secretName: cache-system
+          - name: job-storage
+            persistentVolumeClaim:
+              claimName: backups
+  schedule: '@yearly'
+  successfulJobsHistoryLimit: 1
+  suspend: true
+  timeZone: Etc/UTC
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/cache
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: cache
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: cache-verify
+  namespace: valkey
+spec:
+  concurrencyPolicy: Forbid
+  failedJobsHistoryLimit: 1
+  jobTemplate:
+    metadata:
+      labels:
+        app.kubernetes.io/component: backup
+        app.kubernetes.io/instance: cache
+        app.kubernetes.io/managed-by: pulumi
+        app.kubernetes.io/name: valkey-backup
+        app.kubernetes.io/part-of: valkey
+    spec:
+      activeDeadlineSeconds: 3600
+      backoffLimit: 2
+      podFailurePolicy:
+        rules:
+        - action: FailJob
+          onExitCodes:
+            containerName: job
+            operator: In
+            values:
+            - 2
+      template:
+        metadata:
+          annotations:
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: backup
+            app.kubernetes.io/instance: cache
+            app.kubernetes.io/managed-by: pulumi
+            app.kubernetes.io/name: valkey-backup
+            app.kubernetes.io/part-of: valkey
+            istio.io/dataplane-mode: none
+            sidecar.istio.io/inject: 'false'
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - verify
+            command:
+            - python
+            - -u
+            - -I
+            - -S
+            - /opt/backup/backup.pyz
+            env:
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.namespace
+            - name: INSTANCE
+              value: cache
+            - name: VALKEY_ARCHITECTURE
+              value: replica
+            - name: VALKEY_WORKLOAD
+              value: StatefulSet
+            - name: STORAGE_URL
+              value: /backups/$(POD_NAMESPACE)/cache
+            image: python:3.13-slim
+            imagePullPolicy: IfNotPresent
+            name: job
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/backup
+              name: job-code
+              readOnly: true
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: job-api
+              readOnly: true
+            - mountPath: /tmp
+              name: job-tmp
+            - mountPath: /backups
+              name: job-storage
+              readOnly: true
+            - mountPath: /scratch
+              name: job-scratch
+          enableServiceLinks: false
+          initContainers:
+          - command:
+            - valkey-server
+            - --port
+            - '0'
+            - --unixsocket
+            - /scratch/server.sock
+            - --unixsocketperm
+            - '666'
+            - --dir
+            - /scratch
+            - --dbfilename
+            - dump.rdb
+            - --logfile
+            - /scratch/server.log
+            - --loglevel
+            - warning
+            - --save
+            - ''
+            - --databases
+            - '1024'
+            - --rdbcompression
+            - 'no'
+            - --enable-debug-command
+            - local
+            image: valkey/valkey:9.1.2
+            imagePullPolicy: IfNotPresent
+            name: scratch
+            resources:
+              limits:
+                memory: 256Mi
+              requests:
+                cpu: 100m
+                memory: 256Mi
+            restartPolicy: Always
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /scratch
+              name: job-scratch
+          restartPolicy: Never
+          securityContext:
+            fsGroup: 999
+            runAsGroup: 999
+            runAsNonRoot: true
+            runAsUser: 999
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: cache-backup
+          terminationGracePeriodSeconds: 30
+          volumes:
+          - configMap:
+              name: cache-backup
+            name: job-code
+          - name: job-api
+            projected:
+              defaultMode: 288
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3607
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      apiVersion: v1
+                      fieldPath: metadata.namespace
+                    path: namespace
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 16Mi
+            name: job-tmp
+          - name: job-storage
+            persistentVolumeClaim:
+              claimName: backups
+              readOnly: true
+          - emptyDir: {}
+            name: job-scratch
+  schedule: '@yearly'
+  successfulJobsHistoryLimit: 1
+  suspend: true
+---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -101,6 +457,29 @@ spec:
     matchLabels:
       app.kubernetes.io/instance: cache
       app.kubernetes.io/name: valkey
+  policyTypes:
+  - Ingress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/cache
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: cache
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: cache-backup
+  namespace: valkey
+spec:
+  ingress: []
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/instance: cache
+      app.kubernetes.io/name: valkey-backup
   policyTypes:
   - Ingress
 ---
@@ -232,6 +611,49 @@ rules:
   - update
 ---
 apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/cache
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: cache
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: cache-backup
+  namespace: valkey
+rules:
+- apiGroups:
+  - ''
+  resourceNames:
+  - cache-declared
+  resources:
+  - configmaps
+  verbs:
+  - get
+- apiGroups:
+  - ''
+  resourceNames:
+  - cache-status
+  resources:
+  - configmaps
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - ''
+  resourceNames:
+  - cache-s0-0
+  - cache-s0-1
+  - cache-s0-2
+  resources:
+  - pods
+  verbs:
+  - get
+---
+apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   annotations:
@@ -252,6 +674,29 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: cache-agent
+  namespace: valkey
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/cache
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: cache
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: cache-backup
+  namespace: valkey
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: cache-backup
+subjects:
+- kind: ServiceAccount
+  name: cache-backup
   namespace: valkey
 ---
 apiVersion: v1
@@ -374,6 +819,22 @@ metadata:
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
   name: cache-agent
+  namespace: valkey
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/cache
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: cache
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: cache-backup
   namespace: valkey
 ---
 apiVersion: apps/v1
