@@ -3,9 +3,9 @@
 `ValkeyCluster` is a sharded cluster. `ValkeyReplica` and `ValkeyFailover` are one primary with its replicas, with Lease
 failover and Sentinel failover respectively. `ValkeySentinel` is a set of Sentinels that several instances can share.
 
-Each component takes a frozen pydantic model of arguments, such as `ClusterArgs(shards=3)`, which raises
-`pydantic.ValidationError` if a value is invalid. See docs/how-to/use-components.md for examples, and
-docs/reference/stack-config.md for all fields.
+Each component takes its arguments as a typed dict, or as a frozen pydantic model such as `ClusterArgs(shards=3)`, which
+raises `pydantic.ValidationError` if a plain value is invalid. Every argument that does not decide which resources exist
+may be an Output. See docs/how-to/use-components.md for examples, and docs/reference/stack-config.md for all fields.
 """
 
 from collections.abc import Callable, Mapping
@@ -14,100 +14,28 @@ from pulumi import ResourceOptions
 
 from valkeyctl.providers import Connection, Namespace
 
-from .args.access import Access, Hostnames
-from .args.backup import S3, Backup, CaSecret, Destination, JobResources, Pvc, Retention, S3Credentials
-from .args.cluster import ClusterArgs, Migration, Rollout, Takeover
-from .args.instance import Agent, AgentResources, Auth, Exporter, ExporterResources, Persistence
-from .args.modules import Module
-from .args.monitoring import Monitoring, SentinelMonitoring
-from .args.networking import (
-    ApiServerEgress,
-    Certificate,
-    IssuerReference,
-    Networking,
-    NetworkPolicy,
-    NetworkPolicyPeer,
-    Tls,
-)
-from .args.pod import ImagePullSecret, PodDisruptionBudget
-from .args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs, referenced_sentinel_owner
-from .args.resources import Amounts, Resources
-from .args.scheduling import NodeScheduling, Scheduling, Spread, SpreadRule, Toleration, ZonePinning, ZoneScheduling
-from .args.sentinel import Sentinel, SentinelArgs, SentinelReference, SentinelResources
-from .args.users import User, UserChannels, UserCommands, UserKeys, UserPasswords
-from .args.validation import SecretKey
+from . import input_types
+from .args.cluster import ClusterSettings
+from .args.replication import FailoverSettings, referenced_sentinel_owner
 from .base import Args
 from .cluster import ValkeyCluster
+from .input_types import *  # noqa: F403 - the argument models and their typed dicts
 from .provider import ManagedProvider
 from .replication import ValkeyFailover, ValkeyReplica, ValkeyReplicationGroup
 from .sentinel import ValkeySentinel
 
 __all__ = [
-    "S3",
-    "Access",
-    "Agent",
-    "AgentResources",
-    "Amounts",
-    "ApiServerEgress",
-    "Auth",
-    "AutomaticFailover",
-    "Backup",
-    "CaSecret",
-    "Certificate",
-    "ClusterArgs",
     "Connection",
-    "Destination",
-    "Exporter",
-    "ExporterResources",
-    "FailoverArgs",
-    "Handover",
-    "Hostnames",
-    "ImagePullSecret",
-    "IssuerReference",
-    "JobResources",
     "ManagedProvider",
-    "Migration",
-    "Module",
-    "Monitoring",
     "Namespace",
-    "NetworkPolicy",
-    "NetworkPolicyPeer",
-    "Networking",
-    "NodeScheduling",
-    "Persistence",
-    "PodDisruptionBudget",
-    "Pvc",
-    "ReplicaArgs",
-    "Resources",
-    "Retention",
-    "Rollout",
-    "S3Credentials",
-    "Scheduling",
-    "SecretKey",
-    "Sentinel",
-    "SentinelArgs",
-    "SentinelMonitoring",
-    "SentinelReference",
-    "SentinelResources",
-    "Spread",
-    "SpreadRule",
-    "Takeover",
-    "Tls",
-    "Toleration",
-    "User",
-    "UserChannels",
-    "UserCommands",
-    "UserKeys",
-    "UserPasswords",
     "ValkeyCluster",
     "ValkeyFailover",
     "ValkeyReplica",
     "ValkeySentinel",
-    "ZonePinning",
-    "ZoneScheduling",
     "create_instance",
     "create_instances",
 ]
+__all__ += input_types.__all__
 
 
 Instance = ValkeyCluster | ValkeyFailover | ValkeyReplica
@@ -118,9 +46,9 @@ def create_instance(name: str, args: Args, opts: ResourceOptions | None = None) 
 
     Raises pulumi.RunError in the same cases as the component's constructor.
     """
-    if isinstance(args, ClusterArgs):
+    if isinstance(args, ClusterSettings):
         return ValkeyCluster(name, args, opts)
-    return ValkeyFailover(name, args, opts) if isinstance(args, FailoverArgs) else ValkeyReplica(name, args, opts)
+    return ValkeyFailover(name, args, opts) if isinstance(args, FailoverSettings) else ValkeyReplica(name, args, opts)
 
 
 def create_instances(instances: Mapping[str, Args], options: Callable[[str], ResourceOptions]) -> dict[str, Instance]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, cast
 
 import pulumi
@@ -14,7 +15,9 @@ from valkeyctl.providers import AgentCode
 from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE, agent_bundle
 
 from .args.backup import JobSettings
-from .args.instance import InstanceSettings
+from .args.deferred import Derive
+from .args.instance import InstanceSettings, Location
+from .inputs import Inputs
 from .manifests import rbac
 from .manifests.backup import backup_cron_job_spec, verify_cron_job_spec
 from .manifests.metadata import Identity
@@ -38,6 +41,7 @@ def job_objects(names: Names, args: InstanceSettings) -> list[ObjectRef]:
 
 def create_job_resources(
     component: pulumi.Resource,
+    inputs: Inputs[Location],
     args: InstanceSettings,
     identity: Identity,
     access: KubernetesAccess,
@@ -49,7 +53,10 @@ def create_job_resources(
     """Create the code, ServiceAccount, Role, RoleBinding and NetworkPolicy for the Jobs with any of `settings`."""
     name, policy = Names(identity.instance).backup, args.networking.policy
     metadata, opts = identity.metadata(name), child_options(component, preflight, provider=access.objects)
-    annotations = {key: value for job in settings for key, value in (job.service_account_annotations or {}).items()}
+
+    def annotations() -> dict[str, str]:
+        return {key: value for job in settings for key, value in (job.service_account_annotations or {}).items()}
+
     rules = rbac.job_rules(identity.instance, members, WorkloadKind(args.workload_type))
     resources: list[pulumi.Resource] = [
         AgentCode(
@@ -65,7 +72,7 @@ def create_job_resources(
         ),
         kubernetes.core.v1.ServiceAccount(
             name,
-            metadata=identity.metadata(name, annotations=annotations),
+            metadata=inputs.with_metadata(metadata, "annotations", annotations),
             automount_service_account_token=False,
             opts=opts,
         ),
@@ -79,7 +86,9 @@ def create_job_resources(
         ),
     ]
     if policy.enabled:
-        spec = job_policy_spec(identity.instance, policy, (port for job in settings for port in job.egress_ports))
+        spec = inputs.derive(
+            lambda: job_policy_spec(identity.instance, policy, (port for job in settings for port in job.egress_ports))
+        )
         resources.append(kubernetes.networking.v1.NetworkPolicy(name, metadata=metadata, spec=spec, opts=opts))
     return resources
 
@@ -89,14 +98,16 @@ def backup_objects(names: Names, args: InstanceSettings) -> list[ObjectRef]:
     return [] if args.backup is None else [("batch/v1", "CronJob", name) for name in (names.backup, names.verify)]
 
 
-def create_backup(args: InstanceSettings, identity: Identity, opts: pulumi.ResourceOptions) -> list[pulumi.Resource]:
+def create_backup(
+    args: InstanceSettings, identity: Identity, derive: Derive, opts: pulumi.ResourceOptions
+) -> list[pulumi.Resource]:
     """Create the CronJobs that take and verify backups, if the spec has `backup`."""
     names, backup = Names(identity.instance), args.backup
     if backup is None:
         return []
     return [
-        create_cron_job(names.backup, identity, backup_cron_job_spec(identity, args, backup), opts),
-        create_cron_job(names.verify, identity, verify_cron_job_spec(identity, args, backup), opts),
+        create_cron_job(names.backup, identity, derive(partial(backup_cron_job_spec, identity, args, backup)), opts),
+        create_cron_job(names.verify, identity, derive(partial(verify_cron_job_spec, identity, args, backup)), opts),
     ]
 
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
@@ -14,6 +15,7 @@ from pulumi import ResourceOptions
 
 from valkeyctl.agent.config.files import USERS
 from valkeyctl.dataplane.model import CLIENT_PORT, Member
+from valkeyctl.dataplane.users import UserSpec
 from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
     PASSWORD_KEY,
@@ -45,14 +47,15 @@ from .config.render import (
     start_script,
 )
 from .config.versions import is_9_or_newer, version_label
+from .inputs import Inputs
 from .manifests import admission, rbac, statefulset, tls
 from .manifests.access import access_input, service_annotations
-from .manifests.deployment import deployment_spec
+from .manifests.deployment import deployment_spec, member_template
 from .manifests.exporter import with_exporter
 from .manifests.metadata import NO_WAIT, Identity, selector, template_labels
 from .manifests.network import headless_spec, member_service_spec, service_spec
 from .manifests.network_policy import server_policy_spec
-from .manifests.pod import PodAgent, ServerPod
+from .manifests.pod import PodAgent, ServerPod, pod_template
 from .manifests.rbac import Rule
 from .manifests.scheduling import Labels, colocation_warnings, dry_run_scheduling, selector_warnings
 from .manifests.statefulset import budget_spec
@@ -62,6 +65,7 @@ from .provider import access_of, child_options
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
+    from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Type token, owner and revision of a component.
@@ -88,6 +92,11 @@ def revision_of(template: Any) -> str:
 Args = ClusterArgs | ReplicaArgs | FailoverArgs
 
 
+def _refuse_invalid_names(name: str, args: Args) -> None:
+    for violation in name_problems(name, args):
+        raise pulumi.RunError(f"instance {name}: {render_path('', violation.path)}: {violation.reason}")
+
+
 class ValkeyInstance(pulumi.ComponentResource):
     """Base class of `ValkeyCluster`, `ValkeyReplica` and `ValkeyFailover`.
 
@@ -112,60 +121,65 @@ class ValkeyInstance(pulumi.ComponentResource):
     secret_key: pulumi.Output[str]
     server_version: pulumi.Output[str]
 
-    def __init__(self, architecture: str, name: str, args: Args, opts: ResourceOptions | None, *, shards: int) -> None:
+    def __init__(
+        self, architecture: str, name: str, inputs: Inputs[Args], opts: ResourceOptions | None, *, shards: int
+    ) -> None:
         """Register the component. Raises pulumi.RunError if `name` or the name of the password Secret is invalid."""
         if problem := instance_name_problem(name):
             raise pulumi.RunError(f"invalid Valkey instance name {name!r}: {problem}")
-        for violation in name_problems(name, args):
-            raise pulumi.RunError(f"instance {name}: {render_path('', violation.path)}: {violation.reason}")
-        super().__init__(component_type(architecture), name, {}, opts)
-        bundle = bundle_warning(args.server_image, args.modules)
-        for warning in filter(None, (*config_warnings(args), bundle, *configuration_warnings(args).values())):
-            pulumi.log.warn(f"instance {name}: {warning}", self)
+        args = inputs.spec
+        inputs.check(lambda: _refuse_invalid_names(name, args))
+        super().__init__(component_type(architecture), name, {}, inputs.component_options(opts))
+        self._inputs = inputs
+        self._derive = inputs.derive
         self._instance = name
         self._spec = args
         self._shards = shards
         self._names = Names(name)
         self._owner = owner_of(name)
-        self._identity = Identity(
-            name, args.namespace, self._owner, version_label(args.server_image), architecture=architecture
-        )
+        self._identity = Identity(name, args.namespace, self._owner, None, architecture=architecture)
         self._access = access_of(self, name, args.connection)
-        self._users = user_specs(name, args.users)
-        self._files = {**config_data(args), USERS: json.dumps(encode(self._users), indent=1)}
-        self._tls_secret = args.tls.secret_of(name) if args.tls else None
+        self._files = inputs.cached(lambda: {**config_data(args), USERS: json.dumps(encode(self._users), indent=1)})
         #: The resources that provide the TLS Secret, once `_create_prerequisites` has run.
         self._certificate: Sequence[pulumi.Resource] = ()
         self._password = args.auth.password_secret or SecretKey(name=self._names.secret, key=PASSWORD_KEY)
-        self._warn_about_scheduling()
+        inputs.warn(self, lambda: (f"instance {name}: {warning}" for warning in self._warnings() if warning))
 
-    def _warn_about_scheduling(self) -> None:
-        scheduling = self._spec.scheduling
-        warnings = [
-            *selector_warnings(scheduling, self._pod_labels(), selector(self._instance)),
-            *(colocation_warnings(scheduling) if self._spec.replicas else ()),
-        ]
-        for warning in warnings:
-            pulumi.log.warn(f"instance {self._instance}: {warning}", self)
+    def _warnings(self) -> Iterator[str]:
+        args = self._spec
+        yield from config_warnings(args)
+        yield bundle_warning(args.server_image, args.modules)
+        yield from configuration_warnings(args).values()
+        yield from selector_warnings(args.scheduling, self._pod_labels(), selector(self._instance))
+        yield from colocation_warnings(args.scheduling) if args.replicas else ()
+
+    @property
+    def _users(self) -> tuple[UserSpec, ...]:
+        return user_specs(self._instance, self._spec.users)
+
+    @property
+    def _tls_secret(self) -> str | None:
+        return self._spec.tls.secret_of(self._instance) if self._spec.tls else None
 
     def _pod_labels(self) -> list[Labels]:
         """Return the labels of each of the instance's Pod templates."""
-        return [template_labels(statefulset.pod_template(self._pod(shard))) for shard in range(self._shards)]
+        return [template_labels(pod_template(self._pod(shard))) for shard in range(self._shards)]
 
     def _set_outputs(self, assignment: SlotAssignment | PrimaryAssignment) -> None:
         """Set the outputs that all topologies share, from the spec and the resource that reconciles the servers."""
-        self.namespace = pulumi.Output.from_input(self._spec.namespace)
+        self.namespace = self._inputs.output(lambda: self._spec.namespace)
         self.phase = assignment.phase
         self.conditions = assignment.conditions
         self.endpoints = assignment.endpoints
-        self.secret_name = pulumi.Output.from_input(self._password.name)
-        self.secret_key = pulumi.Output.from_input(self._password.key)
+        self.secret_name = self._inputs.output(lambda: self._password.name)
+        self.secret_key = self._inputs.output(lambda: self._password.key)
         self.server_version = assignment.server_version
 
     def _create_monitoring(self, preflight: Preflight, assignment: pulumi.Resource) -> None:
         """Create the objects that `monitoring` enables."""
         create_monitoring(
             self,
+            self._inputs,
             self._spec,
             self._identity,
             self._access,
@@ -189,8 +203,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         }
 
     @property
-    def _credentials(self) -> dict[str, pulumi.Input[str] | None]:
-        return tls.credentials_with_tls(system_credentials(self._instance), self._tls_secret)
+    def _credentials(self) -> pulumi.Input[dict[str, pulumi.Input[str] | None]]:
+        return self._derive(lambda: tls.credentials_with_tls(system_credentials(self._instance), self._tls_secret))
 
     @property
     def _workload_kind(self) -> WorkloadKind:
@@ -202,11 +216,8 @@ class ValkeyInstance(pulumi.ComponentResource):
     _child_options = child_options
 
     def _create_preflight(self, opts: ResourceOptions | None, **inputs: Any) -> Preflight:
-        """Create the `Preflight` resource, with `inputs` as its topology-specific inputs.
-
-        All other children depend on it, so it carries the component's `depends_on`, such as the namespace.
-        """
-        args, start = self._spec, start_input(self._spec)
+        """Create the `Preflight` resource, with `inputs` as its topology-specific inputs."""
+        args, derive = self._spec, self._derive
         namespace = pulumi.Output.from_input(args.namespace)
         policies = [namespace.apply(policy.name) for policy in self._write_policies()]
         objects = [
@@ -221,31 +232,31 @@ class ValkeyInstance(pulumi.ComponentResource):
             namespace=args.namespace,
             instance=self._instance,
             objects=[{"apiVersion": version, "kind": kind, "name": name} for version, kind, name in objects],
-            storage=statefulset.storage_of(args.persistence),
-            persistent=persists_data(args),
-            settings=settings_input(args)["live"],
-            users=encode(self._users),
-            start=start,
-            dry_run_placement=self._dry_run_placement() if start else None,
-            pod_templates=self._pod_templates(),
-            version=version_label(args.server_image),
+            storage=derive(lambda: statefulset.storage_of(args.persistence)),
+            persistent=derive(lambda: persists_data(args)),
+            settings=derive(lambda: settings_input(args)["live"]),
+            users=derive(lambda: encode(self._users)),
+            start=derive(lambda: start_input(args)),
+            dry_run_placement=derive(lambda: self._dry_run_placement() if start_input(args) else None),
+            pod_templates=derive(self._pod_templates),
+            version=derive(lambda: version_label(args.server_image)),
             replicas=args.replicas,
-            workload_revision=self._revision(),
-            allow_data_loss=args.allow_data_loss,
+            workload_revision=derive(self._revision),
+            allow_data_loss=derive(lambda: args.allow_data_loss),
             port=CLIENT_PORT,
             credentials=self._credentials,
-            client_secret={"secretName": self._password.name, "key": self._password.key},
-            tls=self._tls_input(),
-            cluster_domain=args.networking.cluster_domain,
+            client_secret=derive(lambda: {"secretName": self._password.name, "key": self._password.key}),
+            tls=derive(self._tls_input),
+            cluster_domain=derive(lambda: args.networking.cluster_domain),
             paused=args.paused,
-            access=access_input(args.networking.access, args.exposed_services),
+            access=derive(lambda: access_input(args.networking.access, args.exposed_services)),
             **inputs,
-            opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
+            opts=self._inputs.preflight_options(self, opts),
         )
 
     def _pod_templates(self) -> list[tuple[str, str, Mapping[str, Any]]]:
         """Return the `pod_templates` input of `Preflight`. The shards' templates differ only in the shard label."""
-        return [(self._names.workload(0), "", statefulset.pod_template(self._pod(0)))]
+        return [(self._names.workload(0), "", pod_template(self._pod(0)))]
 
     def _dry_run_placement(self) -> dict[str, Any]:
         """Return the Pod spec fields with which the dry-run Pod is admitted, is scheduled and pulls its image."""
@@ -255,27 +266,27 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     def _desired_state(self) -> dict[str, Any]:
         """Return the inputs that `SlotAssignment` and `PrimaryAssignment` share (see `AssignmentInputs`)."""
-        args = self._spec
+        args, derive = self._spec, self._derive
         return {
             "owner": self._owner,
             "namespace": args.namespace,
             "instance": self._instance,
             "replicas": args.replicas,
             "port": CLIENT_PORT,
-            "cluster_domain": args.networking.cluster_domain,
+            "cluster_domain": derive(lambda: args.networking.cluster_domain),
             "credentials": self._credentials,
-            "timeout_s": args.timeout_s,
-            "allow_data_loss": args.allow_data_loss,
-            "persistent": persists_data(args),
-            "heal": args.agent.heal,
-            "settings": settings_input(args),
-            "modules": [module.path for module in args.modules or ()] or None,
-            "warnings": configuration_warnings(args) or None,
-            "users": encode(self._users),
-            "workload_revision": self._revision(),
-            "version": version_label(args.server_image),
+            "timeout_s": derive(lambda: args.timeout_s),
+            "allow_data_loss": derive(lambda: args.allow_data_loss),
+            "persistent": derive(lambda: persists_data(args)),
+            "heal": derive(lambda: args.agent.heal),
+            "settings": derive(lambda: settings_input(args)),
+            "modules": derive(lambda: [module.path for module in args.modules or ()] or None),
+            "warnings": derive(lambda: configuration_warnings(args) or None),
+            "users": derive(lambda: encode(self._users)),
+            "workload_revision": derive(self._revision),
+            "version": derive(lambda: version_label(args.server_image)),
             "paused": args.paused,
-            "access": access_input(args.networking.access, args.exposed_services),
+            "access": derive(lambda: access_input(args.networking.access, args.exposed_services)),
         }
 
     def _tls_input(self) -> dict[str, Any] | None:
@@ -283,19 +294,20 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     def _create_certificate(self, preflight: Preflight) -> list[pulumi.Resource]:
         """Create the cert-manager Certificate if the spec has an issuer, and return what the Pods must wait for."""
-        tls_input = self._tls_input()
-        if tls_input is None or tls_input["issuerRef"] is None:
+        if self._spec.tls is None or self._spec.tls.certificate.issuer_ref is None:
             return []
+        name = self._spec.tls.secret_of(self._instance)
         issued = create_certificate(
             self,
             preflight,
             self._access,
-            tls=tls_input,
-            metadata=self._identity.metadata(tls_input["secretName"], annotations=NO_WAIT),
-            namespace=self._spec.namespace,
+            self._inputs,
+            name=name,
+            tls=self._tls_input,
+            metadata=self._identity.metadata(name, annotations=NO_WAIT),
             instance=self._instance,
             architecture=self._identity.architecture,
-            timeout_s=self._spec.timeout_s,
+            timeout_s=self._derive(lambda: self._spec.timeout_s),
         )
         return [issued]
 
@@ -358,7 +370,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             kubernetes.core.v1.ConfigMap(
                 names.config_map,
                 metadata=metadata(names.config_map),
-                data=self._files,
+                data=self._derive(self._files),
                 opts=opts,
             ),
             kubernetes.core.v1.Service(
@@ -369,10 +381,9 @@ class ValkeyInstance(pulumi.ComponentResource):
             ),
             kubernetes.core.v1.Service(
                 names.service,
-                metadata=metadata(
-                    names.service,
-                    annotations=NO_WAIT if access.is_external else service_annotations(access, names.service),
-                ),
+                metadata=metadata(names.service, annotations=NO_WAIT)
+                if access.is_external
+                else self._service_metadata(names.service),
                 spec=service_spec(self._instance),
                 opts=opts,
             ),
@@ -402,10 +413,17 @@ class ValkeyInstance(pulumi.ComponentResource):
             return []
         members = [member for shard in range(self._shards) for member in self._members(shard)]
         shared = create_job_resources(
-            self, args, identity, access, settings=self._job_settings(), members=members, preflight=preflight
+            self,
+            self._inputs,
+            args,
+            identity,
+            access,
+            settings=self._job_settings(),
+            members=members,
+            preflight=preflight,
         )
         opts = self._child_options(*shared, *secrets, provider=access.objects)
-        return [*shared, *create_backup(args, identity, opts)]
+        return [*shared, *create_backup(args, identity, self._derive, opts)]
 
     def _create_network_policy(self, preflight: Preflight) -> list[pulumi.Resource]:
         name, policy = self._names.service, self._spec.networking.policy
@@ -415,16 +433,23 @@ class ValkeyInstance(pulumi.ComponentResource):
             kubernetes.networking.v1.NetworkPolicy(
                 name,
                 metadata=self._identity.metadata(name),
-                spec=server_policy_spec(
-                    self._instance,
-                    self._spec.networking,
-                    cluster=self._spec.cluster_mode,
-                    exporter=self._spec.exporter.enabled,
-                    jobs=bool(self._job_settings()),
+                spec=self._derive(
+                    lambda: server_policy_spec(
+                        self._instance,
+                        self._spec.networking,
+                        cluster=self._spec.cluster_mode,
+                        exporter=self._spec.exporter.enabled,
+                        jobs=bool(self._job_settings()),
+                    )
                 ),
                 opts=self._child_options(preflight, provider=self._access.objects),
             )
         ]
+
+    def _service_metadata(self, name: str) -> ObjectMetaArgsDict:
+        """Return the metadata of a Service that clients use."""
+        annotations = partial(service_annotations, self._spec.networking.access, name)
+        return self._inputs.with_metadata(self._identity.metadata(name), "annotations", annotations)
 
     def _create_member_services(self, opts: ResourceOptions) -> list[pulumi.Resource]:
         """Create a Service for each member that outside clients are redirected to."""
@@ -435,8 +460,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         return [
             kubernetes.core.v1.Service(
                 name,
-                metadata=self._identity.metadata(name, annotations=service_annotations(access, name)),
-                spec=member_service_spec(access, self._instance, member),
+                metadata=self._service_metadata(name),
+                spec=self._derive(partial(member_service_spec, access, self._instance, member)),
                 opts=opts,
             )
             for member, name in names.items()
@@ -460,7 +485,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             names.system_secret,
             target=self._instance,
             client_secret=names.secret if generated else None,
-            rotate=args.auth.rotate,
+            rotate=self._derive(lambda: args.auth.rotate),
             **shared,
             opts=self._child_options(preflight, *generated),
         )
@@ -494,7 +519,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             kubernetes.rbac.v1.Role(
                 names.agent,
                 metadata=metadata,
-                rules=rbac.policy_rules((*self._rbac_rules(), *rbac.user_rules(self._users))),
+                rules=self._derive(lambda: rbac.policy_rules((*self._rbac_rules(), *rbac.user_rules(self._users)))),
                 opts=opts,
             ),
             kubernetes.rbac.v1.RoleBinding(
@@ -536,10 +561,11 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     def _create_deployment(self, member: Member, before: Sequence[pulumi.Resource]) -> kubernetes.apps.v1.Deployment:
         name = WorkloadKind.DEPLOYMENT.workload_name(self._instance, member)
+        template = self._derive(lambda: member_template(self._current_pod(member.shard), member))
         return kubernetes.apps.v1.Deployment(
             name,
             metadata=self._identity.metadata(name, shard=member.shard, annotations=NO_WAIT),
-            spec=deployment_spec(replace(self._pod(member.shard), revision=self._revision()), member),
+            spec=deployment_spec(self._instance, member, template),
             opts=self._child_options(*before, provider=self._access.objects),
         )
 
@@ -548,12 +574,13 @@ class ValkeyInstance(pulumi.ComponentResource):
     ) -> kubernetes.apps.v1.StatefulSet:
         """Create the PVCs of a shard, and its StatefulSet, which depends on them and on `before`."""
         args, name = self._spec, self._names.workload(shard)
-        pod = replace(self._pod(shard), revision=self._revision())
+        template = self._derive(lambda: pod_template(self._current_pod(shard)))
+        claim = args.persistence and statefulset.claim_spec(args.persistence, self._derive)
         return kubernetes.apps.v1.StatefulSet(
             name,
             metadata=self._identity.metadata(name, shard=shard, annotations=NO_WAIT),
             spec=statefulset.statefulset_spec(
-                pod, replicas=args.replicas, persistence=args.persistence, paused=args.paused
+                self._names, shard, template, replicas=args.replicas, claim=claim, paused=args.paused
             ),
             opts=self._child_options(
                 *before,
@@ -563,12 +590,16 @@ class ValkeyInstance(pulumi.ComponentResource):
             ),
         )
 
+    def _current_pod(self, shard: int) -> ServerPod:
+        """Return the inputs of a shard's Pod template, with the revision that identifies up-to-date Pods."""
+        return replace(self._pod(shard), revision=self._revision())
+
     def _pod(self, shard: int) -> ServerPod:
         """Return the inputs of a shard's Pod template."""
         args = self._spec
         pod = ServerPod(
             names=self._names,
-            identity=self._identity,
+            identity=replace(self._identity, version=version_label(args.server_image)),
             shard=shard,
             image=args.server_image,
             resources=args.resources,
@@ -582,7 +613,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 self._agent_mounts(),
                 announces_node_ports=args.cluster_mode and is_9_or_newer(args.server_image),
             ),
-            config_hash=start_hash(self._files),
+            config_hash=start_hash(self._files()),
             persistent=args.persistence is not None,
             grace_s=grace_period_s(args),
             settings=args,
@@ -624,6 +655,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 name,
                 self._identity.metadata(name, shard=shard, annotations=statefulset.claim_annotations(persistence)),
                 persistence,
+                self._derive,
                 self._child_options(preflight, provider=self._access.objects),
             )
             for name in self._claim_names(shard)
@@ -631,4 +663,4 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     def _revision(self) -> str:
         """Return a hash of the Pod template. A new value makes `pulumi up` run a rolling update of outdated Pods."""
-        return revision_of(statefulset.pod_template(self._pod(0)))
+        return revision_of(pod_template(self._pod(0)))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import pulumi
@@ -11,7 +11,9 @@ import pulumi_kubernetes as kubernetes
 from valkeyctl.kube.labels import CERT_MANAGER_API
 from valkeyctl.providers import IssuedCertificate, Preflight
 
+from .args.instance import Location
 from .args.networking import Tls
+from .inputs import Inputs
 from .manifests.tls import certificate_spec
 from .provider import KubernetesAccess, child_options
 
@@ -35,25 +37,28 @@ def create_certificate(
     component: pulumi.Resource,
     preflight: Preflight,
     access: KubernetesAccess,
+    inputs: Inputs[Location],
     *,
-    tls: Mapping[str, Any],
+    name: str,
+    tls: Callable[[], dict[str, Any] | None],
     metadata: ObjectMetaArgsDict,
-    namespace: pulumi.Input[str],
     instance: str,
     architecture: str,
-    timeout_s: int,
+    timeout_s: pulumi.Input[int],
 ) -> IssuedCertificate:
     """Create a cert-manager Certificate, and return the resource that waits for it.
 
-    `tls` is the result of `preflight_input`, with an issuer. See `IssuedCertificate` for the last four arguments.
+    `tls` returns the result of `preflight_input`, with an issuer. See `IssuedCertificate` for the last three arguments.
     """
-    name = tls["secretName"]
+    namespace, tls_input = inputs.spec.namespace, inputs.derive(tls)
     certificate = kubernetes.apiextensions.CustomResource(
         name,
         api_version=CERT_MANAGER_API,
         kind=KIND,
         metadata=dict[str, Any](metadata),  # pyright: ignore[reportArgumentType] - the SDK also accepts a map
-        spec=pulumi.Output.from_input(namespace).apply(lambda known: certificate_spec(tls, known, metadata)),
+        spec=pulumi.Output.all(tls_input, namespace).apply(
+            lambda known: certificate_spec(known[0], known[1], metadata)
+        ),
         opts=child_options(component, preflight, provider=access.objects),
     )
     return IssuedCertificate(
@@ -62,7 +67,7 @@ def create_certificate(
         namespace=namespace,
         instance=instance,
         architecture=architecture,
-        tls=tls,
+        tls=tls_input,
         timeout_s=timeout_s,
         opts=child_options(component, certificate),
     )

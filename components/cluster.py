@@ -14,6 +14,8 @@ from valkeyctl.providers import Preflight, ShardGuard, SlotAssignment
 from .args.cluster import ClusterArgs
 from .base import ValkeyInstance
 from .config.render import node_timeout_ms
+from .input_types import ClusterArgsDict
+from .inputs import Inputs
 from .manifests.rbac import Rule
 from .manifests.rbac import rules as agent_rules
 
@@ -38,21 +40,23 @@ class ValkeyCluster(ValkeyInstance):
     layout: pulumi.Output[dict[str, str]]
     primaries: pulumi.Output[dict[str, str]]
 
-    def __init__(self, name: str, args: ClusterArgs | None = None, opts: ResourceOptions | None = None) -> None:
+    def __init__(
+        self, name: str, args: ClusterArgs | ClusterArgsDict | None = None, opts: ResourceOptions | None = None
+    ) -> None:
         """Declare the cluster.
 
         Args:
             name: Instance name, a DNS label of at most 47 characters. It prefixes the Kubernetes object names.
-            args: The spec. Defaults to `ClusterArgs()`: three shards with one replica each.
+            args: The spec, which may contain Outputs. Defaults to `ClusterArgs()`: three shards with one replica each.
             opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
 
         Raises:
-            pulumi.RunError: `name` is invalid, `args.auth.password_secret` has the name of the generated Secret, or the
-                Kubernetes provider has an unsupported setting.
+            pulumi.RunError: `name` or an argument is invalid, or the Kubernetes provider has an unsupported setting.
         """
-        self._args = args or ClusterArgs()
-        super().__init__(CLUSTER, name, self._args, opts, shards=self._args.shards)
-        preflight = self._create_preflight(opts, shards=self._args.shards, slots=self._slots())
+        inputs = Inputs(f"instance {name}", ClusterArgs, args)
+        self._args = inputs.spec
+        super().__init__(CLUSTER, name, inputs, opts, shards=self._args.shards)
+        preflight = self._create_preflight(opts, shards=self._args.shards, slots=self._derive(self._slots))
         prerequisites = self._create_prerequisites(preflight)
         shards = [self._create_shard(shard, preflight, prerequisites) for shard in range(self._args.shards)]
         assignment = self._create_slot_assignment(preflight, [resource for shard in shards for resource in shard])
@@ -99,19 +103,21 @@ class ValkeyCluster(ValkeyInstance):
         return {str(shard): slots for shard, slots in sorted(self._args.slots.items())} if self._args.slots else None
 
     def _create_slot_assignment(self, preflight: Preflight, shards: Sequence[pulumi.Resource]) -> SlotAssignment:
-        args = self._args
+        args, derive = self._args, self._derive
         return SlotAssignment(
             self._instance,
             connection=self._access.connection,
             **self._desired_state(),
             shards=args.shards,
-            slots=self._slots(),
-            node_timeout_ms=node_timeout_ms(args),
-            takeover_after_s=args.takeover.after_s if args.takeover else None,
-            migration=args.migration.model_dump(),
-            primary_ordinals={str(shard): ordinal for shard, ordinal in args.primary_ordinals.items()} or None,
-            spread_primaries=list(args.scheduling.primary_axes) or None,
-            prefer_ordinal_zero=bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero,
-            parallel_shards=args.rollout.max_parallel_shards,
+            slots=derive(self._slots),
+            node_timeout_ms=derive(lambda: node_timeout_ms(args)),
+            takeover_after_s=derive(lambda: args.takeover.after_s if args.takeover else None),
+            migration=derive(lambda: dict(args.migration)),
+            primary_ordinals=derive(
+                lambda: {str(shard): ordinal for shard, ordinal in args.primary_ordinals.items()} or None
+            ),
+            spread_primaries=derive(lambda: list(args.scheduling.primary_axes) or None),
+            prefer_ordinal_zero=derive(lambda: bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero),
+            parallel_shards=derive(lambda: args.rollout.max_parallel_shards),
             opts=self._child_options(preflight, *shards),
         )

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pulumi
 import pulumi_kubernetes as kubernetes
 
-from .args.instance import Exporter, InstanceSettings
-from .args.monitoring import Monitoring, SentinelMonitoring
+from .args.instance import Exporter, InstanceSettings, Location
+from .args.monitoring import SentinelMonitoring
 from .args.validation import size_bytes
+from .inputs import Inputs
 from .manifests import exporter, monitoring
 from .manifests.alerts import AlertScope
 from .manifests.metadata import Identity, selector
@@ -38,6 +38,7 @@ def monitoring_objects(names: Names, args: InstanceSettings) -> list[ObjectRef]:
 
 def create_monitoring(
     component: pulumi.Resource,
+    inputs: Inputs[Location],
     args: InstanceSettings,
     identity: Identity,
     access: KubernetesAccess,
@@ -49,32 +50,39 @@ def create_monitoring(
 ) -> None:
     """Create the monitoring objects of an instance. `assignment` is the resource that reconciles its servers."""
     settings, names, namespace = args.monitoring, Names(identity.instance), pulumi.Output.from_input(identity.namespace)
-    metadata = identity.metadata(names.service)
+    metadata = inputs.with_metadata(identity.metadata(names.service), "labels", lambda: settings.labels)
     if settings.pod_monitor:
         ports = [AGENT_METRICS_PORT_NAME, *([exporter.PORT_NAME] if args.exporter.enabled else [])]
         opts = child_options(component, preflight, provider=access.objects)
-        create_pod_monitor(
-            names.service, metadata, settings, pod_labels=selector(names.instance), ports=ports, opts=opts
-        )
+        create_pod_monitor(names.service, metadata, pod_labels=selector(names.instance), ports=ports, opts=opts)
     if _has_alerts(args):
-        limit = args.resources.limits.memory
-        scope = AlertScope(
-            namespace="",
-            instance=names.instance,
-            architecture=identity.architecture,
-            shards=shards,
-            replicas=replicas,
-            exporter=args.exporter.enabled,
-            tls=args.tls is not None,
-            is_cache=str(args.config.get("maxmemory-policy", "")).lower().startswith("allkeys-"),
-            memory_limit=size_bytes(limit) if limit else None,
-        )
-        spec = namespace.apply(lambda known: monitoring.prometheus_rule_spec(replace(scope, namespace=known), settings))
+
+        def rules(namespace: str) -> dict[str, Any]:
+            limit = args.resources.limits.memory
+            scope = AlertScope(
+                namespace=namespace,
+                instance=names.instance,
+                architecture=identity.architecture,
+                shards=shards,
+                replicas=replicas,
+                exporter=args.exporter.enabled,
+                tls=args.tls is not None,
+                is_cache=str(args.config.get("maxmemory-policy", "")).lower().startswith("allkeys-"),
+                memory_limit=size_bytes(limit) if limit else None,
+            )
+            return monitoring.prometheus_rule_spec(scope, settings)
+
+        spec = namespace.apply(lambda known: inputs.derive(lambda: rules(known)))
         # The rules expect the new number of Pods, so they would fire while those are still being created.
         opts = child_options(component, assignment, provider=access.objects)
-        _custom_resource(PROMETHEUS_RULE, names.service, monitoring.with_labels(metadata, settings.labels), spec, opts)
+        _custom_resource(PROMETHEUS_RULE, names.service, metadata, spec, opts)
     if settings.grafana_dashboard:
-        _create_dashboard(names, identity, settings, child_options(component, preflight, provider=access.objects))
+        metadata = inputs.with_metadata(
+            identity.metadata(names.dashboard), "labels", lambda: {**monitoring.DASHBOARD_LABELS, **settings.labels}
+        )
+        data = namespace.apply(lambda known: monitoring.dashboard_data(known, names.instance))
+        opts = child_options(component, preflight, provider=access.objects)
+        kubernetes.core.v1.ConfigMap(names.dashboard, metadata=metadata, data=data, opts=opts)
 
 
 def has_sentinel_pod_monitor(settings: SentinelMonitoring, sidecar: Exporter) -> bool:
@@ -85,7 +93,6 @@ def has_sentinel_pod_monitor(settings: SentinelMonitoring, sidecar: Exporter) ->
 def create_pod_monitor(
     name: str,
     metadata: ObjectMetaArgsDict,
-    settings: SentinelMonitoring,
     *,
     pod_labels: Mapping[str, str],
     ports: Sequence[str],
@@ -93,24 +100,12 @@ def create_pod_monitor(
 ) -> None:
     """Create a PodMonitor for the named `ports` of the Pods with `pod_labels`."""
     spec = monitoring.pod_monitor_spec(pod_labels, ports)
-    _custom_resource(POD_MONITOR, name, monitoring.with_labels(metadata, settings.labels), spec, opts)
+    _custom_resource(POD_MONITOR, name, metadata, spec, opts)
 
 
 def _has_alerts(args: InstanceSettings) -> bool:
     """Return whether an instance gets a PrometheusRule. A paused instance has no primary on purpose."""
     return args.monitoring.prometheus_rule and not args.paused
-
-
-def _create_dashboard(names: Names, identity: Identity, settings: Monitoring, opts: pulumi.ResourceOptions) -> None:
-    labels = {**monitoring.DASHBOARD_LABELS, **settings.labels}
-    kubernetes.core.v1.ConfigMap(
-        names.dashboard,
-        metadata=monitoring.with_labels(identity.metadata(names.dashboard), labels),
-        data=pulumi.Output.from_input(identity.namespace).apply(
-            lambda namespace: monitoring.dashboard_data(namespace, names.instance)
-        ),
-        opts=opts,
-    )
 
 
 def _custom_resource(kind: str, name: str, metadata: Any, spec: Any, opts: pulumi.ResourceOptions) -> None:

@@ -15,12 +15,14 @@ from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import FAILOVER, REPLICA, monitored_name, sentinel_host, system_credentials
 from valkeyctl.providers import Preflight, PrimaryAssignment
 
+from .args.deferred import lazy
 from .args.instance import Persistence
 from .args.pod import inherit_pod_settings
 from .args.replication import FailoverArgs, ReplicaArgs
-from .args.sentinel import SentinelArgs, quorum_problems
+from .args.sentinel import Sentinel, SentinelArgs, quorum_problems
 from .base import ValkeyInstance, component_type
-from .manifests.access import service_annotations
+from .input_types import FailoverArgsDict, ReplicaArgsDict
+from .inputs import Inputs
 from .manifests.network import role_service_spec
 from .manifests.rbac import Rule, replication_rules
 from .manifests.scheduling import Labels
@@ -69,14 +71,17 @@ class ValkeyReplicationGroup(ValkeyInstance):
     primary: pulumi.Output[str]
 
     def __init__(
-        self, architecture: str, name: str, args: ReplicaArgs | FailoverArgs, opts: ResourceOptions | None
+        self, architecture: str, name: str, inputs: Inputs[ReplicaArgs | FailoverArgs], opts: ResourceOptions | None
     ) -> None:
         """Create the child resources. Raises pulumi.RunError if `name` or the password Secret's name is invalid."""
-        self._args = args
+        self._args = inputs.spec
         self._architecture = architecture
-        super().__init__(architecture, name, args, _with_type_alias(opts, architecture), shards=1)
+        super().__init__(architecture, name, inputs, _with_type_alias(opts, architecture), shards=1)
         preflight = self._create_preflight(
-            opts, architecture=architecture, sentinels=self._sentinel(), sentinel_storage=self._sentinel_storage()
+            opts,
+            architecture=architecture,
+            sentinels=self._derive(self._sentinel),
+            sentinel_storage=self._derive(self._sentinel_storage),
         )
         prerequisites = [*self._create_prerequisites(preflight), *self._create_role_services(preflight)]
         self.sentinels = sentinels = self._create_sentinels(preflight)
@@ -137,25 +142,24 @@ class ValkeyReplicationGroup(ValkeyInstance):
         return [
             kubernetes.core.v1.Service(
                 name,
-                metadata=self._identity.metadata(name, annotations=service_annotations(access, name)),
-                spec=role_service_spec(access, suffix),
+                metadata=self._service_metadata(name),
+                spec=self._derive(partial(role_service_spec, access, suffix)),
                 opts=self._child_options(preflight, provider=self._access.objects),
             )
             for suffix, name in (("rw", self._names.primary), ("ro", self._names.replicas))
         ]
 
     def _create_primary_assignment(self, preflight: Preflight, *after: pulumi.Resource) -> PrimaryAssignment:
-        args = self._args
-        handover = args.handover
+        args, derive = self._args, self._derive
         return PrimaryAssignment(
             self._instance,
             connection=self._access.connection,
             **self._desired_state(),
             architecture=self._architecture,
-            primary_ordinal=args.primary,
-            handover={"to": str(handover.to), "token": handover.token} if handover else None,
-            automatic_failover_s=args.lease_duration_s,
-            sentinel=self._sentinel(),
+            primary_ordinal=derive(lambda: args.primary),
+            handover=derive(lambda: args.handover and {"to": str(args.handover.to), "token": args.handover.token}),
+            automatic_failover_s=derive(lambda: args.lease_duration_s),
+            sentinel=derive(self._sentinel),
             opts=self._child_options(preflight, *after),
         )
 
@@ -181,20 +185,22 @@ class ValkeyReplica(ValkeyReplicationGroup):
     outputs.
     """
 
-    def __init__(self, name: str, args: ReplicaArgs | None = None, opts: ResourceOptions | None = None) -> None:
+    def __init__(
+        self, name: str, args: ReplicaArgs | ReplicaArgsDict | None = None, opts: ResourceOptions | None = None
+    ) -> None:
         """Declare the replication group.
 
         Args:
             name: Instance name, a DNS label of at most 47 characters. It prefixes the Kubernetes object names.
-            args: The spec. Defaults to `ReplicaArgs()`: one replica, with automatic failover.
+            args: The spec, which may contain Outputs. Defaults to `ReplicaArgs()`: one replica, with Lease failover.
             opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
 
         Raises:
-            pulumi.RunError: `name` is invalid, `args.auth.password_secret` has the name of a generated Secret, or the
-                Kubernetes provider has an unsupported setting.
+            pulumi.RunError: `name` or an argument is invalid, or the Kubernetes provider has an unsupported setting.
         """
-        self._replica = args or ReplicaArgs()
-        super().__init__(REPLICA, name, self._replica, opts)
+        inputs = Inputs(f"instance {name}", ReplicaArgs, args)
+        self._replica = inputs.spec
+        super().__init__(REPLICA, name, inputs, opts)
 
     def _environment(self) -> Mapping[str, str]:
         lease_s = self._replica.lease_duration_s
@@ -223,32 +229,36 @@ class ValkeyFailover(ValkeyReplicationGroup):
     outputs.
     """
 
-    def __init__(self, name: str, args: FailoverArgs | None = None, opts: ResourceOptions | None = None) -> None:
+    def __init__(
+        self, name: str, args: FailoverArgs | FailoverArgsDict | None = None, opts: ResourceOptions | None = None
+    ) -> None:
         """Declare the replication group and its Sentinels.
 
         Args:
             name: Instance name, a DNS label of at most 43 characters, or 47 with referenced Sentinels. It prefixes the
                 Kubernetes object names.
-            args: The spec. Defaults to `FailoverArgs()`: two replicas and three Sentinels.
+            args: The spec, which may contain Outputs. Defaults to `FailoverArgs()`: two replicas and three Sentinels.
             opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
 
         Raises:
-            pulumi.RunError: `name` or the Sentinel quorum is invalid, `args.auth.password_secret` has the name of a
-                generated Secret, or the Kubernetes provider has an unsupported setting.
+            pulumi.RunError: `name` or an argument is invalid, or the Kubernetes provider has an unsupported setting.
         """
-        self._failover = args or FailoverArgs()
+        inputs = Inputs(f"instance {name}", FailoverArgs, args)
+        self._failover = inputs.spec
         settings = self._failover.sentinel
         if settings.reference is None and (problem := sentinel_name_problem(name)):
             raise pulumi.RunError(f"instance {name}: {problem}")
-        for violation in quorum_problems(settings):
-            raise pulumi.RunError(f"instance {name}: sentinel.quorum = {violation.value}: {violation.reason}")
-        self._sentinel_names = SentinelNames(settings.owner_of(name))
-        super().__init__(FAILOVER, name, self._failover, opts)
+        inputs.check(partial(_refuse_invalid_quorum, name, settings))
+        super().__init__(FAILOVER, name, inputs, opts)
+
+    @property
+    def _sentinel_names(self) -> SentinelNames:
+        return SentinelNames(self._failover.sentinel.owner_of(self._instance))
 
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
         """All outputs, keyed by their stack export names. They include the Secrets' names, never a password."""
-        return {**super().summary, "sentinelSecretName": pulumi.Output.from_input(self._sentinel_names.set_name)}
+        return {**super().summary, "sentinelSecretName": self._inputs.output(lambda: self._sentinel_names.set_name)}
 
     def _sentinel(self) -> Mapping[str, Any]:
         settings, name, namespace = self._failover.sentinel, self._instance, self._failover.namespace
@@ -284,13 +294,12 @@ class ValkeyFailover(ValkeyReplicationGroup):
     def _create_sentinels(self, preflight: Preflight) -> ValkeySentinel | None:
         if self._failover.sentinel.reference is not None:
             return None
+        args, timeout_s = self._failover, self._derive(lambda: self._failover.timeout_s)
         return ValkeySentinel(
             self._instance,
             self._sentinel_args(),
             ResourceOptions(parent=self),
-            context=InstanceContext(
-                preflight, self._access, self._failover.paused, self._failover.timeout_s, self._certificate
-            ),
+            context=InstanceContext(self._inputs, preflight, self._access, args.paused, timeout_s, self._certificate),
         )
 
     def _pod_labels(self) -> list[Labels]:
@@ -300,20 +309,21 @@ class ValkeyFailover(ValkeyReplicationGroup):
     def _sentinel_args(self) -> SentinelArgs:
         """Return the arguments of the instance's Sentinels. Image, storage and Pod settings default to the servers'."""
         args, own = self._failover, self._failover.sentinel
-        return SentinelArgs(
+        inherited = SentinelArgs(
             replicas=own.replicas,
-            image=own.image or args.server_image,
-            resources=own.resources,
+            image=lazy(lambda: own.image or args.server_image),
+            resources=lazy(lambda: own.resources),
             persistence=self._sentinel_persistence(),
             **inherit_pod_settings(own, args),
-            anonymous_discovery=own.anonymous_discovery,
-            rotate=args.auth.rotate,
+            anonymous_discovery=lazy(lambda: own.anonymous_discovery),
+            rotate=lazy(lambda: args.auth.rotate),
             networking=args.networking,
             exporter=args.exporter,
             monitoring=args.monitoring,
-            namespace=args.namespace,
             connection=args.connection,
         )
+        # Validation would defer a namespace that is an Output, but the manifests use that Output directly.
+        return inherited.model_copy(update={"namespace": args.namespace})
 
     def _sentinel_persistence(self) -> Persistence | None:
         """Return `sentinel.persistence` if it is set, and otherwise the servers' persistence with a small size."""
@@ -366,6 +376,11 @@ class ValkeyFailover(ValkeyReplicationGroup):
             return super()._pod_templates()
         pods = sentinel_pods(self._instance, self._sentinel_args(), owned=True)
         return [*super()._pod_templates(), sentinel_pod_template(pods)]
+
+
+def _refuse_invalid_quorum(name: str, settings: Sentinel) -> None:
+    for violation in quorum_problems(settings):
+        raise pulumi.RunError(f"instance {name}: sentinel.quorum = {violation.value}: {violation.reason}")
 
 
 def _from_namespace(namespace: pulumi.Input[str], function: Callable[[str], str]) -> pulumi.Input[str]:

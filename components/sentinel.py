@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from functools import partial
+from typing import Any, cast
 
 import pulumi
 import pulumi_kubernetes as kubernetes
@@ -15,17 +16,20 @@ from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL, system_credentials
 from valkeyctl.providers import Password, Preflight, SentinelMonitor, SystemPasswords
 
 from .args.access import Access
+from .args.instance import Location
 from .args.sentinel import SentinelArgs
 from .base import component_type, owner_of, revision_of
 from .certificate import certificate_objects, create_certificate
 from .config.render import CLIENT_PORT
 from .config.versions import version_label
+from .input_types import SentinelArgsDict
+from .inputs import Inputs
 from .manifests import exporter, monitoring, sentinel, statefulset
 from .manifests.access import service_annotations
 from .manifests.metadata import NO_WAIT, selector, template_labels
 from .manifests.network_policy import sentinel_policy_spec
 from .manifests.scheduling import selector_warnings
-from .manifests.sentinel import SentinelPods, config_data, start_hash
+from .manifests.sentinel import SentinelIdentity, SentinelPods, config_data, start_hash
 from .manifests.tls import CertificateNames, credentials_with_tls, preflight_input
 from .monitoring import create_pod_monitor, has_sentinel_pod_monitor
 from .names import SentinelNames, sentinel_name_problem
@@ -37,6 +41,7 @@ class InstanceContext:
     """The context that a `ValkeyFailover` passes to its own Sentinels.
 
     Attributes:
+        inputs: The instance's arguments, from which those of the Sentinels are derived.
         preflight: The instance's `Preflight`, which also checks the objects of the Sentinels.
         access: The instance's providers and connection.
         paused: Whether the instance is paused, which also stops its Sentinels.
@@ -44,10 +49,11 @@ class InstanceContext:
         certificate: The resources that provide the instance's certificate, which its Sentinels share.
     """
 
+    inputs: Inputs[Location]
     preflight: Preflight
     access: KubernetesAccess
     paused: bool
-    timeout_s: int
+    timeout_s: pulumi.Input[int]
     certificate: Sequence[pulumi.Resource]
 
 
@@ -80,7 +86,7 @@ class ValkeySentinel(pulumi.ComponentResource):
     def __init__(
         self,
         name: str,
-        args: SentinelArgs | None = None,
+        args: SentinelArgs | SentinelArgsDict | None = None,
         opts: ResourceOptions | None = None,
         *,
         context: InstanceContext | None = None,
@@ -89,47 +95,40 @@ class ValkeySentinel(pulumi.ComponentResource):
 
         Args:
             name: Name by which instances reference the set, a DNS label of at most 43 characters.
-            args: The spec. Defaults to `SentinelArgs()`: three Sentinels without volumes.
+            args: The spec, which may contain Outputs. Defaults to `SentinelArgs()`: three Sentinels without volumes.
             opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
             context: Internal. `ValkeyFailover` sets it for its own Sentinels.
 
         Raises:
-            pulumi.RunError: `name` is invalid, `args.networking.access` is set, or the Kubernetes provider has an
-                unsupported setting.
+            pulumi.RunError: `name` or an argument is invalid, `args.networking.access` is set, or the Kubernetes
+                provider has an unsupported setting.
         """
         if problem := sentinel_name_problem(name):
             raise pulumi.RunError(f"invalid Sentinel set name {name!r}: {problem}")
-        if context is None and args is not None and args.networking.access != Access():
-            raise pulumi.RunError(
-                f"Sentinel set {name}: networking.access is supported only for an instance with its own Sentinels"
-            )
+        if context is None:
+            inputs = Inputs(f"Sentinel set {name}", SentinelArgs, args)
+            inputs.check(partial(_refuse_access, name, inputs.spec))
+            self._inputs, self._args, opts = inputs, inputs.spec, inputs.component_options(opts)
+        else:
+            self._inputs, self._args = context.inputs, cast("SentinelArgs", args)
         super().__init__(component_type(SENTINEL), name, {}, opts)
         self._name = name
-        self._args = args or SentinelArgs()
+        self._owned = context is not None
+        self._paused = context is not None and context.paused
+        self._derive = self._inputs.derive
         self._names = SentinelNames(name)
         self._owner = owner_of(name)
-        if (version := version_label(self._args.server_image)) in CRASHES_ON_SWITCHOVER:
-            pulumi.log.warn(
-                f"Sentinels of Valkey {version} may crash at SENTINEL FAILOVER ... COORDINATED. `pulumi up` and the "
-                "agents avoid that command on this version. Do not run it manually, and upgrade to a newer release.",
-                self,
-            )
         self._timeout_s = context.timeout_s if context else TIMEOUT_S
         self._access = context.access if context else access_of(self, self._names.set_name, self._args.connection)
-        self._files = _config_files(self._args)
-        pods = sentinel_pods(name, self._args, owned=context is not None, paused=context is not None and context.paused)
-        self._pods = replace(pods, revision=revision_of(sentinel.pod_template(pods)))
-        # A Sentinel may also be placed relative to the servers of the instance that owns it.
-        pod_labels = [template_labels(sentinel.pod_template(pods)), *([selector(name)] if context else [])]
-        for warning in selector_warnings(self._args.scheduling, pod_labels, pods.selector):
-            pulumi.log.warn(f"Sentinels of {name}: {warning}", self)
+        self._identity = SentinelIdentity(self._names, self._args.namespace, self._owner)
+        self._inputs.warn(self, self._warnings)
         preflight = context.preflight if context else self._create_preflight(opts)
         certificate = context.certificate if context else self._create_certificate(preflight)
         self.workload = self._create_statefulset(preflight, certificate)
         self.monitor = self._create_monitor(self.workload)
         self._create_pod_monitor(preflight)
 
-        self.namespace = pulumi.Output.from_input(self._args.namespace)
+        self.namespace = self._inputs.output(lambda: self._args.namespace)
         self.service = pulumi.Output.from_input(self._names.set_name)
         self.port = pulumi.Output.from_input(SENTINEL_PORT)
         self.secret_name = pulumi.Output.from_input(self._names.set_name)
@@ -149,9 +148,26 @@ class ValkeySentinel(pulumi.ComponentResource):
 
     _child_options = child_options
 
+    def _current_pods(self) -> SentinelPods:
+        """Return the inputs of the Pod template, with the revision that identifies up-to-date Pods."""
+        pods = sentinel_pods(self._name, self._args, owned=self._owned)
+        return replace(pods, revision=revision_of(sentinel.pod_template(pods)))
+
+    def _warnings(self) -> Iterator[str]:
+        if (version := version_label(self._args.server_image)) in CRASHES_ON_SWITCHOVER:
+            yield (
+                f"Sentinels of Valkey {version} may crash at SENTINEL FAILOVER ... COORDINATED. `pulumi up` and the "
+                "agents avoid that command on this version. Do not run it manually, and upgrade to a newer release."
+            )
+        own = template_labels(sentinel.pod_template(self._current_pods()))
+        # A Sentinel may also be placed relative to the servers of the instance that owns it.
+        pod_labels = [own, *([selector(self._name)] if self._owned else [])]
+        for warning in selector_warnings(self._args.scheduling, pod_labels, self._identity.selector):
+            yield f"Sentinels of {self._name}: {warning}"
+
     def _create_preflight(self, opts: ResourceOptions | None) -> Preflight:
-        """Create the `Preflight` of a standalone set. It carries the component's `depends_on` for all children."""
-        args = self._args
+        """Create the `Preflight` of a standalone set."""
+        args, derive = self._args, self._derive
         objects = sentinel_objects(self._names, args)
         objects += certificate_objects(args.tls, self._names.set_name)
         return Preflight(
@@ -162,14 +178,14 @@ class ValkeySentinel(pulumi.ComponentResource):
             namespace=args.namespace,
             instance=self._names.set_name,
             objects=[{"apiVersion": version, "kind": kind, "name": name} for version, kind, name in objects],
-            pod_templates=[sentinel_pod_template(self._pods)],
-            storage=statefulset.storage_of(args.persistence),
-            version=version_label(args.server_image),
+            pod_templates=derive(lambda: [sentinel_pod_template(self._current_pods())]),
+            storage=derive(lambda: statefulset.storage_of(args.persistence)),
+            version=derive(lambda: version_label(args.server_image)),
             port=CLIENT_PORT,
             architecture=SENTINEL,
-            tls=self._tls_input(),
-            cluster_domain=args.networking.cluster_domain,
-            opts=ResourceOptions(parent=self, depends_on=opts.depends_on if opts else None),
+            tls=derive(self._tls_input),
+            cluster_domain=derive(lambda: args.networking.cluster_domain),
+            opts=self._inputs.preflight_options(self, opts),
         )
 
     def _tls_input(self) -> dict[str, Any] | None:
@@ -178,16 +194,17 @@ class ValkeySentinel(pulumi.ComponentResource):
 
     def _create_certificate(self, preflight: Preflight) -> list[pulumi.Resource]:
         """Create the cert-manager Certificate of a standalone set if the spec has an issuer."""
-        tls_input = self._tls_input()
-        if tls_input is None or tls_input["issuerRef"] is None:
+        if self._args.tls is None or self._args.tls.certificate.issuer_ref is None:
             return []
+        name = self._args.tls.secret_of(self._names.set_name)
         issued = create_certificate(
             self,
             preflight,
             self._access,
-            tls=tls_input,
-            metadata=self._pods.metadata(tls_input["secretName"], NO_WAIT),
-            namespace=self._args.namespace,
+            self._inputs,
+            name=name,
+            tls=self._tls_input,
+            metadata=self._identity.metadata(name, NO_WAIT),
             instance=self._names.set_name,
             architecture=SENTINEL,
             timeout_s=self._timeout_s,
@@ -201,39 +218,40 @@ class ValkeySentinel(pulumi.ComponentResource):
         return [
             kubernetes.networking.v1.NetworkPolicy(
                 name,
-                metadata=self._pods.metadata(name),
-                spec=sentinel_policy_spec(
-                    self._pods.selector, self._args.networking, exporter=self._args.exporter.enabled
+                metadata=self._identity.metadata(name),
+                spec=self._derive(
+                    lambda: sentinel_policy_spec(
+                        self._identity.selector, self._args.networking, exporter=self._args.exporter.enabled
+                    )
                 ),
                 opts=self._child_options(preflight, provider=self._access.objects),
             )
         ]
 
     def _create_pod_monitor(self, preflight: Preflight) -> None:
-        name, pods, settings = self._names.set_name, self._pods, self._args.monitoring
+        name, identity, settings = self._names.set_name, self._identity, self._args.monitoring
         if has_sentinel_pod_monitor(settings, self._args.exporter):
             opts = self._child_options(preflight, provider=self._access.objects)
-            create_pod_monitor(
-                name, pods.metadata(name), settings, pod_labels=pods.selector, ports=[exporter.PORT_NAME], opts=opts
-            )
+            metadata = self._inputs.with_metadata(identity.metadata(name), "labels", lambda: settings.labels)
+            create_pod_monitor(name, metadata, pod_labels=identity.selector, ports=[exporter.PORT_NAME], opts=opts)
 
     def _create_statefulset(
         self, preflight: Preflight, certificate: Sequence[pulumi.Resource]
     ) -> kubernetes.apps.v1.StatefulSet:
         """Create the StatefulSet, and the resources that must exist before its first Pod."""
-        name, pods = self._names.set_name, self._pods
+        name, identity = self._names.set_name, self._identity
         child_opts = self._child_options(preflight, provider=self._access.objects)
         before: Sequence[pulumi.Resource] = [
             kubernetes.core.v1.ConfigMap(
                 name,
-                metadata=pods.metadata(name),
-                data=self._files,
+                metadata=identity.metadata(name),
+                data=self._derive(lambda: _config_files(self._args)),
                 opts=child_opts,
             ),
             kubernetes.core.v1.Service(
                 name,
-                metadata=pods.metadata(name, NO_WAIT),
-                spec=sentinel.headless_spec(pods),
+                metadata=identity.metadata(name, NO_WAIT),
+                spec=sentinel.headless_spec(identity),
                 opts=child_opts,
             ),
             *self._create_budgets(child_opts),
@@ -243,10 +261,14 @@ class ValkeySentinel(pulumi.ComponentResource):
             *self._create_passwords(preflight),
             *self._create_claims(preflight),
         ]
+        template = self._derive(lambda: sentinel.pod_template(self._current_pods()))
+        claim = self._args.persistence and statefulset.claim_spec(self._args.persistence, self._derive)
         return kubernetes.apps.v1.StatefulSet(
             name,
-            metadata=pods.metadata(name, NO_WAIT),
-            spec=sentinel.workload_spec(pods),
+            metadata=identity.metadata(name, NO_WAIT),
+            spec=sentinel.workload_spec(
+                identity, template, replicas=0 if self._paused else self._args.replicas, claim=claim
+            ),
             opts=self._child_options(
                 *before, provider=self._access.objects, ignore_changes=statefulset.IGNORED_CHANGES
             ),
@@ -255,20 +277,22 @@ class ValkeySentinel(pulumi.ComponentResource):
     def _create_budgets(self, opts: ResourceOptions) -> list[pulumi.Resource]:
         if self._args.budget_mode == "Disabled":
             return []
-        name, spec = self._names.set_name, statefulset.budget_spec(self._pods.selector)
+        name, spec = self._names.set_name, statefulset.budget_spec(self._identity.selector)
         return [
-            kubernetes.policy.v1.PodDisruptionBudget(name, metadata=self._pods.metadata(name), spec=spec, opts=opts)
+            kubernetes.policy.v1.PodDisruptionBudget(name, metadata=self._identity.metadata(name), spec=spec, opts=opts)
         ]
 
     def _create_external_services(self, opts: ResourceOptions) -> list[pulumi.Resource]:
         """Create a Service for each Sentinel, if the instance that owns them serves outside Sentinel clients."""
-        access, pods = self._args.networking.access, self._pods
+        access, identity = self._args.networking.access, self._identity
         names = [f"{self._names.set_name}-{ordinal}" for ordinal in range(self._args.replicas)]
         return [
             kubernetes.core.v1.Service(
                 name,
-                metadata=pods.metadata(name, service_annotations(access, name)),
-                spec=sentinel.external_spec(pods, access, ordinal),
+                metadata=self._inputs.with_metadata(
+                    identity.metadata(name), "annotations", partial(service_annotations, access, name)
+                ),
+                spec=self._derive(partial(sentinel.external_spec, identity, access, ordinal)),
                 opts=opts,
             )
             for ordinal, name in enumerate(names if access.sentinels else ())
@@ -281,7 +305,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             "connection": self._access.connection,
             "namespace": self._args.namespace,
             "owner": self._owner,
-            "labels": self._pods.labels,
+            "labels": self._identity.labels,
         }
         clients = Password(name, secret_name=name, **shared, opts=self._child_options(preflight))
         system = SystemPasswords(
@@ -289,7 +313,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             target=name,
             sentinels=True,
             client_secret=name,
-            rotate=self._args.rotate,
+            rotate=self._derive(lambda: self._args.rotate),
             **shared,
             opts=self._child_options(preflight, clients),
         )
@@ -302,8 +326,9 @@ class ValkeySentinel(pulumi.ComponentResource):
         return [
             statefulset.claim(
                 name,
-                self._pods.metadata(name, statefulset.claim_annotations(persistence)),
+                self._identity.metadata(name, statefulset.claim_annotations(persistence)),
                 persistence,
+                self._derive,
                 self._child_options(preflight, provider=self._access.objects),
             )
             for name in map(self._names.claim, range(self._args.replicas))
@@ -318,11 +343,20 @@ class ValkeySentinel(pulumi.ComponentResource):
             set_name=self._names.set_name,
             replicas=self._args.replicas,
             port=SENTINEL_PORT,
-            credentials=operator_credentials(self._names, self._pods.tls),
-            workload_revision=self._pods.revision,
-            paused=self._pods.paused,
+            credentials=self._derive(
+                lambda: operator_credentials(self._names, _tls_secret(self._name, self._args, owned=self._owned))
+            ),
+            workload_revision=self._derive(lambda: self._current_pods().revision),
+            paused=self._paused,
             timeout_s=self._timeout_s,
             opts=self._child_options(workload),
+        )
+
+
+def _refuse_access(name: str, args: SentinelArgs) -> None:
+    if args.networking.access.model_dump() != Access().model_dump():
+        raise pulumi.RunError(
+            f"Sentinel set {name}: networking.access is supported only for an instance with its own Sentinels"
         )
 
 
@@ -331,8 +365,12 @@ def _config_files(args: SentinelArgs) -> dict[str, str]:
     return config_data(tls=args.tls is not None, client_auth=client_auth, anonymous=args.anonymous_discovery)
 
 
-def sentinel_pods(name: str, args: SentinelArgs, *, owned: bool, paused: bool = False) -> SentinelPods:
-    """Return the inputs of a set's Kubernetes objects. `owned` is whether the set belongs to the instance `name`."""
+def _tls_secret(name: str, args: SentinelArgs, *, owned: bool) -> str | None:
+    return args.tls.secret_of(name if owned else SentinelNames(name).set_name) if args.tls else None
+
+
+def sentinel_pods(name: str, args: SentinelArgs, *, owned: bool) -> SentinelPods:
+    """Return the inputs of a set's Pod template. `owned` is whether the set belongs to the instance `name`."""
     names = SentinelNames(name)
     return SentinelPods(
         names=names,
@@ -341,10 +379,9 @@ def sentinel_pods(name: str, args: SentinelArgs, *, owned: bool, paused: bool = 
         image=args.server_image,
         settings=args,
         config_hash=start_hash(_config_files(args)),
-        tls=args.tls.secret_of(name if owned else names.set_name) if args.tls else None,
+        tls=_tls_secret(name, args, owned=owned),
         cluster_domain=args.networking.cluster_domain,
         exporter=args.exporter,
-        paused=paused,
         key="sentinel" if owned else "",
     )
 

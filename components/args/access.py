@@ -11,6 +11,7 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, model_va
 from valkeyctl.dataplane.model import is_external_host
 
 from ..names import label_key_problem, object_name_problem
+from .deferred import Plain
 from .validation import Model, Problem, did_you_mean, fail, raise_problems, yaml_key
 
 CLUSTER_IP, NODE_PORT, LOAD_BALANCER = "ClusterIP", "NodePort", "LoadBalancer"
@@ -66,7 +67,7 @@ class Hostnames(Model):
 class Access(Model):
     """How clients reach the instance, from inside or outside the Kubernetes cluster."""
 
-    type: Literal["ClusterIP", "NodePort", "LoadBalancer"] = Field(
+    type: Plain[Literal["ClusterIP", "NodePort", "LoadBalancer"]] = Field(
         default=CLUSTER_IP,
         description="Type of the exposed Services: one for each member of a cluster, or else `<instance>-rw` and "
         "`<instance>-ro`. `ClusterIP` exposes nothing. `NodePort` requires Valkey 9.0 for a cluster.",
@@ -94,7 +95,7 @@ class Access(Model):
     source_ranges: Sequence[Annotated[str, AfterValidator(_cidr)]] = Field(
         default=(), description="CIDR blocks from which the load balancers accept clients. Defaults to any address."
     )
-    sentinels: bool = Field(
+    sentinels: Plain[bool] = Field(
         default=False,
         description="Also exposes each server and each Sentinel of a `failover` instance, for outside Sentinel "
         "clients. Monitoring and replication then use the servers' external addresses.",

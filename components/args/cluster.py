@@ -18,6 +18,7 @@ from ..config.versions import (
     version_of,
 )
 from .access import cluster_problems, port_problems
+from .deferred import Plain
 from .instance import InstanceSettings, Location, common_problems
 from .validation import (
     Model,
@@ -122,13 +123,13 @@ class ClusterSettings(InstanceSettings):
 
     cluster_mode: ClassVar[bool] = True
 
-    shards: Annotated[int, between(1, MAX_SHARDS, f"a cluster has 3 to {MAX_SHARDS} shards")] = Field(
+    shards: Plain[Annotated[int, between(1, MAX_SHARDS, f"a cluster has 3 to {MAX_SHARDS} shards")]] = Field(
         default=3, description=f"Number of shards, 3 to {MAX_SHARDS}. A failover requires a majority of the primaries."
     )
     allow_few_shards: bool = Field(
         default=False, description="Allows 1 or 2 shards, for development. Such a cluster cannot elect a new primary."
     )
-    replicas: Annotated[int, between(0, MAX_REPLICAS, f"a shard has 0 to {MAX_REPLICAS} replicas")] = Field(
+    replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"a shard has 0 to {MAX_REPLICAS} replicas")]] = Field(
         default=1, description=f"Number of replicas per primary, 0 to {MAX_REPLICAS}."
     )
     slots: Annotated[Mapping[int, str], PlainValidator(_slots)] | None = Field(

@@ -31,6 +31,7 @@ from ..config.versions import (
 )
 from ..names import Names, SentinelNames, cron_job_name_problem, namespace_problem
 from .backup import Backup
+from .deferred import Plain
 from .modules import Modules, is_module_setting, module_setting_problems
 from .monitoring import Monitoring
 from .networking import Networking, Tls
@@ -160,7 +161,7 @@ class Agent(Model):
         "leave repairs to `pulumi up`. The agents still gate server starts, fail over from a crashed primary, and "
         "apply settings.",
     )
-    admission_policy: bool = Field(
+    admission_policy: Plain[bool] = Field(
         default=False,
         description="Creates ValidatingAdmissionPolicies that limit the agents' writes to Pods and EndpointSlices to "
         "the fields that they need. Requires Kubernetes 1.30, and cluster-wide permissions for the deployer.",
@@ -182,7 +183,9 @@ class ExporterResources(Resources):
 class Exporter(Model):
     """Settings of the `metrics-exporter` sidecar, which serves the Prometheus metrics of a server or Sentinel."""
 
-    enabled: bool = Field(default=True, description="Whether each server Pod and Sentinel Pod runs the exporter.")
+    enabled: Plain[bool] = Field(
+        default=True, description="Whether each server Pod and Sentinel Pod runs the exporter."
+    )
     image: Annotated[str, AfterValidator(_exporter_image)] = Field(
         default=EXPORTER_IMAGE, description="Image of redis_exporter, with a tag or digest."
     )
@@ -208,7 +211,7 @@ class Persistence(Model):
         default=None,
         description="StorageClass of the volumes. Defaults to the cluster's default class. Immutable.",
     )
-    reclaim_policy: Literal["Retain", "Delete"] = Field(
+    reclaim_policy: Plain[Literal["Retain", "Delete"]] = Field(
         default="Retain",
         description="Whether `pulumi destroy` keeps the PVCs and their namespace. The value from the last `pulumi "
         "up` applies.",
@@ -218,7 +221,7 @@ class Persistence(Model):
 class Auth(Model):
     """The password of the `default` user, which applications use, and the rotation of generated passwords."""
 
-    password_secret: SecretKey | None = Field(
+    password_secret: Plain[SecretKey | None] = Field(
         default=None,
         description="Existing Secret that contains the password. If omitted, a password is generated and stored in "
         "the Secret `<instance>-auth`.",
@@ -250,7 +253,7 @@ class InstanceSettings(PodSettings):
         description="Map of `valkey.conf` settings. A value is a string, a number, a boolean (for `yes` and `no`), "
         "or a list of strings for a setting with several entries. See *Server settings*.",
     )
-    workload_type: Literal["StatefulSet", "Deployment"] = Field(
+    workload_type: Plain[Literal["StatefulSet", "Deployment"]] = Field(
         default="StatefulSet",
         description="Kind of workload that runs the servers: one StatefulSet per shard, or one single-Pod Deployment "
         "per member. `Deployment` is for caches: it requires `architecture: cluster` and excludes `persistence`. "
@@ -261,7 +264,7 @@ class InstanceSettings(PodSettings):
         description="Modules that every server loads at startup, in this order. Their settings, such as "
         "`search.reader-threads`, go under `config`. A change to either replaces the Pods.",
     )
-    persistence: Persistence | None = Field(
+    persistence: Plain[Persistence | None] = Field(
         default=None,
         description="Stores the data on persistent volumes. If omitted, the data exists only in the members' memory.",
     )
@@ -283,7 +286,7 @@ class InstanceSettings(PodSettings):
     monitoring: Monitoring = Field(
         default=Monitoring(), description="Objects for the Prometheus Operator and Grafana. All are off by default."
     )
-    backup: Backup | None = Field(
+    backup: Plain[Backup | None] = Field(
         default=None,
         description="Scheduled and on-demand backups to a bucket or a PVC. Adding or changing it replaces no Pod.",
     )
@@ -296,7 +299,7 @@ class InstanceSettings(PodSettings):
         default=None,
         description="Arbitrary string, such as a date. Changing it replaces all Pods in a rolling update.",
     )
-    paused: bool = Field(
+    paused: Plain[bool] = Field(
         default=False,
         description="Stops all Pods and keeps the volumes and all other objects. Remove it to resume with the same "
         "members and data. Requires `persistence`. While paused, `shards`, `replicas`, `slots` and the minor version "
@@ -325,12 +328,12 @@ if TYPE_CHECKING:
     StringInput = pulumi.Input[str]
     ConnectionInput = Connection
 else:
-    # pydantic cannot resolve the forward references in `pulumi.Input`, and an output cannot be validated here anyway.
+    # pydantic cannot resolve the forward references in `pulumi.Input`.
     StringInput = ConnectionInput = Any
 
 
 def _namespace(value: Any) -> Any:
-    if isinstance(value, str) and (problem := namespace_problem(value)):
+    if problem := namespace_problem(value) if isinstance(value, str) else "must be a string":
         fail(problem)
     return value
 
@@ -345,7 +348,7 @@ class Location(Model):
     namespace: Annotated[StringInput, PlainValidator(_namespace)] = Field(
         default="valkey", description="Namespace of the instance. It must exist when the instance is created."
     )
-    connection: Annotated[ConnectionInput | None, PlainValidator(_connection)] = Field(
+    connection: Plain[Annotated[ConnectionInput | None, PlainValidator(_connection)]] = Field(
         default=None,
         description="Connection to Kubernetes. Defaults to that of the component's Kubernetes provider, then to "
         "`kubernetes:kubeconfig` and `kubernetes:context` in the stack config, then to the current context of the "

@@ -12,6 +12,7 @@ from valkeyctl.kube.labels import instance_labels
 
 from ..manifests.alerts import ALERT_NAMES, RULE_LABELS
 from ..names import label_key_problem, label_value_problem
+from .deferred import Plain
 from .pod import string_map
 from .validation import Model, Problem, did_you_mean, fail, list_of, raise_problems
 
@@ -55,7 +56,7 @@ def _runbook_url(url: str) -> str:
 class SentinelMonitoring(Model):
     """Monitoring objects of a set of Sentinels."""
 
-    pod_monitor: bool = Field(
+    pod_monitor: Plain[bool] = Field(
         default=False,
         description="Creates a PodMonitor, with which the Prometheus Operator scrapes the exporters and the agents.",
     )
@@ -68,12 +69,12 @@ class SentinelMonitoring(Model):
 class Monitoring(SentinelMonitoring):
     """Monitoring objects of an instance. Changing them replaces no Pod."""
 
-    prometheus_rule: bool = Field(
+    prometheus_rule: Plain[bool] = Field(
         default=False,
         description="Creates a PrometheusRule with the instance's alerts. They rely on the target labels that the "
         "PodMonitor adds.",
     )
-    grafana_dashboard: bool = Field(
+    grafana_dashboard: Plain[bool] = Field(
         default=False,
         description='Creates a ConfigMap with a dashboard, labeled `grafana_dashboard: "1"` for Grafana\'s sidecar.',
     )

@@ -12,6 +12,7 @@ from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE
 
 from ..names import certificate_name, object_name_problem
 from .access import Access
+from .deferred import Plain
 from .validation import Model, ObjectName, Problem, fail, list_of, raise_problems
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -48,7 +49,7 @@ class Certificate(Model):
         "The certificate must allow server and client authentication, and cover the DNS names of the Pods and "
         "Services. Running servers reload a renewed certificate. Mutually exclusive with `issuerRef`.",
     )
-    issuer_ref: IssuerReference | None = Field(
+    issuer_ref: Plain[IssuerReference | None] = Field(
         default=None,
         description="Creates a cert-manager Certificate from this issuer with all DNS names of the instance, and "
         f"waits for its Secret, `<instance>-cert`. The issuer must provide `{CA_FILE}`. Can be changed only while the "
@@ -85,7 +86,7 @@ class Tls(Model):
 
     def secret_of(self, owner: str) -> str:
         """Return the name of the Secret with the certificate of the instance or set of Sentinels named `owner`."""
-        return self.certificate.secret_name or certificate_name(owner)
+        return certificate_name(owner) if self.certificate.issuer_ref else str(self.certificate.secret_name)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -133,7 +134,7 @@ class ApiServerEgress(Model):
 class NetworkPolicy(Model):
     """Settings of the NetworkPolicies of the servers and Sentinels."""
 
-    enabled: bool = Field(
+    enabled: Plain[bool] = Field(
         default=True,
         description="Whether to create NetworkPolicies. Without them, protect the cluster bus yourself: it has no "
         "password.",

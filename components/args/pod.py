@@ -7,6 +7,7 @@ this project. `manifests.customize` checks them against the Pod template, and th
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Annotated, Any, Literal, cast
 
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
@@ -22,6 +23,7 @@ from valkeyctl.kube.labels import (
 )
 
 from ..manifests.metadata import VERSION_LABEL
+from .deferred import Plain, lazy
 from .scheduling import Scheduling, sentinel_scheduling
 from .validation import KubernetesObject, Model, ObjectName, Problem, fail, raise_problems
 
@@ -131,7 +133,7 @@ class ImagePullSecret(Model):
 class PodDisruptionBudget(Model):
     """The limit on voluntary evictions, as in a node drain."""
 
-    mode: Literal["Cluster", "Shard", "Disabled"] = Field(
+    mode: Plain[Literal["Cluster", "Shard", "Disabled"]] = Field(
         default="Cluster",
         description="`Cluster` allows one eviction at a time in the whole instance. `Shard` allows one in each shard, "
         "which drains a large cluster faster; without shards it equals `Cluster`. `Disabled` deletes the budget.",
@@ -204,8 +206,11 @@ _NOT_INHERITED = ("containers", "init_containers", "volumes", "termination_grace
 
 def inherit_pod_settings(own: PodSettings, instance: PodSettings) -> dict[str, Any]:
     """Return the `PodSettings` fields of an instance's Sentinels. Those that `own` omits come from `instance`."""
-    values = ((name, getattr(own, name)) for name in PodSettings.model_fields)
-    return {
-        name: getattr(instance, name) if value is None and name not in _NOT_INHERITED else value
-        for name, value in values
-    } | {"scheduling": sentinel_scheduling(own.scheduling, instance.scheduling)}
+
+    def inherited(name: str) -> Any:
+        if name == "scheduling":
+            return sentinel_scheduling(own.scheduling, instance.scheduling)
+        value = getattr(own, name)
+        return getattr(instance, name) if value is None and name not in _NOT_INHERITED else value
+
+    return {name: lazy(partial(inherited, name)) for name in PodSettings.model_fields}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Annotated, Self, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, Field, PlainValidator, model_validator
@@ -12,6 +13,7 @@ from valkeyctl.dataplane.sentinel.model import sentinel
 
 from ..names import sentinel_name_problem
 from .access import group_problems, port_problems
+from .deferred import Plain, UnresolvedError
 from .instance import InstanceSettings, Location, ShortString, common_problems, too_few_replicas_reason
 from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems
@@ -143,7 +145,7 @@ class ReplicationGroupSettings(InstanceSettings):
 class ReplicaSettings(ReplicationGroupSettings):
     """Spec of the `replica` topology, a replication group without Sentinels."""
 
-    replicas: Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")] = Field(
+    replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")]] = Field(
         default=1, description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}."
     )
     automatic_failover: Annotated[AutomaticFailover, BeforeValidator(_automatic)] = Field(
@@ -170,7 +172,7 @@ class ReplicaSettings(ReplicationGroupSettings):
 class FailoverSettings(ReplicationGroupSettings):
     """Spec of the `failover` topology, a replication group with Sentinel failover."""
 
-    replicas: Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")] = Field(
+    replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")]] = Field(
         default=2,
         description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}. Failover requires at least "
         "one.",
@@ -254,9 +256,11 @@ def sentinel_problems(instances: Mapping[str, InstanceSettings]) -> Iterator[Pro
 
 
 def referenced_sentinel_owner(instance: InstanceSettings) -> str:
-    """Return the owner of the Sentinels that `instance` references, or "" if it has no reference."""
+    """Return the owner of the Sentinels that `instance` references, or "" if it has none or that is an Output."""
     reference = instance.sentinel.reference if isinstance(instance, FailoverSettings) else None
-    return reference.name if reference is not None else ""
+    with suppress(UnresolvedError):
+        return reference.name if reference is not None else ""
+    return ""
 
 
 def resolve_references(instances: Mapping[str, _InstanceT]) -> dict[str, _InstanceT]:

@@ -11,6 +11,7 @@ from valkeyctl.dataplane.sentinel.model import Parameters, majority
 
 from ..config.versions import DEFAULT_VERSION, image_of
 from ..names import sentinel_name_problem
+from .deferred import Plain
 from .instance import Exporter, Image, Location, Persistence, ShortString, Version
 from .monitoring import SentinelMonitoring
 from .networking import Networking, Tls
@@ -91,7 +92,7 @@ class SentinelResources(Resources):
 class SentinelSettings(PodSettings):
     """Spec keys that configure the Pods of a set of Sentinels."""
 
-    replicas: Annotated[int, AfterValidator(_sentinel_count)] = Field(
+    replicas: Plain[Annotated[int, AfterValidator(_sentinel_count)]] = Field(
         default=3,
         description=f"Number of Sentinels, an odd number from 3 to {MAX_SENTINELS}. A failover requires a majority.",
     )
@@ -103,7 +104,7 @@ class SentinelSettings(PodSettings):
         description="CPU and memory of each Sentinel, and separately of its name resolution sidecar. A value "
         "replaces the whole default.",
     )
-    persistence: Persistence | None = Field(
+    persistence: Plain[Persistence | None] = Field(
         default=None,
         description="Volume on which each Sentinel stores its votes. Defaults to a small volume if the instance has "
         "`persistence`. With `null`, a replaced Sentinel keeps its ID and relearns the remaining state from its "
@@ -154,7 +155,7 @@ class Sentinel(SentinelSettings):
         default=_DEFAULTS.parallel_syncs,
         description="Number of replicas that are reconfigured to follow a new primary at a time.",
     )
-    reference: SentinelReference | None = Field(
+    reference: Plain[SentinelReference | None] = Field(
         default=None,
         description="Uses an existing set of Sentinels instead of creating one. The owner of the set configures its "
         "Pods.",

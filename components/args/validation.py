@@ -17,6 +17,7 @@ from pydantic.alias_generators import to_camel
 from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError
 
 from ..names import object_name_problem
+from .deferred import DeferrableModel
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Collection of problems as pydantic errors, and their formatting for users.
@@ -309,7 +310,7 @@ def yaml_key(name: str) -> str:
     return to_camel(f"{name}econds" if name.endswith("_s") else name)
 
 
-class Model(BaseModel):
+class Model(DeferrableModel):
     """Base of all argument models: frozen and strict. Programs use field names, and stack configs camelCase keys."""
 
     model_config = ConfigDict(
@@ -371,7 +372,7 @@ def _kubernetes_object(value: object) -> dict[str, Any]:
     try:
         copy: dict[str, Any] = json.loads(json.dumps(dict(cast("Mapping[str, Any]", value))))
     except TypeError:
-        fail("must contain only maps, lists, strings, numbers and booleans; Pulumi outputs are not supported")
+        fail("must contain only maps, lists, strings, numbers and booleans")
     raise_problems(_directive_problems(copy, ()))
     return copy
 

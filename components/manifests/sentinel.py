@@ -49,7 +49,6 @@ from .pod import (
     resource_requirements,
 )
 from .scheduling import PodGroups, scheduling_fields
-from .statefulset import claim_spec
 from .tls import ENVIRONMENT, MOUNT, client_auth_directive, listener_directives, volume
 
 if TYPE_CHECKING:
@@ -57,6 +56,7 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import (
         ContainerArgsDict,
         EnvVarArgsDict,
+        PersistentVolumeClaimSpecArgsDict,
         PodSpecArgsDict,
         PodTemplateSpecArgsDict,
         ProbeArgsDict,
@@ -150,31 +150,12 @@ def sentinel_labels(name: str) -> dict[str, str]:
 
 
 @dataclass(frozen=True)
-class SentinelPods:
-    """The inputs of the Kubernetes objects of a set of Sentinels.
-
-    Attributes:
-        config_hash: Hash of the files that require a Sentinel restart.
-        tls: Name of the Secret with the certificates, or None without TLS.
-        cluster_domain: The value of `networking.clusterDomain`.
-        exporter: Settings of the exporter sidecar.
-        paused: Whether the StatefulSet is scaled to zero.
-        revision: Hash of the Pod template, recorded in an annotation to identify outdated Pods.
-        key: Spec key under which `settings` are written, for errors, or "" for a standalone set.
-    """
+class SentinelIdentity:
+    """The values that the metadata of all objects of a set of Sentinels share."""
 
     names: SentinelNames
     namespace: pulumi.Input[str]
     owner: str
-    image: str
-    settings: SentinelSettings
-    config_hash: str
-    tls: str | None = None
-    cluster_domain: str | None = None
-    exporter: Exporter = field(default=Exporter(), hash=False)
-    paused: bool = False
-    revision: str = ""
-    key: str = ""
 
     @property
     def selector(self) -> dict[str, str]:
@@ -196,20 +177,48 @@ class SentinelPods:
         }
 
 
-def workload_spec(pods: SentinelPods) -> StatefulSetSpecArgsDict:
+@dataclass(frozen=True)
+class SentinelPods(SentinelIdentity):
+    """The inputs of the Pod template of a set of Sentinels.
+
+    Attributes:
+        config_hash: Hash of the files that require a Sentinel restart.
+        tls: Name of the Secret with the certificates, or None without TLS.
+        cluster_domain: The value of `networking.clusterDomain`.
+        exporter: Settings of the exporter sidecar.
+        revision: Hash of the Pod template, recorded in an annotation to identify outdated Pods.
+        key: Spec key under which `settings` are written, for errors, or "" for a standalone set.
+    """
+
+    image: str
+    settings: SentinelSettings
+    config_hash: str
+    tls: str | None = None
+    cluster_domain: str | None = None
+    exporter: Exporter = field(default=Exporter(), hash=False)
+    revision: str = ""
+    key: str = ""
+
+
+def workload_spec(
+    identity: SentinelIdentity,
+    template: pulumi.Input[PodTemplateSpecArgsDict],
+    *,
+    replicas: int,
+    claim: PersistentVolumeClaimSpecArgsDict | None,
+) -> StatefulSetSpecArgsDict:
     """Return the StatefulSet spec. It uses `OnDelete`, so that `pulumi up` can check the quorum before each Pod."""
-    set_name = pods.names.set_name
+    set_name = identity.names.set_name
     spec: StatefulSetSpecArgsDict = {
         "service_name": set_name,
-        "replicas": 0 if pods.paused else pods.settings.replicas,
-        "selector": {"match_labels": pods.selector},
+        "replicas": replicas,
+        "selector": {"match_labels": identity.selector},
         "pod_management_policy": "Parallel",
         "update_strategy": {"type": "OnDelete"},
         "revision_history_limit": 10,
-        "template": pod_template(pods),
+        "template": template,
     }
-    if pods.settings.persistence is not None:
-        claim = claim_spec(pods.settings.persistence)
+    if claim is not None:
         spec["volume_claim_templates"] = [{"metadata": {"name": DATA_VOLUME}, "spec": claim}]
     return spec
 
@@ -242,20 +251,20 @@ def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
     return customize(template, pods.settings, instance=pods.names.name, key=pods.key)
 
 
-def headless_spec(pods: SentinelPods) -> ServiceSpecArgsDict:
+def headless_spec(identity: SentinelIdentity) -> ServiceSpecArgsDict:
     """Return the headless Service, which gives a DNS name to each Sentinel, ready or not, and one to the set."""
     return {
         "type": "ClusterIP",
         "cluster_ip": "None",
         "publish_not_ready_addresses": True,
-        "selector": pods.selector,
+        "selector": identity.selector,
         "ports": [_PORT],
     }
 
 
-def external_spec(pods: SentinelPods, access: Access, ordinal: int) -> ServiceSpecArgsDict:
+def external_spec(identity: SentinelIdentity, access: Access, ordinal: int) -> ServiceSpecArgsDict:
     """Return the Service through which outside clients reach one Sentinel."""
-    return pod_service_spec(access, str(sentinel(ordinal)), _PORT, {**pods.selector, ORDINAL_LABEL: str(ordinal)})
+    return pod_service_spec(access, str(sentinel(ordinal)), _PORT, {**identity.selector, ORDINAL_LABEL: str(ordinal)})
 
 
 def _container(pods: SentinelPods) -> ContainerArgsDict:

@@ -6,18 +6,19 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 import pulumi_kubernetes as kubernetes
-from pulumi import ResourceOptions
+from pulumi import Input, ResourceOptions
 
 from valkeyctl.kube.labels import DATA_VOLUME, RECLAIM_ANNOTATION
 
+from ..args.deferred import Derive
 from ..args.instance import Persistence
 from ..args.validation import size_bytes
+from ..names import Names
 from .metadata import NO_WAIT, selector
-from .pod import ServerPod, pod_template
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.apps.v1 import StatefulSetSpecArgsDict
-    from pulumi_kubernetes.core.v1 import PersistentVolumeClaimSpecArgsDict
+    from pulumi_kubernetes.core.v1 import PersistentVolumeClaimSpecArgsDict, PodTemplateSpecArgsDict
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
     from pulumi_kubernetes.policy.v1 import PodDisruptionBudgetSpecArgsDict
 
@@ -38,25 +39,25 @@ def claim_annotations(persistence: Persistence) -> dict[str, str]:
 
 
 def claim(
-    name: str, metadata: ObjectMetaArgsDict, persistence: Persistence, opts: ResourceOptions
+    name: str, metadata: ObjectMetaArgsDict, persistence: Persistence, derive: Derive, opts: ResourceOptions
 ) -> kubernetes.core.v1.PersistentVolumeClaim:
     """Create a PVC. With the `Retain` policy, a destroy removes it from Pulumi's state but not from Kubernetes."""
     # None instead of False, so that the PVC inherits `retain_on_delete` from the component.
     retained = True if persistence.reclaim_policy == "Retain" else None
     claim_opts = ResourceOptions(ignore_changes=IGNORED_CLAIM_CHANGES, retain_on_delete=retained)
     return kubernetes.core.v1.PersistentVolumeClaim(
-        name, metadata=metadata, spec=claim_spec(persistence), opts=ResourceOptions.merge(opts, claim_opts)
+        name, metadata=metadata, spec=claim_spec(persistence, derive), opts=ResourceOptions.merge(opts, claim_opts)
     )
 
 
-def claim_spec(persistence: Persistence) -> PersistentVolumeClaimSpecArgsDict:
+def claim_spec(persistence: Persistence, derive: Derive) -> PersistentVolumeClaimSpecArgsDict:
     """Return the PVC spec. Only the size can change later, and it can only grow."""
     spec: PersistentVolumeClaimSpecArgsDict = {
         "access_modes": ["ReadWriteOnce"],
-        "resources": {"requests": {"storage": persistence.size}},
+        "resources": {"requests": {"storage": derive(lambda: persistence.size)}},
     }
-    if persistence.storage_class_name is not None:
-        spec["storage_class_name"] = persistence.storage_class_name
+    if (storage_class := derive(lambda: persistence.storage_class_name)) is not None:
+        spec["storage_class_name"] = storage_class
     return spec
 
 
@@ -77,7 +78,13 @@ IGNORED_CHANGES = ["spec.volumeClaimTemplates", "spec.revisionHistoryLimit"]
 
 
 def statefulset_spec(
-    pod: ServerPod, *, replicas: int, persistence: Persistence | None, paused: bool = False
+    names: Names,
+    shard: int,
+    template: Input[PodTemplateSpecArgsDict],
+    *,
+    replicas: int,
+    claim: PersistentVolumeClaimSpecArgsDict | None,
+    paused: bool = False,
 ) -> StatefulSetSpecArgsDict:
     """Return the StatefulSet spec of a shard: a primary and `replicas` replicas, or no Pods if `paused`.
 
@@ -85,18 +92,18 @@ def statefulset_spec(
     is therefore constant for a given instance and shard, or is listed in `IGNORED_CHANGES`.
     """
     spec: StatefulSetSpecArgsDict = {
-        "service_name": pod.names.headless,
+        "service_name": names.headless,
         "replicas": 0 if paused else 1 + replicas,
-        "selector": {"match_labels": selector(pod.names.instance, pod.shard)},
+        "selector": {"match_labels": selector(names.instance, shard)},
         # No member needs to wait for another one to be ready.
         "pod_management_policy": "Parallel",
         # `pulumi up` replaces the Pods itself, because the order depends on which one is the primary.
         "update_strategy": {"type": "OnDelete"},
         "revision_history_limit": 10,
-        "template": pod_template(pod),
+        "template": template,
     }
-    if persistence is not None:
-        spec["volume_claim_templates"] = [{"metadata": {"name": DATA_VOLUME}, "spec": claim_spec(persistence)}]
+    if claim is not None:
+        spec["volume_claim_templates"] = [{"metadata": {"name": DATA_VOLUME}, "spec": claim}]
     return spec
 
 

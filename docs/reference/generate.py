@@ -2,6 +2,7 @@
 
 Run `python docs/reference/generate.py` after changing a model; a test fails if the page is out of date. Only the text
 between `<!-- begin NAME -->` and `<!-- end -->` markers is generated. The rest of the page is written by hand.
+The same command regenerates the type stub of the components' arguments.
 """
 
 from __future__ import annotations
@@ -65,6 +66,7 @@ from components.config.validate import (  # noqa: E402
 )
 from components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of  # noqa: E402
 from settings import Kubernetes  # noqa: E402
+from tools import generate_input_types  # noqa: E402
 
 _MARKED = re.compile(r"(<!-- begin ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 #: Defaults that the tables omit: an empty map, list or string.
@@ -304,3 +306,4 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
 
 if __name__ == "__main__":
     PAGE.write_text(page(PAGE.read_text()))
+    generate_input_types.write()

@@ -31,13 +31,19 @@ def stale_manifests() -> list[Path]:
     return sorted(path for path in MANIFESTS.glob("*") if path.name not in spec_names())
 
 
-@cache
-def resources(spec_name: str) -> Program:
-    """Return every resource that the program registers for a spec. Raises ValueError if the spec is invalid."""
+def settings_of(spec_name: str) -> Settings:
+    """Return the parsed stack config of a spec. Raises ValueError if it is invalid."""
     config = yaml.safe_load((SPECS / spec_name).read_text())
     problems, settings = parse({key: json.dumps(value) for key, value in config.items()})
     if settings is None:
         raise ValueError(f"{spec_name} is not a valid stack config: {'; '.join(problems)}")
+    return settings
+
+
+@cache
+def resources(spec_name: str) -> Program:
+    """Return every resource that the program registers for a spec. Raises ValueError if the spec is invalid."""
+    settings = settings_of(spec_name)
     # The digest is replaced before rendering, because the Pod template's revision is a hash that includes it.
     with mock.patch.object(Bundle, "digest", property(lambda _: AGENT_DIGEST)):
         return record(lambda: _declare(settings))

@@ -327,7 +327,7 @@ class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):
         namespace: pulumi.Input[str],
         instance: pulumi.Input[str],
         shard: int,
-        credentials: Mapping[str, pulumi.Input[str] | None] | None = None,
+        credentials: pulumi.Input[Mapping[str, pulumi.Input[str] | None] | None] = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
         """Declare the guard. `credentials` is `{"user", "secretName", "key"}`, or None if the servers need no AUTH."""
@@ -336,6 +336,6 @@ class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):
             "namespace": namespace,
             "instance": instance,
             "shard": shard,
-            "credentials": dict(credentials) if credentials is not None else None,
+            "credentials": credentials,
         }
         super().__init__(ShardGuardProvider(), name, props, with_secret_outputs(opts))

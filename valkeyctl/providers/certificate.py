@@ -61,8 +61,8 @@ class IssuedCertificate(dynamic.Resource, module="valkey", name="IssuedCertifica
         namespace: pulumi.Input[str],
         instance: str,
         architecture: str,
-        tls: Mapping[str, Any],
-        timeout_s: float,
+        tls: pulumi.Input[Mapping[str, Any] | None],
+        timeout_s: pulumi.Input[float],
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
         """Declare the wait.
@@ -78,7 +78,7 @@ class IssuedCertificate(dynamic.Resource, module="valkey", name="IssuedCertifica
             "namespace": namespace,
             "instance": instance,
             "architecture": architecture,
-            "tls": dict(tls),
+            "tls": tls,
             "timeout_s": timeout_s,
         }
         super().__init__(IssuedCertificateProvider(), name, props, with_secret_outputs(opts))

@@ -217,7 +217,7 @@ class SystemPasswords(dynamic.Resource, module="valkey", name="SystemPasswords")
         owner: pulumi.Input[str],
         sentinels: bool = False,
         client_secret: str | None = None,
-        rotate: str | None = None,
+        rotate: pulumi.Input[str | None] = None,
         labels: Mapping[str, pulumi.Input[str]] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:

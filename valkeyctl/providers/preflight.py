@@ -85,12 +85,12 @@ class PreflightProvider(Provider):
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed, or a scale-in, pause or resume is pending. Log the planned steps.
 
-        A new namespace or instance name is a replacement.
+        A new namespace or instance name is a replacement. An unknown one is not: `check` refuses it if it differs.
         """
         from valkeyctl.operations.preflight import checks, steps  # noqa: PLC0415
 
-        replaces = changed(olds, news, ("namespace", "instance"))
-        differs = bool(changed(olds, news, _UPDATE_KEYS))
+        replaces = [key for key in changed(olds, news, ("namespace", "instance")) if not is_unknown(news[key])]
+        differs = bool(changed(olds, news, (*_UPDATE_KEYS, "namespace")))
         if not replaces and not is_unknown(news) and checks.has_servers(news):
             pending = [*steps.preview_scale_in(news), *steps.preview_pause(news)]
             for line in (*describe_changes(olds, news), *pending):
@@ -170,6 +170,10 @@ class PreflightProvider(Provider):
             delete_runtime_objects(api, ref.namespace, ref.instance, owner_ids)
 
 
+def _as_json(value: object) -> pulumi.Input[str]:
+    return value.apply(_as_json) if isinstance(value, pulumi.Output) else json.dumps(value, sort_keys=True)
+
+
 class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
     """The first resource of an instance, on which all others depend. It rejects unsafe changes before any write.
 
@@ -187,29 +191,29 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         namespace: pulumi.Input[str],
         instance: pulumi.Input[str],
         objects: Sequence[Mapping[str, pulumi.Input[str]]],
-        pod_templates: Sequence[tuple[str, str, Mapping[str, Any]]] = (),
-        storage: Mapping[str, Any] | None = None,
-        persistent: bool = False,
-        settings: Mapping[str, str] | None = None,
-        users: Sequence[Mapping[str, Any]] | None = None,
-        start: Mapping[str, Any] | None = None,
-        dry_run_placement: Mapping[str, Any] | None = None,
-        version: str | None = None,
+        pod_templates: pulumi.Input[Sequence[tuple[str, str, Mapping[str, Any]]]] = (),
+        storage: pulumi.Input[Mapping[str, Any] | None] = None,
+        persistent: pulumi.Input[bool] = False,
+        settings: pulumi.Input[Mapping[str, str] | None] = None,
+        users: pulumi.Input[Sequence[Mapping[str, Any]] | None] = None,
+        start: pulumi.Input[Mapping[str, Any] | None] = None,
+        dry_run_placement: pulumi.Input[Mapping[str, Any] | None] = None,
+        version: pulumi.Input[str | None] = None,
         replicas: pulumi.Input[int] | None = None,
         shards: pulumi.Input[int] | None = None,
-        slots: Mapping[str, str] | None = None,
-        workload_revision: str | None = None,
-        allow_data_loss: bool = False,
+        slots: pulumi.Input[Mapping[str, str] | None] = None,
+        workload_revision: pulumi.Input[str | None] = None,
+        allow_data_loss: pulumi.Input[bool] = False,
         port: int = 6379,
-        credentials: Mapping[str, pulumi.Input[str] | None] | None = None,
-        client_secret: Mapping[str, str] | None = None,
-        tls: Mapping[str, Any] | None = None,
-        cluster_domain: str | None = None,
-        access: Mapping[str, Any] | None = None,
+        credentials: pulumi.Input[Mapping[str, pulumi.Input[str] | None] | None] = None,
+        client_secret: pulumi.Input[Mapping[str, str] | None] = None,
+        tls: pulumi.Input[Mapping[str, Any] | None] = None,
+        cluster_domain: pulumi.Input[str | None] = None,
+        access: pulumi.Input[Mapping[str, Any] | None] = None,
         paused: bool = False,
         architecture: str | None = None,
-        sentinels: Mapping[str, Any] | None = None,
-        sentinel_storage: Mapping[str, Any] | bool | None = None,
+        sentinels: pulumi.Input[Mapping[str, Any] | None] = None,
+        sentinel_storage: pulumi.Input[Mapping[str, Any] | bool | None] = None,
         provider_id: pulumi.Input[str] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
@@ -245,30 +249,30 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "instance": instance,
             "objects": [dict(entry) for entry in objects],
             # As JSON, because Pulumi passes integers as floats. Not compared in `diff`, because only `check` uses it.
-            "pod_templates": json.dumps(pod_templates, sort_keys=True) if pod_templates else None,
-            "storage": dict(storage) if storage is not None else None,
+            "pod_templates": _as_json(pod_templates) if pod_templates else None,
+            "storage": storage,
             "persistent": persistent,
-            "settings": dict(settings) if settings is not None else None,
-            "users": list(users) if users is not None else None,
-            "start": dict(start) if start is not None else None,
+            "settings": settings,
+            "users": users,
+            "start": start,
             # Not compared in `diff`, because a change to it alone does not require another dry run.
-            "dry_run_placement": dict(dry_run_placement) if dry_run_placement is not None else None,
+            "dry_run_placement": dry_run_placement,
             "version": version,
             "replicas": replicas,
             "shards": shards,
-            "slots": dict(slots) if slots is not None else None,
+            "slots": slots,
             "workload_revision": workload_revision,
             "allow_data_loss": allow_data_loss,
             "port": port,
-            "credentials": dict(credentials) if credentials is not None else None,
-            "client_secret": dict(client_secret) if client_secret is not None else None,
-            "tls": dict(tls) if tls is not None else None,
+            "credentials": credentials,
+            "client_secret": client_secret,
+            "tls": tls,
             "cluster_domain": cluster_domain,
-            "access": dict(access) if access is not None else None,
+            "access": access,
             "paused": paused,
             "architecture": architecture,
-            "sentinels": dict(sentinels) if sentinels is not None else None,
+            "sentinels": sentinels,
             "provider_id": provider_id,
-            "sentinel_storage": dict(sentinel_storage) if isinstance(sentinel_storage, Mapping) else sentinel_storage,
+            "sentinel_storage": sentinel_storage,
         }
         super().__init__(PreflightProvider(), name, props, with_secret_outputs(opts))

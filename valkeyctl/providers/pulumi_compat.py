@@ -8,6 +8,7 @@ The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 an
     more than four concurrent requests   the server's thread pool                         warning
     errors without a traceback           the name `traceback` in the server's module      warning
     marker for unknown values            `pulumi.runtime.rpc.UNKNOWN`                     error
+    state of an Output, and a new one    its `future` and related methods, constructor    error
     all keys of the stack config         `pulumi.runtime.config`                          error
     inputs of a provider resource        its attributes, the `getResource` invoke         error
 
@@ -31,11 +32,11 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from types import FrameType
-from typing import Any
+from typing import Any, NamedTuple
 
 import grpc
 import pulumi
@@ -126,6 +127,33 @@ def read_stack_config() -> tuple[dict[str, str], frozenset[str]]:
     )
     values = {**from_environment(), **explicit.get()}
     return values, frozenset(key for key in values if is_secret(key))
+
+
+class OutputState(NamedTuple):
+    """The result of an Output. `value` is None if it is not `known`, and `resources` are its dependencies."""
+
+    value: Any
+    known: bool = True
+    secret: bool = False
+    resources: frozenset[pulumi.Resource] = frozenset()
+
+
+async def state_of(value: pulumi.Output[Any] | Awaitable[Any]) -> OutputState:
+    """Wait for an Output or an awaitable. `apply` would not reveal its secretness and its dependencies."""
+    output = value if isinstance(value, pulumi.Output) else pulumi.Output.from_input(value)
+    known, resources = await output.is_known(), frozenset(await output.resources())
+    return OutputState(await output.future() if known else None, known, await output.is_secret(), resources)
+
+
+def output_of(state: Awaitable[OutputState]) -> pulumi.Output[Any]:
+    """Return an Output with exactly this state. `apply` cannot remove dependencies."""
+    result = asyncio.ensure_future(state)
+
+    async def read(part: Callable[[OutputState], Any]) -> Any:
+        return part(await result)
+
+    parts = (lambda one: set(one.resources), lambda one: one.value, lambda one: one.known, lambda one: one.secret)
+    return pulumi.Output(*(asyncio.ensure_future(read(part)) for part in parts))
 
 
 class ProviderInputs:

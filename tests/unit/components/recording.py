@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -31,6 +32,10 @@ class Registered:
     retain_on_delete: bool | None
     #: Type aliases of the resource. Its children inherit them.
     also_of_type: tuple[str, ...] = ()
+    #: The resources on which individual inputs depend.
+    property_dependencies: frozenset[str] = frozenset()
+    #: The inputs as JSON, without the values of secrets.
+    plaintext: str = ""
 
     @property
     def kind(self) -> str:
@@ -110,10 +115,22 @@ def record(program: Callable[[], dict[str, pulumi.Output[Any]] | None], *, previ
     try:
         pulumi.runtime.test(run)()
     finally:
+        _discard_pending_tasks(loop)
         loop.close()
         asyncio.set_event_loop(asyncio.new_event_loop())
     # Omit the stack resource: it is registered only once per test process.
     return Program([_registered(request) for request in requests if request.type != "pulumi:pulumi:Stack"], outputs)
+
+
+def _discard_pending_tasks(loop: asyncio.AbstractEventLoop) -> None:
+    """Cancel what a failed program leaves behind. As in Pulumi's language host, its other errors are not logged."""
+    loop.set_exception_handler(lambda *_: None)
+    while pending := asyncio.all_tasks(loop):
+        for task in pending:
+            task.cancel()
+        loop.run_until_complete(asyncio.wait(pending))
+    settings.SETTINGS.rpc_manager.clear()
+    settings.SETTINGS.outputs.clear()
 
 
 def _registered(request: Any) -> Registered:
@@ -130,6 +147,10 @@ def _registered(request: Any) -> Registered:
         ignore_changes=tuple(request.ignoreChanges),
         retain_on_delete=request.retainOnDelete if request.HasField("retainOnDelete") else None,
         also_of_type=tuple(alias.spec.type for alias in request.aliases),
+        plaintext=json.dumps(json.loads(json.dumps(raw), object_hook=lambda one: None if SECRET in one else one)),
+        property_dependencies=frozenset(
+            _label(urn) for one in request.propertyDependencies.values() for urn in one.urns
+        ),
     )
 
 

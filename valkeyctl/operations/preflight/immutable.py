@@ -114,6 +114,8 @@ def refuse_access_change(olds: Props, news: Props) -> None:
     Pulumi changes the Services before the members and Sentinels learn the new addresses. The Sentinels would meanwhile
     fail over a primary that still accepts writes.
     """
+    if is_unknown(news.get("access")):
+        return
     before, after = _monitored_addresses(olds), _monitored_addresses(news)
     if not after or olds.get("paused"):
         return

@@ -236,5 +236,5 @@ def test_extra_volumes_are_added_to_pod() -> None:
     assert [container["name"] for container in spec["initContainers"]] == ["agent"]
     assert [container["name"] for container in spec["containers"]] == ["server"]
     assert "certificates" in {volume["name"] for volume in spec["volumes"]}
-    statefulset: Any = statefulset_spec(pod, replicas=1, persistence=None)
+    statefulset: Any = statefulset_spec(pod.names, 0, pod_template(pod), replicas=1, claim=None)
     assert statefulset["template"]["spec"] == spec

@@ -1,0 +1,714 @@
+# Generated from the argument models by `make docs`. Do not edit.
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal, Required, TypedDict, Unpack
+
+from pulumi import Input
+
+from valkeyctl.providers import Connection
+
+from .args import (
+    access,
+    backup,
+    cluster,
+    instance,
+    modules,
+    monitoring,
+    networking,
+    pod,
+    replication,
+    resources,
+    scheduling,
+    sentinel,
+    users,
+    validation,
+)
+
+__all__ = [
+    "S3",
+    "Access",
+    "AccessDict",
+    "Agent",
+    "AgentDict",
+    "AgentResources",
+    "AgentResourcesDict",
+    "Amounts",
+    "AmountsDict",
+    "ApiServerEgress",
+    "ApiServerEgressDict",
+    "Auth",
+    "AuthDict",
+    "AutomaticFailover",
+    "AutomaticFailoverDict",
+    "Backup",
+    "BackupDict",
+    "CaSecret",
+    "CaSecretDict",
+    "Certificate",
+    "CertificateDict",
+    "ClusterArgs",
+    "ClusterArgsDict",
+    "Destination",
+    "DestinationDict",
+    "Exporter",
+    "ExporterDict",
+    "ExporterResources",
+    "ExporterResourcesDict",
+    "FailoverArgs",
+    "FailoverArgsDict",
+    "Handover",
+    "HandoverDict",
+    "Hostnames",
+    "HostnamesDict",
+    "ImagePullSecret",
+    "ImagePullSecretDict",
+    "IssuerReference",
+    "IssuerReferenceDict",
+    "JobResources",
+    "JobResourcesDict",
+    "Migration",
+    "MigrationDict",
+    "Module",
+    "ModuleDict",
+    "Monitoring",
+    "MonitoringDict",
+    "NetworkPolicy",
+    "NetworkPolicyDict",
+    "NetworkPolicyPeer",
+    "NetworkPolicyPeerDict",
+    "Networking",
+    "NetworkingDict",
+    "NodeScheduling",
+    "NodeSchedulingDict",
+    "Persistence",
+    "PersistenceDict",
+    "PodDisruptionBudget",
+    "PodDisruptionBudgetDict",
+    "Pvc",
+    "PvcDict",
+    "ReplicaArgs",
+    "ReplicaArgsDict",
+    "Resources",
+    "ResourcesDict",
+    "Retention",
+    "RetentionDict",
+    "Rollout",
+    "RolloutDict",
+    "S3Credentials",
+    "S3CredentialsDict",
+    "S3Dict",
+    "Scheduling",
+    "SchedulingDict",
+    "SecretKey",
+    "SecretKeyDict",
+    "Sentinel",
+    "SentinelArgs",
+    "SentinelArgsDict",
+    "SentinelDict",
+    "SentinelMonitoring",
+    "SentinelMonitoringDict",
+    "SentinelReference",
+    "SentinelReferenceDict",
+    "SentinelResources",
+    "SentinelResourcesDict",
+    "Spread",
+    "SpreadDict",
+    "SpreadRule",
+    "SpreadRuleDict",
+    "Takeover",
+    "TakeoverDict",
+    "Tls",
+    "TlsDict",
+    "Toleration",
+    "TolerationDict",
+    "User",
+    "UserChannels",
+    "UserChannelsDict",
+    "UserCommands",
+    "UserCommandsDict",
+    "UserDict",
+    "UserKeys",
+    "UserKeysDict",
+    "UserPasswords",
+    "UserPasswordsDict",
+    "ZonePinning",
+    "ZonePinningDict",
+    "ZoneScheduling",
+    "ZoneSchedulingDict",
+]
+
+class AccessDict(TypedDict, total=False):
+    type: Literal["ClusterIP", "NodePort", "LoadBalancer"]
+    annotations: Input[Mapping[str, Input[str]]]
+    ports: Input[Mapping[str, Input[int]]]
+    hostnames: Input[access.Hostnames | HostnamesDict | bool]
+    ip_families: Input[Sequence[Input[Literal["IPv4", "IPv6"]]]]
+    source_ranges: Input[Sequence[Input[str]]]
+    sentinels: bool
+
+class Access(access.Access):
+    def __init__(self, **args: Unpack[AccessDict]) -> None: ...
+
+class AgentDict(TypedDict, total=False):
+    image: Input[str]
+    resources: Input[instance.AgentResources | AgentResourcesDict]
+    heal: Input[bool]
+    admission_policy: bool
+    log: Input[Literal["text", "json"]]
+
+class Agent(instance.Agent):
+    def __init__(self, **args: Unpack[AgentDict]) -> None: ...
+
+class AgentResourcesDict(TypedDict, total=False):
+    requests: Input[resources.Amounts | AmountsDict]
+    limits: Input[resources.Amounts | AmountsDict]
+
+class AgentResources(instance.AgentResources):
+    def __init__(self, **args: Unpack[AgentResourcesDict]) -> None: ...
+
+class AmountsDict(TypedDict, total=False):
+    cpu: Input[str | None]
+    memory: Input[str | None]
+
+class Amounts(resources.Amounts):
+    def __init__(self, **args: Unpack[AmountsDict]) -> None: ...
+
+class ApiServerEgressDict(TypedDict, total=False):
+    to: Input[Sequence[Input[networking.NetworkPolicyPeer | NetworkPolicyPeerDict]] | None]
+    ports: Input[Sequence[Input[int]] | None]
+
+class ApiServerEgress(networking.ApiServerEgress):
+    def __init__(self, **args: Unpack[ApiServerEgressDict]) -> None: ...
+
+class AuthDict(TypedDict, total=False):
+    password_secret: validation.SecretKey | SecretKeyDict | None
+    rotate: Input[str | None]
+
+class Auth(instance.Auth):
+    def __init__(self, **args: Unpack[AuthDict]) -> None: ...
+
+class AutomaticFailoverDict(TypedDict, total=False):
+    enabled: Input[bool]
+    lease_duration_s: Input[int]
+
+class AutomaticFailover(replication.AutomaticFailover):
+    def __init__(self, **args: Unpack[AutomaticFailoverDict]) -> None: ...
+
+class BackupDict(TypedDict, total=False):
+    resources: Input[backup.JobResources | JobResourcesDict]
+    rclone_image: Input[str]
+    service_account_annotations: Input[Mapping[str, Input[str]] | None]
+    destination: Required[Input[backup.Destination | DestinationDict]]
+    schedule: Input[str | None]
+    time_zone: Input[str]
+    retention: Input[backup.Retention | RetentionDict]
+    timeout_s: Input[int]
+
+class Backup(backup.Backup):
+    def __init__(self, **args: Unpack[BackupDict]) -> None: ...
+
+class CaSecretDict(TypedDict, total=False):
+    name: Required[Input[str]]
+    key: Input[str]
+
+class CaSecret(backup.CaSecret):
+    def __init__(self, **args: Unpack[CaSecretDict]) -> None: ...
+
+class CertificateDict(TypedDict, total=False):
+    secret_name: Input[str | None]
+    issuer_ref: networking.IssuerReference | IssuerReferenceDict | None
+    dns_names: Input[Sequence[Input[str]] | None]
+
+class Certificate(networking.Certificate):
+    def __init__(self, **args: Unpack[CertificateDict]) -> None: ...
+
+class ClusterArgsDict(TypedDict, total=False):
+    namespace: Input[str]
+    connection: Connection | None
+    scheduling: Input[scheduling.Scheduling | SchedulingDict]
+    image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
+    containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    volumes: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    pod_labels: Input[Mapping[str, Input[str]] | None]
+    pod_annotations: Input[Mapping[str, Input[str]] | None]
+    pod_security_context: Input[Mapping[str, Any] | None]
+    pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
+    termination_grace_period_s: Input[int | None]
+    image: Input[str | None]
+    version: Input[str | None]
+    config: Input[Mapping[str, Input[str | int | bool | tuple | Sequence[Input[str | int]]]]]
+    workload_type: Literal["StatefulSet", "Deployment"]
+    modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
+    persistence: instance.Persistence | PersistenceDict | None
+    resources: Input[resources.Resources | ResourcesDict]
+    auth: instance.Auth | AuthDict
+    users: Input[Sequence[Input[users.User | UserDict]]]
+    networking: networking.Networking | NetworkingDict
+    agent: instance.Agent | AgentDict
+    exporter: instance.Exporter | ExporterDict
+    monitoring: monitoring.Monitoring | MonitoringDict
+    backup: backup.Backup | BackupDict | None
+    timeout_s: Input[int]
+    restart: Input[str | None]
+    paused: bool
+    allow_data_loss: Input[bool]
+    shards: int
+    allow_few_shards: Input[bool]
+    replicas: int
+    slots: Input[Mapping[int, Input[str]] | None]
+    migration: Input[cluster.Migration | MigrationDict]
+    rollout: Input[cluster.Rollout | RolloutDict]
+    primaries: Input[Mapping[int, Input[int]]]
+    prefer_ordinal_zero: Input[bool]
+    takeover: Input[cluster.Takeover | TakeoverDict | None]
+
+class ClusterArgs(cluster.ClusterArgs):
+    def __init__(self, **args: Unpack[ClusterArgsDict]) -> None: ...
+
+class DestinationDict(TypedDict, total=False):
+    s3: Input[backup.S3 | S3Dict | None]
+    pvc: Input[backup.Pvc | PvcDict | None]
+
+class Destination(backup.Destination):
+    def __init__(self, **args: Unpack[DestinationDict]) -> None: ...
+
+class ExporterDict(TypedDict, total=False):
+    enabled: bool
+    image: Input[str]
+    args: Input[Sequence[Input[str]]]
+    resources: Input[instance.ExporterResources | ExporterResourcesDict]
+    security_context: Input[Mapping[str, Any]]
+
+class Exporter(instance.Exporter):
+    def __init__(self, **args: Unpack[ExporterDict]) -> None: ...
+
+class ExporterResourcesDict(TypedDict, total=False):
+    requests: Input[resources.Amounts | AmountsDict]
+    limits: Input[resources.Amounts | AmountsDict]
+
+class ExporterResources(instance.ExporterResources):
+    def __init__(self, **args: Unpack[ExporterResourcesDict]) -> None: ...
+
+class FailoverArgsDict(TypedDict, total=False):
+    namespace: Input[str]
+    connection: Connection | None
+    scheduling: Input[scheduling.Scheduling | SchedulingDict]
+    image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
+    containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    volumes: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    pod_labels: Input[Mapping[str, Input[str]] | None]
+    pod_annotations: Input[Mapping[str, Input[str]] | None]
+    pod_security_context: Input[Mapping[str, Any] | None]
+    pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
+    termination_grace_period_s: Input[int | None]
+    image: Input[str | None]
+    version: Input[str | None]
+    config: Input[Mapping[str, Input[str | int | bool | tuple | Sequence[Input[str | int]]]]]
+    workload_type: Literal["StatefulSet", "Deployment"]
+    modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
+    persistence: instance.Persistence | PersistenceDict | None
+    resources: Input[resources.Resources | ResourcesDict]
+    auth: instance.Auth | AuthDict
+    users: Input[Sequence[Input[users.User | UserDict]]]
+    networking: networking.Networking | NetworkingDict
+    agent: instance.Agent | AgentDict
+    exporter: instance.Exporter | ExporterDict
+    monitoring: monitoring.Monitoring | MonitoringDict
+    backup: backup.Backup | BackupDict | None
+    timeout_s: Input[int]
+    restart: Input[str | None]
+    paused: bool
+    allow_data_loss: Input[bool]
+    primary: Input[int | None]
+    handover: Input[replication.Handover | HandoverDict | None]
+    min_replicas_to_write: Input[int | None]
+    min_replicas_max_lag_s: Input[int | None]
+    replicas: int
+    sentinel: sentinel.Sentinel | SentinelDict
+
+class FailoverArgs(replication.FailoverArgs):
+    def __init__(self, **args: Unpack[FailoverArgsDict]) -> None: ...
+
+class HandoverDict(TypedDict, total=False):
+    to: Input[int | str]
+    token: Required[Input[str]]
+
+class Handover(replication.Handover):
+    def __init__(self, **args: Unpack[HandoverDict]) -> None: ...
+
+class HostnamesDict(TypedDict, total=False):
+    enabled: Input[bool]
+    domain: Input[str | None]
+
+class Hostnames(access.Hostnames):
+    def __init__(self, **args: Unpack[HostnamesDict]) -> None: ...
+
+class ImagePullSecretDict(TypedDict, total=False):
+    name: Required[Input[str]]
+
+class ImagePullSecret(pod.ImagePullSecret):
+    def __init__(self, **args: Unpack[ImagePullSecretDict]) -> None: ...
+
+class IssuerReferenceDict(TypedDict, total=False):
+    name: Required[Input[str]]
+    kind: Input[str]
+    group: Input[str]
+
+class IssuerReference(networking.IssuerReference):
+    def __init__(self, **args: Unpack[IssuerReferenceDict]) -> None: ...
+
+class JobResourcesDict(TypedDict, total=False):
+    requests: Input[resources.Amounts | AmountsDict]
+    limits: Input[resources.Amounts | AmountsDict]
+
+class JobResources(backup.JobResources):
+    def __init__(self, **args: Unpack[JobResourcesDict]) -> None: ...
+
+class MigrationDict(TypedDict, total=False):
+    max_parallel: Input[int]
+    method: Input[Literal["auto", "atomic", "keys"]]
+    pipeline: Input[int]
+
+class Migration(cluster.Migration):
+    def __init__(self, **args: Unpack[MigrationDict]) -> None: ...
+
+class ModuleDict(TypedDict, total=False):
+    path: Required[Input[str]]
+    args: Input[Sequence[Input[str]] | None]
+
+class Module(modules.Module):
+    def __init__(self, **args: Unpack[ModuleDict]) -> None: ...
+
+class MonitoringDict(TypedDict, total=False):
+    pod_monitor: bool
+    labels: Input[Mapping[str, Input[str]]]
+    prometheus_rule: bool
+    grafana_dashboard: bool
+    alert_labels: Input[Mapping[str, Input[str]]]
+    disabled_alerts: Input[Sequence[Input[str]]]
+    runbook_url: Input[str]
+
+class Monitoring(monitoring.Monitoring):
+    def __init__(self, **args: Unpack[MonitoringDict]) -> None: ...
+
+class NetworkPolicyDict(TypedDict, total=False):
+    enabled: bool
+    clients: Input[Sequence[Input[networking.NetworkPolicyPeer | NetworkPolicyPeerDict]] | None]
+    scrapers: Input[Sequence[Input[networking.NetworkPolicyPeer | NetworkPolicyPeerDict]] | None]
+    egress: Input[bool]
+    api_server: Input[networking.ApiServerEgress | ApiServerEgressDict | None]
+
+class NetworkPolicy(networking.NetworkPolicy):
+    def __init__(self, **args: Unpack[NetworkPolicyDict]) -> None: ...
+
+class NetworkPolicyPeerDict(TypedDict, total=False):
+    pod_selector: Input[Mapping[str, Any] | None]
+    namespace_selector: Input[Mapping[str, Any] | None]
+    ip_block: Input[Mapping[str, Any] | None]
+
+class NetworkPolicyPeer(networking.NetworkPolicyPeer):
+    def __init__(self, **args: Unpack[NetworkPolicyPeerDict]) -> None: ...
+
+class NetworkingDict(TypedDict, total=False):
+    tls: networking.Tls | TlsDict | None
+    policy: networking.NetworkPolicy | NetworkPolicyDict
+    cluster_domain: Input[str | None]
+    access: access.Access | AccessDict
+
+class Networking(networking.Networking):
+    def __init__(self, **args: Unpack[NetworkingDict]) -> None: ...
+
+class NodeSchedulingDict(TypedDict, total=False):
+    spread: Input[scheduling.Spread | SpreadDict]
+
+class NodeScheduling(scheduling.NodeScheduling):
+    def __init__(self, **args: Unpack[NodeSchedulingDict]) -> None: ...
+
+class PersistenceDict(TypedDict, total=False):
+    size: Required[Input[str]]
+    storage_class_name: Input[str | None]
+    reclaim_policy: Literal["Retain", "Delete"]
+
+class Persistence(instance.Persistence):
+    def __init__(self, **args: Unpack[PersistenceDict]) -> None: ...
+
+class PodDisruptionBudgetDict(TypedDict, total=False):
+    mode: Literal["Cluster", "Shard", "Disabled"]
+
+class PodDisruptionBudget(pod.PodDisruptionBudget):
+    def __init__(self, **args: Unpack[PodDisruptionBudgetDict]) -> None: ...
+
+class PvcDict(TypedDict, total=False):
+    claim_name: Required[Input[str]]
+    path: Input[str | None]
+
+class Pvc(backup.Pvc):
+    def __init__(self, **args: Unpack[PvcDict]) -> None: ...
+
+class ReplicaArgsDict(TypedDict, total=False):
+    namespace: Input[str]
+    connection: Connection | None
+    scheduling: Input[scheduling.Scheduling | SchedulingDict]
+    image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
+    containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    volumes: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    pod_labels: Input[Mapping[str, Input[str]] | None]
+    pod_annotations: Input[Mapping[str, Input[str]] | None]
+    pod_security_context: Input[Mapping[str, Any] | None]
+    pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
+    termination_grace_period_s: Input[int | None]
+    image: Input[str | None]
+    version: Input[str | None]
+    config: Input[Mapping[str, Input[str | int | bool | tuple | Sequence[Input[str | int]]]]]
+    workload_type: Literal["StatefulSet", "Deployment"]
+    modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
+    persistence: instance.Persistence | PersistenceDict | None
+    resources: Input[resources.Resources | ResourcesDict]
+    auth: instance.Auth | AuthDict
+    users: Input[Sequence[Input[users.User | UserDict]]]
+    networking: networking.Networking | NetworkingDict
+    agent: instance.Agent | AgentDict
+    exporter: instance.Exporter | ExporterDict
+    monitoring: monitoring.Monitoring | MonitoringDict
+    backup: backup.Backup | BackupDict | None
+    timeout_s: Input[int]
+    restart: Input[str | None]
+    paused: bool
+    allow_data_loss: Input[bool]
+    primary: Input[int | None]
+    handover: Input[replication.Handover | HandoverDict | None]
+    min_replicas_to_write: Input[int | None]
+    min_replicas_max_lag_s: Input[int | None]
+    replicas: int
+    automatic_failover: Input[replication.AutomaticFailover | AutomaticFailoverDict | bool]
+
+class ReplicaArgs(replication.ReplicaArgs):
+    def __init__(self, **args: Unpack[ReplicaArgsDict]) -> None: ...
+
+class ResourcesDict(TypedDict, total=False):
+    requests: Input[resources.Amounts | AmountsDict]
+    limits: Input[resources.Amounts | AmountsDict]
+
+class Resources(resources.Resources):
+    def __init__(self, **args: Unpack[ResourcesDict]) -> None: ...
+
+class RetentionDict(TypedDict, total=False):
+    count: Input[int | None]
+    max_age_days: Input[int | None]
+
+class Retention(backup.Retention):
+    def __init__(self, **args: Unpack[RetentionDict]) -> None: ...
+
+class RolloutDict(TypedDict, total=False):
+    max_parallel_shards: Input[int]
+
+class Rollout(cluster.Rollout):
+    def __init__(self, **args: Unpack[RolloutDict]) -> None: ...
+
+class S3Dict(TypedDict, total=False):
+    bucket: Required[Input[str]]
+    path: Input[str | None]
+    endpoint: Input[str | None]
+    region: Input[str | None]
+    provider: Input[str | None]
+    credentials_secret: Input[backup.S3Credentials | S3CredentialsDict | None]
+    ca_secret: Input[backup.CaSecret | CaSecretDict | None]
+
+class S3(backup.S3):
+    def __init__(self, **args: Unpack[S3Dict]) -> None: ...
+
+class S3CredentialsDict(TypedDict, total=False):
+    name: Required[Input[str]]
+    access_key_id_key: Input[str]
+    secret_access_key_key: Input[str]
+
+class S3Credentials(backup.S3Credentials):
+    def __init__(self, **args: Unpack[S3CredentialsDict]) -> None: ...
+
+class SchedulingDict(TypedDict, total=False):
+    node_selector: Input[Mapping[str, Input[str]] | None]
+    tolerations: Input[Sequence[Input[scheduling.Toleration | TolerationDict]] | None]
+    priority_class_name: Input[str | None]
+    affinity: Input[Mapping[str, Any] | None]
+    topology_spread_constraints: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    node: Input[scheduling.NodeScheduling | NodeSchedulingDict | None]
+    zone: Input[scheduling.ZoneScheduling | ZoneSchedulingDict | None]
+
+class Scheduling(scheduling.Scheduling):
+    def __init__(self, **args: Unpack[SchedulingDict]) -> None: ...
+
+class SecretKeyDict(TypedDict, total=False):
+    name: Required[Input[str]]
+    key: Input[str]
+
+class SecretKey(validation.SecretKey):
+    def __init__(self, **args: Unpack[SecretKeyDict]) -> None: ...
+
+class SentinelDict(TypedDict, total=False):
+    scheduling: Input[scheduling.Scheduling | SchedulingDict]
+    image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
+    containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    volumes: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    pod_labels: Input[Mapping[str, Input[str]] | None]
+    pod_annotations: Input[Mapping[str, Input[str]] | None]
+    pod_security_context: Input[Mapping[str, Any] | None]
+    pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
+    termination_grace_period_s: Input[int | None]
+    replicas: int
+    image: Input[str | None]
+    resources: Input[sentinel.SentinelResources | SentinelResourcesDict]
+    persistence: instance.Persistence | PersistenceDict | None
+    anonymous_discovery: Input[bool]
+    quorum: Input[int | None]
+    allow_small_quorum: Input[bool]
+    down_after_ms: Input[int]
+    failover_timeout_ms: Input[int]
+    parallel_syncs: Input[int]
+    reference: sentinel.SentinelReference | SentinelReferenceDict | None
+
+class Sentinel(sentinel.Sentinel):
+    def __init__(self, **args: Unpack[SentinelDict]) -> None: ...
+
+class SentinelArgsDict(TypedDict, total=False):
+    namespace: Input[str]
+    connection: Connection | None
+    scheduling: Input[scheduling.Scheduling | SchedulingDict]
+    image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
+    containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    volumes: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    pod_labels: Input[Mapping[str, Input[str]] | None]
+    pod_annotations: Input[Mapping[str, Input[str]] | None]
+    pod_security_context: Input[Mapping[str, Any] | None]
+    pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
+    termination_grace_period_s: Input[int | None]
+    replicas: int
+    image: Input[str | None]
+    resources: Input[sentinel.SentinelResources | SentinelResourcesDict]
+    persistence: instance.Persistence | PersistenceDict | None
+    anonymous_discovery: Input[bool]
+    version: Input[str | None]
+    networking: networking.Networking | NetworkingDict
+    rotate: Input[str | None]
+    exporter: instance.Exporter | ExporterDict
+    monitoring: monitoring.SentinelMonitoring | SentinelMonitoringDict
+
+class SentinelArgs(sentinel.SentinelArgs):
+    def __init__(self, **args: Unpack[SentinelArgsDict]) -> None: ...
+
+class SentinelMonitoringDict(TypedDict, total=False):
+    pod_monitor: bool
+    labels: Input[Mapping[str, Input[str]]]
+
+class SentinelMonitoring(monitoring.SentinelMonitoring):
+    def __init__(self, **args: Unpack[SentinelMonitoringDict]) -> None: ...
+
+class SentinelReferenceDict(TypedDict, total=False):
+    name: Required[Input[str]]
+    replicas: Input[int]
+
+class SentinelReference(sentinel.SentinelReference):
+    def __init__(self, **args: Unpack[SentinelReferenceDict]) -> None: ...
+
+class SentinelResourcesDict(TypedDict, total=False):
+    requests: Input[resources.Amounts | AmountsDict]
+    limits: Input[resources.Amounts | AmountsDict]
+
+class SentinelResources(sentinel.SentinelResources):
+    def __init__(self, **args: Unpack[SentinelResourcesDict]) -> None: ...
+
+class SpreadDict(TypedDict, total=False):
+    shard: Input[scheduling.SpreadRule | SpreadRuleDict | None]
+    primaries: Input[scheduling.SpreadRule | SpreadRuleDict | None]
+    pods: Input[scheduling.SpreadRule | SpreadRuleDict | None]
+
+class Spread(scheduling.Spread):
+    def __init__(self, **args: Unpack[SpreadDict]) -> None: ...
+
+class SpreadRuleDict(TypedDict, total=False):
+    mode: Input[Literal["Disabled", "Preferred", "Required"]]
+
+class SpreadRule(scheduling.SpreadRule):
+    def __init__(self, **args: Unpack[SpreadRuleDict]) -> None: ...
+
+class TakeoverDict(TypedDict, total=False):
+    after_s: Required[Input[int]]
+
+class Takeover(cluster.Takeover):
+    def __init__(self, **args: Unpack[TakeoverDict]) -> None: ...
+
+class TlsDict(TypedDict, total=False):
+    certificate: Required[networking.Certificate | CertificateDict]
+    client_auth: Input[Literal["none", "optional", "required"]]
+
+class Tls(networking.Tls):
+    def __init__(self, **args: Unpack[TlsDict]) -> None: ...
+
+class TolerationDict(TypedDict, total=False):
+    key: Input[str | None]
+    operator: Input[Literal["Equal", "Exists"]]
+    value: Input[str | None]
+    effect: Input[Literal["NoSchedule", "PreferNoSchedule", "NoExecute"] | None]
+    toleration_s: Input[int | None]
+
+class Toleration(scheduling.Toleration):
+    def __init__(self, **args: Unpack[TolerationDict]) -> None: ...
+
+class UserDict(TypedDict, total=False):
+    name: Required[Input[str]]
+    enabled: Input[bool]
+    password_secret: Input[users.UserPasswords | UserPasswordsDict | None]
+    nopass: Input[bool]
+    resetpass: Input[bool]
+    commands: Input[users.UserCommands | UserCommandsDict]
+    keys: Input[users.UserKeys | UserKeysDict | None]
+    channels: Input[users.UserChannels | UserChannelsDict | None]
+    permissions: Input[str]
+
+class User(users.User):
+    def __init__(self, **args: Unpack[UserDict]) -> None: ...
+
+class UserChannelsDict(TypedDict, total=False):
+    patterns: Input[Sequence[Input[str]]]
+
+class UserChannels(users.UserChannels):
+    def __init__(self, **args: Unpack[UserChannelsDict]) -> None: ...
+
+class UserCommandsDict(TypedDict, total=False):
+    allow: Input[Sequence[Input[str]]]
+    deny: Input[Sequence[Input[str]]]
+
+class UserCommands(users.UserCommands):
+    def __init__(self, **args: Unpack[UserCommandsDict]) -> None: ...
+
+class UserKeysDict(TypedDict, total=False):
+    read_write: Input[Sequence[Input[str]]]
+    read_only: Input[Sequence[Input[str]]]
+    write_only: Input[Sequence[Input[str]]]
+
+class UserKeys(users.UserKeys):
+    def __init__(self, **args: Unpack[UserKeysDict]) -> None: ...
+
+class UserPasswordsDict(TypedDict, total=False):
+    name: Input[str | None]
+    keys: Input[Sequence[Input[str]]]
+
+class UserPasswords(users.UserPasswords):
+    def __init__(self, **args: Unpack[UserPasswordsDict]) -> None: ...
+
+class ZonePinningDict(TypedDict, total=False):
+    zones: Required[Input[Sequence[Input[str]]]]
+
+class ZonePinning(scheduling.ZonePinning):
+    def __init__(self, **args: Unpack[ZonePinningDict]) -> None: ...
+
+class ZoneSchedulingDict(TypedDict, total=False):
+    spread: Input[scheduling.Spread | SpreadDict]
+    pinning: Input[scheduling.ZonePinning | ZonePinningDict | None]
+
+class ZoneScheduling(scheduling.ZoneScheduling):
+    def __init__(self, **args: Unpack[ZoneSchedulingDict]) -> None: ...

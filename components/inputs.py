@@ -1,0 +1,298 @@
+"""The arguments of one component: resolution and validation of their Outputs, and the inputs derived from them.
+
+The constructor of a component decides which children exist, from plain arguments only. It passes every input that
+depends on another argument through `Inputs.derive`. See ADR 28.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import cache, reduce
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+
+import pulumi
+from pulumi import ResourceOptions, ResourceTransformationArgs, ResourceTransformationResult
+from pydantic import BaseModel, ValidationError
+
+from valkeyctl.providers import Preflight
+from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
+
+from .args.deferred import Deferred, UnresolvedError, given_fields, is_output, is_plain, resolver
+from .args.instance import Location
+from .args.validation import format_errors, render_path
+
+if TYPE_CHECKING:
+    from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
+
+T = TypeVar("T")
+ArgsT_co = TypeVar("ArgsT_co", bound=Location, covariant=True)
+
+#: Pulumi masks secrets in its own logs from the same length.
+_MIN_MASKED_LENGTH = 3
+
+
+@dataclass
+class _Resolution:
+    """The outcome of all Outputs in a component's arguments.
+
+    Attributes:
+        values: The validated value of each deferred field. An unknown one has no entry.
+        secret: The fields that contain a secret Output.
+        secret_texts: The strings in those Outputs, which messages must not show.
+        resources: The resources that the Outputs depend on.
+    """
+
+    values: dict[Deferred, Any] = field(default_factory=dict[Deferred, Any])
+    secret: set[Deferred] = field(default_factory=set[Deferred])
+    secret_texts: set[str] = field(default_factory=set[str])
+    resources: set[pulumi.Resource] = field(default_factory=set[pulumi.Resource])
+
+    def masked(self, message: str) -> str:
+        """Return the message with each secret string replaced."""
+        texts = sorted((text for text in self.secret_texts if len(text) >= _MIN_MASKED_LENGTH), key=len, reverse=True)
+        return reduce(lambda result, text: result.replace(text, "[secret]"), texts, message)
+
+
+class Inputs(Generic[ArgsT_co]):
+    """The arguments of a component. Without Outputs in them, every method evaluates its function immediately.
+
+    Attributes:
+        spec: The arguments as a model. Read a field that is not `Plain` only in a function that is passed to one of the
+            methods. The exception is `namespace`, which is always readable as a `pulumi.Input[str]`.
+    """
+
+    def __init__(self, subject: str, model: type[ArgsT_co], args: object) -> None:
+        """Validate the plain arguments, and start to resolve the others.
+
+        Args:
+            subject: Prefix of messages, such as `instance sessions`.
+            model: The component's argument model.
+            args: An instance of `model`, a map of its fields, or None for the defaults.
+
+        Raises:
+            pulumi.RunError: An argument is invalid, or is an Output although it decides which resources exist.
+        """
+        self._subject = subject
+        if is_output(args):
+            raise pulumi.RunError(f"{subject}: the arguments must not be one Output; pass Outputs for their values")
+        spec = args if isinstance(args, model) else self._validate(model, {} if args is None else args, _Resolution())
+        self._deferred = dict(_deferred_fields(spec))
+        self._refuse_structural_outputs(spec)
+        self._resolution = asyncio.ensure_future(self._resolve(spec)) if self._deferred else None
+        self._checks: list[asyncio.Future[OutputState]] = []
+        namespace = self.derive(lambda: spec.namespace) if ("namespace",) in self._deferred else None
+        self.spec = spec if namespace is None else spec.model_copy(update={"namespace": namespace})
+
+    # --- Values that depend on the arguments -------------------------------------------------------------------------
+
+    def derive(self, function: Callable[[], T]) -> pulumi.Input[T]:
+        """Return the result of `function`, which may read any argument, as the input of a child resource.
+
+        The result is unknown if the function reads an unknown argument, and secret if it reads a secret one. Keep
+        object names and immutable fields out of it, because Pulumi plans a replacement if they are unknown.
+
+        The result has no dependencies; `preflight_options` carries them. Before Pulumi deletes a resource to replace
+        it, it also deletes each resource that would be replaced if the properties with that dependency were unknown.
+        A change to a referenced Secret would therefore delete the StatefulSet.
+        """
+        return function() if self._resolution is None else output_of(self._evaluate(function))
+
+    def cached(self, function: Callable[[], T]) -> Callable[[], T]:
+        """Return `function` with a cache, unless there are Outputs: `derive` must then observe each read."""
+        return cache(function) if self._resolution is None else function
+
+    def with_metadata(
+        self, metadata: ObjectMetaArgsDict, key: str, function: Callable[[], Mapping[str, str]]
+    ) -> ObjectMetaArgsDict:
+        """Return `metadata` with derived entries added to its `labels` or `annotations`. Existing entries win."""
+        own = cast("Mapping[str, Any]", metadata)
+        return cast("ObjectMetaArgsDict", {**own, key: self.derive(lambda: {**function(), **own[key]})})
+
+    def output(self, function: Callable[[], pulumi.Input[T]]) -> pulumi.Output[T]:
+        """Return the result of `function` as an output of the component, with the dependencies of the arguments."""
+        result = cast("pulumi.Output[T]", pulumi.Output.from_input(self.derive(function)))
+        return result if self._resolution is None else output_of(self._ready()).apply(lambda _: result)
+
+    def check(self, function: Callable[[], object]) -> None:
+        """Run `function`, which may raise pulumi.RunError, before any child is changed. Skipped if it is unknown."""
+        if self._resolution is None:
+            function()
+        else:
+            self._checks.append(asyncio.ensure_future(self._evaluate(function)))
+
+    def warn(self, component: pulumi.Resource, function: Callable[[], Iterable[str]]) -> None:
+        """Log each non-empty message from `function` as a warning, once the arguments that it reads are known."""
+
+        def log() -> None:
+            masked = (self._resolution.result() if self._resolution else _Resolution()).masked
+            for message in filter(None, function()):
+                pulumi.log.warn(masked(message), component)
+
+        self.check(log)
+
+    # --- Resource options --------------------------------------------------------------------------------------------
+
+    def component_options(self, opts: ResourceOptions | None) -> ResourceOptions | None:
+        """Return the component's options, extended so that an unknown namespace replaces none of its children."""
+        if ("namespace",) not in self._deferred:
+            return opts
+        return ResourceOptions.merge(opts, ResourceOptions(transformations=[_keep_namespace]))
+
+    def preflight_options(self, component: pulumi.Resource, opts: ResourceOptions | None) -> ResourceOptions:
+        """Return the options of `Preflight`, on which all other children depend. `opts` are those of the component.
+
+        `Preflight` depends on the component's `depends_on` and on the resources behind all Outputs. It is registered
+        only after the arguments have passed validation and every `check`.
+        """
+        own = ResourceOptions(parent=component, depends_on=opts.depends_on if opts else None)
+        if self._resolution is None:
+            return own
+        return ResourceOptions.merge(own, ResourceOptions(depends_on=output_of(self._ready(report_to=component))))
+
+    async def _ready(self, report_to: pulumi.Resource | None = None) -> OutputState:
+        """Wait for the validation and the checks, and return an empty list that depends on all Outputs."""
+        resolution = await cast("asyncio.Future[_Resolution]", self._resolution)
+        await asyncio.gather(*self._checks)
+        unknown = [_key(self.spec, path) for path, value in self._deferred.items() if value not in resolution.values]
+        if unknown and report_to is not None:
+            pulumi.log.info(
+                f"{self._subject}: not known yet: {', '.join(unknown)}. This preview may omit checks and planned "
+                "steps; `pulumi up` runs all checks before it changes the instance",
+                report_to,
+            )
+        return OutputState([], resources=frozenset(resolution.resources))
+
+    # --- Resolution and validation -----------------------------------------------------------------------------------
+
+    def _refuse_structural_outputs(self, spec: BaseModel) -> None:
+        refused = (path for path in self._deferred if is_plain(type(_at(spec, path[:-1])).model_fields[path[-1]]))
+        reason = "must not be an Output, because it decides which resources exist"
+        if lines := [f"{_key(spec, path)}: {reason}" for path in refused]:
+            remedy = "Pass a plain value. A map may contain Outputs for those of its keys that accept them."
+            raise self._invalid([*lines, remedy])
+
+    async def _resolve(self, spec: ArgsT_co) -> _Resolution:
+        """Wait for all Outputs, and validate the arguments with the known ones. Raises pulumi.RunError."""
+        resolution, known = _Resolution(), dict[Deferred, Any]()
+        for deferred in dict.fromkeys(self._deferred.values()):
+            states: list[OutputState] = []
+            value = await _unwrap(deferred.raw, states)
+            if all(state.known for state in states):
+                known[deferred] = value
+            for state in states:
+                resolution.resources |= state.resources
+                if state.secret:
+                    resolution.secret.add(deferred)
+                    resolution.secret_texts.update(_texts(state.value))
+        hide = {_key(spec, path[:1]) for path, deferred in self._deferred.items() if deferred in resolution.secret}
+        validated = self._validate(type(spec), _substitute(spec, known), resolution, hide)
+        resolution.values = {value: _at(validated, path) for path, value in self._deferred.items() if value in known}
+        return resolution
+
+    def _validate(self, model: type[ArgsT_co], raw: object, known: _Resolution, hide: Iterable[str] = ()) -> ArgsT_co:
+        try:
+            return model.model_validate(raw)
+        except ValidationError as error:
+            raise self._invalid(map(known.masked, format_errors(error, model, "", hide=set(hide)))) from None
+
+    def _invalid(self, lines: Iterable[str]) -> pulumi.RunError:
+        return pulumi.RunError("\n  ".join((f"{self._subject}: invalid arguments:", *lines)))
+
+    async def _evaluate(self, function: Callable[[], object]) -> OutputState:
+        resolution = await cast("asyncio.Future[_Resolution]", self._resolution)
+        read: set[Deferred] = set()
+
+        def resolve(deferred: Deferred) -> Any:
+            read.add(deferred)
+            if deferred not in resolution.values:
+                raise UnresolvedError(deferred.key)
+            return resolution.values[deferred]
+
+        token = resolver.set(resolve)
+        try:
+            value, known = function(), True
+        except UnresolvedError:
+            value, known = None, False
+        except pulumi.RunError as error:
+            raise pulumi.RunError(resolution.masked(str(error))) from None
+        except (LookupError, ValueError):
+            # A validator that stopped at an unknown value may have missed an invalid one. `pulumi up` reports it.
+            if all(deferred in resolution.values for deferred in self._deferred.values()):
+                raise
+            value, known = None, False
+        finally:
+            resolver.reset(token)
+        return OutputState(value, known=known, secret=not read.isdisjoint(resolution.secret))
+
+
+def _keep_namespace(args: ResourceTransformationArgs) -> ResourceTransformationResult | None:
+    """Make an existing child ignore changes of the namespace. `Preflight` refuses them once the namespace is known."""
+    if args.type_.startswith("kubernetes:admissionregistration."):
+        path = "metadata.name"  # The name of a cluster-scoped object contains the namespace.
+    elif args.type_.startswith("kubernetes:"):
+        path = "metadata.namespace"
+    elif isinstance(args.resource, pulumi.dynamic.Resource) and not isinstance(args.resource, Preflight):
+        path = "namespace"
+    else:
+        return None
+    opts = ResourceOptions.merge(args.opts, ResourceOptions(ignore_changes=[path]))
+    return ResourceTransformationResult(args.props, opts)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Traversal of models and values.
+
+_FieldPath = tuple[str, ...]
+
+
+def _deferred_fields(model: BaseModel, path: _FieldPath = ()) -> Iterator[tuple[_FieldPath, Deferred]]:
+    for name, value in vars(model).items():
+        if isinstance(value, Deferred):
+            yield (*path, name), value
+        elif isinstance(value, BaseModel):
+            yield from _deferred_fields(value, (*path, name))
+
+
+def _at(model: BaseModel, path: _FieldPath) -> Any:
+    return reduce(lambda value, name: vars(value)[name], path, model)
+
+
+def _key(model: BaseModel, path: _FieldPath) -> str:
+    """Return a path as it is spelled in errors and in the reference, such as `persistence.storageClassName`."""
+    fields = (type(_at(model, path[:depth])).model_fields[name] for depth, name in enumerate(path))
+    return render_path("", tuple(str(one.alias) for one in fields))
+
+
+def _substitute(value: Any, known: Mapping[Deferred, Any]) -> Any:
+    """Return the data from which a model was built, with the `known` values in place of their deferred fields."""
+    if isinstance(value, BaseModel) and any(_deferred_fields(value)):
+        return {key: _substitute(item, known) for key, item in given_fields(value).items()}
+    return known.get(value, value) if isinstance(value, Deferred) else value
+
+
+async def _unwrap(value: Any, states: list[OutputState], *, from_output: bool = False) -> Any:
+    """Return the value with each Output replaced by its result, and append the state of each one to `states`."""
+    if is_output(value):
+        states.append(state := await state_of(value))
+        return await _unwrap(state.value, states, from_output=True)
+    if isinstance(value, Mapping):
+        return {
+            await _unwrap(key, states): await _unwrap(item, states, from_output=from_output)
+            for key, item in value.items()
+        }
+    if isinstance(value, list | tuple):
+        return [await _unwrap(item, states, from_output=from_output) for item in value]
+    # Pulumi's protocol has no integers.
+    return int(value) if from_output and isinstance(value, float) and value.is_integer() else value
+
+
+def _texts(value: Any) -> Iterator[str]:
+    """Yield each string in a value, and its JSON spelling, which errors use."""
+    if isinstance(value, str):
+        yield from (value, json.dumps(value, ensure_ascii=False)[1:-1])
+    elif isinstance(value, Mapping | list | tuple):
+        for item in value.values() if isinstance(value, Mapping) else value:
+            yield from _texts(item)
