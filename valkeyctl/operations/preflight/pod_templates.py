@@ -69,7 +69,19 @@ def check_pod_templates(olds: Props, news: Props, engine: Engine) -> None:
         return
     ref = instance_ref_of(news)
     templates = [PodTemplate(*entry) for entry in json.loads(news["pod_templates"])]
-    rejected = [(pod, error) for pod in templates if (error := _dry_run(kube_client(ref), ref.namespace, pod, engine))]
+    rejected: list[tuple[PodTemplate, ApiError]] = []
+    for pod in templates:
+        error = _dry_run(kube_client(ref), ref.namespace, pod, engine)
+        if error is None:
+            continue
+        if rejection_of(error.server_message) is not Rejection.QUOTA_FULL:
+            rejected.append((pod, error))
+        elif not olds:
+            # The same update may raise the quota. An existing instance gets no warning, because its Pods are counted.
+            engine.warn(
+                f"no Pod of {pod.workload} can be created until the quota is raised or `{pod.spec_key('resources')}` "
+                f"is lowered: {_with_spec_keys(error.server_message, pod)}"
+            )
     if rejected:
         raise PodRejectedError(
             f"Kubernetes would reject the Pods of {' and '.join(pod.workload for pod, _ in rejected)}",
@@ -101,8 +113,8 @@ def _dry_run(api: Api, namespace: str, pod: PodTemplate, engine: Engine) -> ApiE
     if not isinstance(error, ApiForbiddenError) or not _may_create_pods(api, namespace):
         engine.info(f"skipped the dry run of the Pods of {pod.workload}: {error.server_message}")
         return None
-    # A full quota counts the Pods that the update replaces, and a new namespace gets its ServiceAccount in a moment.
-    return None if rejection_of(error.server_message) in (Rejection.QUOTA_FULL, Rejection.NO_SERVICE_ACCOUNT) else error
+    # A new namespace gets its ServiceAccount in a moment.
+    return None if rejection_of(error.server_message) is Rejection.NO_SERVICE_ACCOUNT else error
 
 
 def _create(api: Api, collection: str, manifest: Object) -> ApiError | None:

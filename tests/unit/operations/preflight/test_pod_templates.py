@@ -109,6 +109,17 @@ def test_quota_requirement_names_the_keys_to_set(admission: Admission) -> None:
     assert keys in admission.refusal().remedy
 
 
+def test_full_quota_is_a_warning_for_a_new_instance(admission: Admission, capsys: pytest.CaptureFixture[str]) -> None:
+    cause = "exceeded quota: q, requested: limits.cpu=2, used: limits.cpu=0, limited: limits.cpu=1"
+    admission.respond = lambda _path, _body: (403, f"{FORBIDDEN}{cause}")
+    inputs = admission.inputs()
+    PreflightProvider().on_check({}, inputs)
+    assert f"`resources` is lowered: {cause}" in capsys.readouterr().err
+    PreflightProvider().on_check(inputs | {"pod_templates": "[]"}, inputs)
+    assert len(admission.received) == 2
+    assert "quota" not in capsys.readouterr().err
+
+
 def test_fields_are_validated_before_the_namespace_exists(admission: Admission) -> None:
     invalid = (
         'PodTemplate "a" is invalid: [template.labels: Invalid value, template.spec.containers[1].image: Required]'
