@@ -1,0 +1,158 @@
+"""Manifests, retention and the directory storage."""
+
+from __future__ import annotations
+
+import errno
+import io
+import json
+import os
+from datetime import UTC, datetime, timedelta
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+
+from valkeyctl.backup.manifest import (
+    InvalidManifestError,
+    Manifest,
+    ShardFile,
+    download,
+    find_backup,
+    list_backups,
+    new_name,
+    write_manifest,
+)
+from valkeyctl.backup.report import PermanentError, Reporter, timestamp
+from valkeyctl.backup.retention import Retention, delete_abandoned, delete_backup, delete_expired
+from valkeyctl.backup.storage import DirectoryStorage, NotFoundError, StorageError
+
+NOW = datetime(2026, 11, 30, 3, tzinfo=UTC)
+DATA = b"REDIS0011 and the rest"
+REPORT = Reporter(io.StringIO())
+
+
+@pytest.fixture
+def storage(tmp_path: Path) -> DirectoryStorage:
+    return DirectoryStorage(tmp_path)
+
+
+def store(storage: DirectoryStorage, days_ago: float, *, instance: str = "sessions", name: str = "") -> Manifest:
+    start = NOW - timedelta(days=days_ago)
+    shard = ShardFile(shard=0, file="shard-0.rdb", size_bytes=len(DATA), sha256=sha256(DATA).hexdigest(), keys=1)
+    manifest = Manifest(
+        name=name or new_name(start),
+        instance=instance,
+        namespace="valkey",
+        architecture="replica",
+        version="9.1.2",
+        started_at=timestamp(start),
+        finished_at=timestamp(start),
+        shards=(shard,),
+    )
+    with storage.open_write(manifest.path_of(shard)) as file:
+        file.write(DATA)
+    write_manifest(storage, manifest)
+    return manifest
+
+
+@pytest.mark.parametrize(
+    ("retention", "kept"),
+    [
+        (Retention(), [40, 20, 10, 0]),
+        (Retention(count=7), [40, 20, 10, 0]),
+        (Retention(count=2), [10, 0]),
+        (Retention(count=1), [0]),
+        (Retention(max_age_days=20), [20, 10, 0]),
+        (Retention(max_age_days=1), [0]),
+        (Retention(count=3, max_age_days=15), [10, 0]),
+        (Retention(count=2, max_age_days=30), [10, 0]),
+    ],
+)
+def test_backup_expires_if_either_limit_is_exceeded(
+    storage: DirectoryStorage, retention: Retention, kept: list[int]
+) -> None:
+    backups = {days: store(storage, days) for days in (40, 20, 10, 0)}
+    delete_expired(storage, retention, backups[0], REPORT)
+    assert list_backups(storage) == [backups[days] for days in kept]
+    assert len(list(Path(storage.location).iterdir())) == len(kept)
+
+
+def test_retention_spares_what_is_not_an_older_backup_of_the_instance(storage: DirectoryStorage) -> None:
+    spared = [
+        store(storage, 9, instance="other"),
+        store(storage, 8, name="before-the-incident"),
+        newest := store(storage, 0),
+        store(storage, -1),
+    ]
+    expired = store(storage, 5)
+    Path(storage.location, expired.name, "notes.txt").touch()
+    delete_expired(storage, Retention(count=1), newest, REPORT)
+    assert list_backups(storage) == spared
+    assert list(storage.files(expired.name)) == ["notes.txt"]
+
+
+def test_manifest_is_deleted_first(storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch) -> None:
+    deleted: list[str] = []
+    monkeypatch.setattr(storage, "delete", deleted.append)
+    delete_backup(storage, "x", ["shard-0.rdb", "manifest.json", "shard-1.rdb"])
+    assert deleted[0] == "x/manifest.json"
+
+
+def test_only_incomplete_backups_beyond_the_time_limit_are_abandoned(storage: DirectoryStorage) -> None:
+    complete, unreadable, abandoned, running = (store(storage, days) for days in (9, 8, 1, 0.01))
+    root = Path(storage.location)
+    (root / unreadable.name / "manifest.json").write_text('{"format": 99}')
+    (root / abandoned.name / "manifest.json").rename(root / abandoned.name / "shard-1.rdb.partial")
+    (root / running.name / "manifest.json").unlink()
+    delete_abandoned(storage, storage.files(), timeout_s=3600, now=NOW, report=REPORT)
+    assert {path.name for path in root.iterdir()} == {complete.name, unreadable.name, running.name}
+    assert list_backups(storage) == [complete]
+
+
+@pytest.mark.parametrize(
+    ("change", "cause"),
+    [
+        (lambda text: text[:40], "line"),
+        (lambda text: json.dumps(json.loads(text) | {"format": 2}), "format 2"),
+        (lambda text: text.replace("shard-0.rdb", "../other/shard-0.rdb"), "file name"),
+        (lambda _: "[]", "no format"),
+    ],
+    ids=["truncated", "newer format", "path outside the backup", "not a map"],
+)
+def test_invalid_manifest_is_skipped_unless_it_is_named(storage: DirectoryStorage, change: object, cause: str) -> None:
+    good, bad = store(storage, 1), store(storage, 0)
+    file = Path(storage.location, bad.name, "manifest.json")
+    file.write_text(change(file.read_text()))  # type: ignore[operator]
+    warnings: list[str] = []
+    assert list_backups(storage, warnings.append) == [good]
+    assert bad.name in warnings[0]
+    with pytest.raises(InvalidManifestError, match=cause):
+        find_backup(storage, bad.name)
+
+
+def test_missing_backup_error_names_the_existing_ones(storage: DirectoryStorage) -> None:
+    with pytest.raises(NotFoundError, match="no complete backup"):
+        find_backup(storage, "latest")
+    existing = store(storage, 0)
+    with pytest.raises(NotFoundError, match=existing.name):
+        find_backup(storage, "yesterday")
+
+
+@pytest.mark.parametrize(("content", "cause"), [(DATA[:-1], "truncated"), (DATA.upper(), "checksum")])
+def test_damaged_file_is_rejected(storage: DirectoryStorage, tmp_path: Path, content: bytes, cause: str) -> None:
+    manifest = store(storage, 0)
+    (tmp_path / manifest.path_of(manifest.shards[0])).write_bytes(content)
+    with pytest.raises(PermanentError, match=cause):
+        download(storage, manifest, manifest.shards[0], tmp_path / "dump.rdb")
+
+
+def test_full_volume_is_reported_and_leaves_no_file(
+    storage: DirectoryStorage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(_descriptor: int) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(os, "fsync", fail)
+    with pytest.raises(StorageError, match=r"No space left.*Enlarge the PVC"):
+        store(storage, 0)
+    assert list(tmp_path.iterdir()) == []

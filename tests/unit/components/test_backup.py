@@ -1,0 +1,143 @@
+"""The spec key `backup`: its validation, and the resources that it declares."""
+
+from typing import Any
+
+import pulumi
+import pytest
+from pydantic import ValidationError
+
+from components import create_instance
+from components.args.backup import RCLONE_IMAGE, Backup
+from components.args.defaults import INSTANCE_MODELS, to_args
+from components.args.validation import format_errors
+from local.toolchain import rclone
+from tests.unit.components.recording import Program, record
+from tests.unit.components.test_networking import ARCHITECTURES, rules_for, selects
+from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE, agent_bundle
+
+PVC = {"pvc": {"claimName": "backups"}}
+NIGHTLY = {"schedule": "0 3 * * *", "destination": PVC}
+
+
+def bucket(**more: Any) -> dict[str, Any]:
+    return {"destination": {"s3": {"bucket": "backups", **more}}}
+
+
+def declare(architecture: str = "replica", name: str = "sessions", **spec: Any) -> Program:
+    instance = INSTANCE_MODELS[architecture].model_validate({"architecture": architecture, **spec})
+    return record(lambda: dict(create_instance(name, to_args(instance)).summary))
+
+
+def job_of(program: Program, name: str = "sessions-backup") -> dict[str, Any]:
+    return program[f"CronJob {name}"].inputs["spec"]["jobTemplate"]
+
+
+def pod_of(program: Program, name: str = "sessions-backup") -> dict[str, Any]:
+    return job_of(program, name)["spec"]["template"]["spec"]
+
+
+@pytest.mark.parametrize(
+    ("spec", "path", "fact"),
+    [
+        ({}, "destination", "required"),
+        ({"destination": {}}, "destination", "s3 or pvc"),
+        ({"destination": bucket()["destination"] | PVC}, "destination", "mutually exclusive"),
+        (bucket(bucket="s3://backups/prod"), "destination.s3.bucket", "path"),
+        (bucket(path="../other"), "destination.s3.path", "without .."),
+        (bucket(path="$(AWS_SECRET_ACCESS_KEY)"), "destination.s3.path", "letters"),
+        (bucket(endpoint="minio:9000"), "destination.s3.endpoint", "URL"),
+        (bucket(endpoint="https://me:hunter2@minio"), "destination.s3.endpoint", "credentialsSecret"),
+        (bucket(endpoint="http://minio", caSecret={"name": "ca"}), "destination.s3.endpoint", "https://"),
+        (NIGHTLY | {"schedule": "0 0 3 * * *"}, "schedule", "five fields"),
+        (NIGHTLY | {"schedule": "0 24 * * *"}, "schedule", "hour"),
+        (NIGHTLY | {"schedule": "*/0 * * * *"}, "schedule", "minute"),
+        (NIGHTLY | {"schedule": "0 3 * * fri-mon"}, "schedule", "day of the week"),
+        (NIGHTLY | {"schedule": "@dayly"}, "schedule", "did you mean @daily"),
+        (NIGHTLY | {"schedule": "TZ=UTC 0 3 * * *"}, "schedule", "timeZone"),
+        (NIGHTLY | {"timeZone": "+01:00"}, "timeZone", "Europe/Berlin"),
+        (NIGHTLY | {"retention": {"count": 0}}, "retention.count", "1 to"),
+        (NIGHTLY | {"rcloneImage": "rclone/rclone"}, "rcloneImage", "tag"),
+        (NIGHTLY | {"resources": {"limits": {"memory": "64Mi"}}}, "resources.limits.memory", "192Mi"),
+    ],
+)
+def test_mistake_is_refused(spec: dict[str, Any], path: str, fact: str) -> None:
+    with pytest.raises(ValidationError) as raised:
+        Backup.model_validate(spec)
+    (line,) = format_errors(raised.value, Backup, "backup")
+    assert line.startswith(f"backup.{path}")
+    assert fact in line
+    assert "hunter2" not in line
+
+
+@pytest.mark.parametrize("schedule", ["@hourly", "*/15 * * * *", "0 3,15 1-7 JAN-jun sun", "5/10 0-23/2 ? * 1-5"])
+def test_schedule_is_accepted(schedule: str) -> None:
+    assert Backup.model_validate(NIGHTLY | {"schedule": schedule}).schedule == schedule
+
+
+def test_instance_name_must_leave_room_for_the_cron_job() -> None:
+    with pytest.raises(pulumi.RunError, match=r"backup: .*53 characters"):
+        declare(name="n" * 46, backup=NIGHTLY)
+
+
+@pytest.mark.parametrize("architecture", ARCHITECTURES)
+def test_backup_changes_no_server_pod_and_its_jobs_are_not_taken_for_servers(architecture: str) -> None:
+    networking = {"policy": {"clients": [], "egress": True}}
+    before = declare(architecture, networking=networking)
+    after = declare(architecture, networking=networking, backup=bucket(endpoint="https://minio:9000"))
+    assert [one.inputs for one in before.of("StatefulSet")] == [one.inputs for one in after.of("StatefulSet")]
+    assert not any(resource.name.endswith("-backup") for resource in before)
+
+    job, servers = job_of(after), after["StatefulSet sessions-s0"].inputs
+    selectors = [one.inputs["spec"].get("selector") for one in after.of("Service")]
+    selectors += [one.inputs["spec"]["selector"]["matchLabels"] for one in after.of("PodDisruptionBudget")]
+    assert not any(selects({"podSelector": {"matchLabels": labels}}, job) for labels in selectors if labels)
+    policy, server_policy = (after[f"NetworkPolicy {name}"].inputs for name in ("sessions-backup", "sessions"))
+    assert [selects(one["spec"], job) for one in (policy, server_policy)] == [True, False]
+    assert any(selects(peer, job) for rule in rules_for(server_policy, "ingress", 6379) for peer in rule["from"])
+    assert any(selects(peer, servers) for rule in rules_for(policy, "egress", 6379) for peer in rule["to"])
+    assert [bool(rules_for(policy, "egress", port)) for port in (9000, 80, 9001)] == [True, True, False]
+    assert not policy["spec"].get("ingress")
+
+
+@pytest.mark.parametrize(
+    ("spec", "suspended"),
+    [
+        ({"backup": NIGHTLY}, False),
+        ({"backup": {"destination": PVC}}, True),
+        ({"backup": NIGHTLY, "paused": True, "persistence": {"size": "1Gi"}}, True),
+    ],
+)
+def test_cron_job_runs_only_with_a_schedule_and_running_servers(spec: dict[str, Any], *, suspended: bool) -> None:
+    assert [one.inputs["spec"]["suspend"] for one in declare(**spec).of("CronJob")] == [suspended, True]
+
+
+def test_job_gets_only_its_own_password_and_no_write_access_to_pods() -> None:
+    program = declare("cluster", backup=NIGHTLY, workloadType="Deployment")
+    secrets = [volume["secret"] for volume in pod_of(program)["volumes"] if "secret" in volume]
+    assert [item["key"] for secret in secrets for item in secret["items"]] == ["_backup"]
+    assert not any("secret" in volume for volume in pod_of(program, "sessions-verify")["volumes"])
+    rules = program["Role sessions-backup"].inputs["rules"]
+    granted = {(rule["resources"][0], verb) for rule in rules for verb in rule["verbs"]}
+    assert granted == {("configmaps", "get"), ("configmaps", "patch"), ("pods", "list")}
+
+
+def test_workload_identity_needs_no_secret() -> None:
+    role = {"eks.amazonaws.com/role-arn": "arn:aws:iam::1:role/backup"}
+    program = declare(backup=bucket(path="/", region="eu-west-1") | {"serviceAccountAnnotations": role})
+    assert role.items() <= program["ServiceAccount sessions-backup"].inputs["metadata"]["annotations"].items()
+    env = {variable["name"]: variable.get("value") for variable in pod_of(program)["containers"][0]["env"]}
+    assert (env["STORAGE_URL"], env["RCLONE_S3_PROVIDER"], env["RCLONE_S3_REGION"]) == (
+        "s3://backups",
+        "AWS",
+        "eu-west-1",
+    )
+    assert not any(name.startswith("AWS_") for name in env)
+
+
+def test_code_of_the_jobs_is_not_in_the_agent_bundle() -> None:
+    assert "valkeyctl/backup/create.py" in agent_bundle(JOB_BUNDLE_FILE).modules
+    assert not any(path.startswith("valkeyctl/backup/") for path in agent_bundle().modules)
+
+
+def test_local_cluster_has_the_default_rclone_image() -> None:
+    assert RCLONE_IMAGE.endswith(f":{rclone.VERSION}")
