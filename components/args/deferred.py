@@ -20,10 +20,10 @@ from pydantic_core import CoreSchema
 
 T = TypeVar("T")
 
-_PLAIN = "decides which resources exist"
+PLAIN = "decides which resources exist"
 #: Annotation of a field that decides which resources exist, or their names or options, so it cannot be an Output. For
 #: a nested model, it applies only to the model's presence: `Plain[Persistence | None]` still allows an Output as size.
-Plain = Annotated[T, _PLAIN]
+Plain = Annotated[T, PLAIN]
 
 #: `Inputs.derive`, for manifests in which only some fields may be unknown.
 Derive = Callable[[Callable[[], Any]], Any]
@@ -78,7 +78,7 @@ def nested_model(field: FieldInfo) -> type[BaseModel] | None:
 def is_plain(field: FieldInfo) -> bool:
     """Return whether the field as a whole refuses an Output, because it is `Plain` or contains a `Plain` field."""
     model = nested_model(field)
-    return _PLAIN in field.metadata or (model is not None and any(map(is_plain, model.model_fields.values())))
+    return PLAIN in field.metadata or (model is not None and any(map(is_plain, model.model_fields.values())))
 
 
 def is_output(value: object) -> bool:

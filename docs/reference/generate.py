@@ -28,6 +28,7 @@ from components.args.access import Access, Hostnames  # noqa: E402
 from components.args.backup import S3, Backup, CaSecret, Destination, Pvc, Retention, S3Credentials  # noqa: E402
 from components.args.cluster import ClusterArgs, Migration, Rollout, Takeover  # noqa: E402
 from components.args.defaults import INSTANCE_MODELS  # noqa: E402
+from components.args.deferred import PLAIN, nested_model  # noqa: E402
 from components.args.instance import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE  # noqa: E402
 from components.args.instance import Agent, Auth, Exporter, InstanceSettings, Location, Persistence  # noqa: E402
 from components.args.modules import Module  # noqa: E402
@@ -42,7 +43,7 @@ from components.args.networking import (  # noqa: E402
     Tls,
 )
 from components.args.pod import PodDisruptionBudget, PodSettings  # noqa: E402
-from components.args.replication import AutomaticFailover, Handover, ReplicaArgs  # noqa: E402
+from components.args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs  # noqa: E402
 from components.args.resources import Amounts, Resources  # noqa: E402
 from components.args.scheduling import (  # noqa: E402
     Scheduling,
@@ -52,7 +53,7 @@ from components.args.scheduling import (  # noqa: E402
     ZonePinning,
     ZoneScheduling,
 )
-from components.args.sentinel import Sentinel, SentinelReference  # noqa: E402
+from components.args.sentinel import Sentinel, SentinelArgs, SentinelReference  # noqa: E402
 from components.args.users import User, UserChannels, UserCommands, UserKeys, UserPasswords  # noqa: E402
 from components.args.validation import SecretKey  # noqa: E402
 from components.config.render import NODE_TIMEOUT_MS, base_file, live_file  # noqa: E402
@@ -124,6 +125,24 @@ def arguments() -> Iterator[str]:
     """Return the table of the component arguments that are not instance keys."""
     rows = [(f"`{name}`", default_of(field), str(field.description)) for name, field in Location.model_fields.items()]
     return table([("Argument", "Default", "Description"), *rows])
+
+
+def plain_arguments() -> Iterator[str]:
+    """Return the table of the component arguments that refuse an Output."""
+    components: dict[str, list[str]] = {}
+    for model in (ClusterArgs, FailoverArgs, ReplicaArgs, SentinelArgs):
+        for path in _plain_paths(model):
+            components.setdefault(path, []).append(f"`{model.__name__}`")
+    rows = [(f"`{path}`", "all" if len(names) == 4 else ", ".join(names)) for path, names in sorted(components.items())]
+    return table([("Argument", "In"), *rows])
+
+
+def _plain_paths(model: type[BaseModel]) -> Iterator[str]:
+    for name, field in model.model_fields.items():
+        if PLAIN in field.metadata:
+            yield name
+        if nested := nested_model(field):
+            yield from (f"{name}.{path}" for path in _plain_paths(nested))
 
 
 def type_of(annotation: Any) -> str:
@@ -301,6 +320,7 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "started-with": started_with,
     "versions": versions,
     "arguments": arguments,
+    "plain-arguments": plain_arguments,
 }
 
 
