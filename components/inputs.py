@@ -284,7 +284,8 @@ async def _unwrap(value: Any, states: list[OutputState], *, from_output: bool = 
             for key, item in value.items()
         }
     if isinstance(value, list | tuple):
-        return [await _unwrap(item, states, from_output=from_output) for item in value]
+        items = [await _unwrap(item, states, from_output=from_output) for item in value]
+        return tuple(items) if isinstance(value, tuple) else items
     # Pulumi's protocol has no integers.
     return int(value) if from_output and isinstance(value, float) and value.is_integer() else value
 

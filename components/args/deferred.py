@@ -69,7 +69,7 @@ def lazy(function: Callable[[], T]) -> T:
 
 
 def nested_model(field: FieldInfo) -> type[BaseModel] | None:
-    """Return the model of a field whose type is one model, optional or not, and otherwise None."""
+    """Return the model class if the field's type is `Model` or `Model | None`, and otherwise None."""
     members = get_args(field.annotation)
     candidates = members if type(None) in members else (field.annotation,)
     return next((one for one in candidates if isinstance(one, type) and issubclass(one, BaseModel)), None)
