@@ -112,6 +112,11 @@ class ServerConnection:
         """Return the file descriptor, for `select`. It becomes readable when the server closes the connection."""
         return self._socket.fileno()
 
+    def detach(self) -> socket.socket:
+        """Return the socket, which the caller must close, and stop using it. No reply may be outstanding."""
+        self._connection._sock = None  # noqa: SLF001  # pyright: ignore  # otherwise valkey-py's finalizer closes it
+        return self._socket
+
     def is_closed(self) -> bool:
         """Return whether either side has closed the connection. Only valid while no reply is outstanding."""
         return self.fileno() < 0 or bool(select.select([self], [], [], 0)[0])

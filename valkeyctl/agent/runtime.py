@@ -231,6 +231,12 @@ class DesiredStateCache:
         return desired.members if desired is not None else ()
 
     @property
+    def has_source(self) -> bool:
+        """Return whether the instance replicates a server outside it, as far as is known."""
+        desired = self.current
+        return desired is not None and desired.source is not None
+
+    @property
     def others(self) -> tuple[Member, ...]:
         """Return the members in the spec other than this one."""
         return tuple(member for member in self.members if member != self._environment.member)

@@ -32,6 +32,7 @@ from valkeyctl.agent.runtime import DesiredStateCache, read_mounted_state
 from valkeyctl.agent.self_report import StatusReporter
 from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.replication.model import SOURCE_REPLICA
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.desired_state import DesiredState
@@ -315,7 +316,11 @@ class ReplicationStartPolicy(StartPolicy):
         except (OSError, NodeTableError) as error:
             # A replica without a primary accepts no writes, so there is no need to wait for the disk.
             return StartAs(f"cannot read the data directory ({error}); see the server's log", warning=True)
-        return self._mode.start_as(me, statuses, waited_s)
+        verdict = self._mode.start_as(me, statuses, waited_s)
+        if self._desired.has_source and isinstance(verdict, StartAs) and verdict.replica_of is None:
+            upstream = None if me.member == SOURCE_REPLICA else SOURCE_REPLICA
+            return StartAs("the instance replicates a source", upstream)
+        return verdict
 
     def _prepare(self, verdict: StartAs) -> None:
         env = self._environment

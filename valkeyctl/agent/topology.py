@@ -41,11 +41,13 @@ from valkeyctl.agent.prestop import (
 )
 from valkeyctl.agent.runtime import DesiredStateCache, Loop, Part, PeerAddressBook, Runtime, Threads
 from valkeyctl.agent.self_report import ClusterStatusReporter, ReplicationStatusReporter, ServerFiles
+from valkeyctl.agent.source import report as source_report
+from valkeyctl.agent.source.loop import SourceLoop
 from valkeyctl.agent.startup_gate import ClusterStartPolicy, ReplicationStartPolicy, StartupGate
 from valkeyctl.dataplane.candidates import AOF_KINDS
 from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
-from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, ReplicationSpec
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 
 if TYPE_CHECKING:
@@ -55,6 +57,7 @@ if TYPE_CHECKING:
     from valkeyctl.agent.reconcile.leader import ReconcileContext, ReconcileHooks, ReconcileResult
     from valkeyctl.agent.reconcile.replication import SentinelReconciler
     from valkeyctl.agent.reconcile.routing import ClientRouter
+    from valkeyctl.agent.source.follower import SourceFollower
     from valkeyctl.kube.client import Api
     from valkeyctl.kube.desired_state import DesiredState
 
@@ -267,6 +270,8 @@ class ReplicationAgentTopology:
             or self._lease_mode
             or ManualMode(lambda: self._desired.current, lambda: self._was_replica, self._switchover.to_best_replica)
         )
+        may_follow = environment.architecture == REPLICA and environment.member == SOURCE_REPLICA
+        self._source = SourceLoop(self._desired, self._create_source_follower) if may_follow else None
         policy = ReplicationStartPolicy(environment, self._mode, self._status, self.peers, self._desired)
         self.gate: StartupGate = StartupGate(environment, monitor, policy, log)
         self._pre_stop = PreStop(
@@ -287,12 +292,13 @@ class ReplicationAgentTopology:
             monitor.listeners.append(self._lease_mode.on_poll)
 
     def routes(self) -> Mapping[str, http.Route]:
-        """Return the peer API, including the routes of Lease failover."""
+        """Return the peer API, including the routes of Lease failover, and the report on the source."""
         lease_routes = {} if self._lease_mode is None else self._lease_mode.paths
-        return {peers.PATH: _peer_route(self._peer_api, self._status.poll_for), **lease_routes}
+        source_routes = {} if self._source is None else {source_report.PATH: self._source.handle_request}
+        return {peers.PATH: _peer_route(self._peer_api, self._status.poll_for), **lease_routes, **source_routes}
 
     def start(self, threads: Threads) -> None:
-        """Start the threads that handle failover, the preStop hook and the ACL user of the Sentinels."""
+        """Start the threads that handle failover, the preStop hook, the source and the Sentinels' ACL user."""
         env, local = self._environment, self.local
         loops: dict[str, Loop] = {
             "failover": self._mode.run,
@@ -304,6 +310,8 @@ class ReplicationAgentTopology:
             ).run
         for name, loop in loops.items():
             threads.start_loop(name, 30.0, loop)
+        if self._source is not None:
+            threads.start_loop("source", 120.0, self._source.run)
 
     def reconcile_parts(self, runtime: Runtime) -> Mapping[str, Part]:
         """Import and create the client routing loop and the reconcile loop."""
@@ -317,6 +325,14 @@ class ReplicationAgentTopology:
             self._check_health, self._heal, labels_own_pod=False, on_desired_state=self._update_cache
         )
         return {"routing": self._router, "leader": Leader(runtime, self.local.api, hooks)}
+
+    def _create_source_follower(self) -> SourceFollower:
+        from valkeyctl.agent.source.follower import SourceFollower
+
+        local = self.local
+        return SourceFollower(
+            self._environment, self._log, self._desired, monitor=local.monitor, connect=local.connect, api=local.api
+        )
 
     # The failover modes.
 
@@ -451,7 +467,7 @@ class ReplicationAgentTopology:
     def _check_health(self, state: ServerState, members: Collection[Member]) -> HealthResult:
         from valkeyctl.agent.reconcile.health import check_replication
 
-        sentinel_problems = () if self._sentinel_mode is None else self._sentinel_mode.problems
+        parts = (self._sentinel_mode, self._router, self._source)
         return check_replication(
             self._environment,
             state,
@@ -459,7 +475,8 @@ class ReplicationAgentTopology:
             member_at=self._desired.member_at,
             primary=self._mode.primary,
             announced_host=self._desired.address_of(self._environment.member).host,
-            other_problems=sentinel_problems + (() if self._router is None else self._router.problems),
+            other_problems=[problem for part in parts if part is not None for problem in part.problems],
+            has_source=self._desired.has_source,
         )
 
     def _update_cache(self, api: Api, state: DesiredState | None) -> None:

@@ -134,6 +134,38 @@ class ClusterSection:
 
 
 @dataclass(frozen=True, kw_only=True)
+class SourceConfig:
+    """A server outside the instance that a `replica` instance replicates until the cutover. It names Secrets only.
+
+    Attributes:
+        password: `{"secretName", "key"}` of the password, or None if the source needs none.
+        ca: `{"secretName", "key"}` of the CA bundle, or None for the system's CAs.
+        certificate_secret: The Secret with a client certificate, if the source requires one.
+        server_name: The name in the source's certificate, if it differs from `host`.
+    """
+
+    host: str
+    port: int = CLIENT_PORT
+    username: str | None = None
+    password: SecretReference | None = None
+    tls: bool = False
+    ca: SecretReference | None = None
+    certificate_secret: str | None = None
+    server_name: str | None = None
+
+    @property
+    def address(self) -> Address:
+        """The source's host and port."""
+        return Address(self.host, self.port)
+
+    @property
+    def secret_names(self) -> list[str]:
+        """The names of the Secrets that a connection needs, in order."""
+        names = {self.certificate_secret, *((item or {}).get("secretName") for item in (self.password, self.ca))}
+        return sorted(filter(None, names))
+
+
+@dataclass(frozen=True, kw_only=True)
 class ReplicationSection:
     """The part of the desired state that only a replication group (`replica` or `failover`) has.
 
@@ -141,11 +173,13 @@ class ReplicationSection:
         primary_ordinal: The ordinal of the desired primary, or None to keep the current one.
         automatic_failover_s: The duration of the primary Lease, or None without Lease failover.
         sentinel: The Sentinels, or None without Sentinel failover.
+        source: The server that the group replicates instead of having a primary, or None.
     """
 
     primary_ordinal: int | None = None
     automatic_failover_s: int | None = None
     sentinel: SentinelConfig | None = None
+    source: SourceConfig | None = None
 
     def __post_init__(self) -> None:
         _require_positive("automatic_failover_s", self.automatic_failover_s)
@@ -270,6 +304,11 @@ class DesiredState:
     def sentinel_config(self) -> SentinelConfig | None:
         """The Sentinels, or None if the instance does not use Sentinel failover."""
         return None if self.replication is None else self.replication.sentinel
+
+    @property
+    def source(self) -> SourceConfig | None:
+        """The server outside the instance that it replicates, or None."""
+        return None if self.replication is None else self.replication.source
 
 
 @dataclass(frozen=True)

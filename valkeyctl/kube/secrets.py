@@ -66,7 +66,7 @@ def read_credentials(
     remedies = {secret_name(instance): _GENERATED_REMEDY, system_secret_name(instance): _SYSTEM_REMEDY}
     certificates = read_certificates(api, namespace, str(reference["tls"])) if reference.get("tls") else None
     try:
-        (password,) = _read_keys(api, namespace, name, (key,), setting)
+        (password,) = read_keys(api, namespace, name, (key,), setting)
         return Credentials(reference.get("user"), password, certificates)
     except SecretMissingError as error:
         if not instance or name not in remedies:
@@ -76,11 +76,11 @@ def read_credentials(
 
 def read_certificates(api: Api, namespace: str, name: str, setting: str = "networking.tls.certificate") -> Certificates:
     """Read the CA, certificate and key from a TLS Secret. Raises the same errors as `read_credentials`."""
-    return Certificates(*_read_keys(api, namespace, name, (CA_FILE, CERT_FILE, KEY_FILE), setting))
+    return Certificates(*read_keys(api, namespace, name, (CA_FILE, CERT_FILE, KEY_FILE), setting))
 
 
-def _read_keys(api: Api, namespace: str, name: str, keys: Sequence[str], hint: str) -> list[str]:
-    """Read the decoded values of `keys` from one Secret."""
+def read_keys(api: Api, namespace: str, name: str, keys: Sequence[str], hint: str) -> list[str]:
+    """Read the decoded values of `keys` from one Secret. Raises like `read_credentials`; `hint` is its `setting`."""
     secret = api.find(path_of("v1", "secrets", namespace, name))
     if secret is None:
         raise SecretMissingError(

@@ -180,6 +180,7 @@ def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, ret
             formed=bool(status and status.formed),
             empty=bool(status and status.empty),
             external=external,
+            has_source=bool(recorded_spec and recorded_spec.source),
         ),
         sentinels=previous_sentinel_access_of(recorded_sentinels(status, ref), members, api, ref.transport, resolved),
         uses_lease=bool(recorded_spec and recorded_spec.automatic_failover_s),

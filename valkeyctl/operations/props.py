@@ -15,6 +15,7 @@ from valkeyctl.kube.desired_state import (
     GroupMembers,
     ReplicationSection,
     SentinelConfig,
+    SourceConfig,
 )
 from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name, service_host
 from valkeyctl.kube.serialization import JSON_KEY, decode, json_key
@@ -146,6 +147,7 @@ class AssignmentInputs(DesiredState):
         handover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
         access: The Services for outside clients, from which an update reads `external`.
         previous_sentinel_config: The previous Sentinels according to Pulumi's state.
+        previous_source: The source that the instance replicated according to Pulumi's state.
         layout_changed: Whether the layout has changed since the cluster was last Ready.
         maxmemory_raised: Whether `maxmemory` has been raised since the cluster was last Ready.
     """
@@ -169,6 +171,7 @@ class AssignmentInputs(DesiredState):
     handover: SwitchoverSpec | None = None
     access: ExternalAccess | None = None
     previous_sentinel_config: SentinelConfig | None = field(default=None, metadata=COMPUTED)
+    previous_source: SourceConfig | None = field(default=None, metadata=COMPUTED)
     layout_changed: bool = field(default=False, metadata=COMPUTED)
     maxmemory_raised: bool = field(default=False, metadata=COMPUTED)
 
@@ -225,7 +228,13 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
         previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace)
         if olds
         else None,
+        previous_source=parse_source(olds or {}),
     )
+
+
+def parse_source(props: Props) -> SourceConfig | None:
+    """Parse the `source` property, or return None if there is none. Raises DecodeError."""
+    return decode(SourceConfig, props["source"]) if props.get("source") else None
 
 
 def parse_sentinel_config(sentinel: Props | None, namespace: str) -> SentinelConfig | None:

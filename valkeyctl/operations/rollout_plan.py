@@ -150,14 +150,14 @@ class ObservedShard:
         servers: The reachable servers.
         primary: The primary, or None if it is unreachable or ambiguous.
         desired_primary: The ordinal of the primary after the update, or None if any member will do.
-        has_no_slots: The shard serves nothing, so its Pods need no switchover. Never true for a replication group.
+        takes_no_writes: The shard has no slots, or the group replicates a source, so its Pods need no switchover.
     """
 
     index: int
     servers: Mapping[Member, NodeView | ServerView]
     primary: Member | None
     desired_primary: int | None
-    has_no_slots: bool = False
+    takes_no_writes: bool = False
 
 
 @dataclass(frozen=True)
@@ -228,12 +228,12 @@ def _next_step(instance: ObservedInstance, outdated: Collection[Member], options
     """Return the next step for a healthy instance: replace the shards' replicas, then switch their primaries over."""
     queue = _in_rollout_order(instance, outdated)
     shard, members = queue[0]
-    if instance.spec.replicas == 0 and not shard.has_no_slots and shard.primary in (None, members[0]):
+    if instance.spec.replicas == 0 and not shard.takes_no_writes and shard.primary in (None, members[0]):
         return _replace_only_member(instance, shard.servers[members[0]])
     replicas: list[Member] = []
     primaries: dict[int, int] = {}
     for shard, members in queue[: options.parallel_shards]:
-        if shard.primary is None and not shard.has_no_slots:
+        if shard.primary is None and not shard.takes_no_writes:
             continue
         if outdated_replicas := [member for member in members if member != shard.primary]:
             replicas.append(outdated_replicas[0])
@@ -265,7 +265,7 @@ def _replaceable_unhealthy(
 ) -> tuple[Member, ...]:
     """Return the unhealthy members to replace now: one per shard, for at most `max_shards` shards.
 
-    Returns none unless every unhealthy member is outdated and its shard has either a healthy primary or no slots. This
+    Returns none unless every unhealthy member is outdated and its shard has a healthy primary or takes no writes. This
     covers a server that hangs or that cannot replicate from a newer primary; waiting fixes neither. The number is
     limited because the members may only be slow for a moment, and hold valid copies.
     """
@@ -275,7 +275,7 @@ def _replaceable_unhealthy(
         if member not in pods or not pods[member].replaceable:
             return ()  # Includes members being removed, which are not part of the rollout.
         shard = instance.shards[member.shard]
-        if not (shard.has_no_slots if shard.primary is None else shard.primary not in unhealthy):
+        if not (shard.takes_no_writes if shard.primary is None else shard.primary not in unhealthy):
             return ()
     # Replace the highest ordinal first, as for healthy replicas.
     highest_by_shard = {member.shard: member for member in sorted(unhealthy)}
@@ -503,10 +503,11 @@ class ObservedGroup:
 
     def __init__(self, spec: ReplicationSpec, view: ReplicationView) -> None:
         self._state = ReplicationState(replace(spec, primary=None), view)
-        self._primary = decide_primary(self._state).primary
+        self._primary = None if spec.has_source else decide_primary(self._state).primary
+        primary = self._primary.member if self._primary else None
         self.spec: Spec | ReplicationSpec = spec
         self.shards: Mapping[int, ObservedShard] = {
-            0: ObservedShard(0, self._state.nodes, self._primary.member if self._primary else None, spec.primary)
+            0: ObservedShard(0, self._state.nodes, primary, spec.primary, takes_no_writes=spec.has_source)
         }
         self.accepts_data_loss = spec.accept_data_loss
         self.has_lost_slots = False

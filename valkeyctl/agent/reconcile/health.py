@@ -13,6 +13,7 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.monitor import ReplicationServerState, ServerState, replication_state
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.replication.model import SOURCE_REPLICA
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import NodeView, Peer, Role
 
@@ -158,6 +159,7 @@ def check_replication(
     primary: Member | None,
     announced_host: str = "",
     other_problems: Iterable[str] = (),
+    has_source: bool = False,
 ) -> HealthResult:
     """Check the latest poll of a replication group's local server.
 
@@ -167,16 +169,20 @@ def check_replication(
         primary: The primary according to the failover mode, or None if unknown.
         announced_host: The host that the local server should announce. Defaults to the Pod's DNS name.
         other_problems: Problems that other parts of the agent have found.
+        has_source: Whether the group replicates a source, so that `SOURCE_REPLICA` takes the place of the primary.
     """
     live = replication_state(state)
     if live is None:
         return HealthResult()
     me = environment.member
     role = Role.PRIMARY if live.is_primary else Role.REPLICA
-    if role is Role.PRIMARY:
+    primary = SOURCE_REPLICA if has_source else primary
+    if role is Role.PRIMARY or (has_source and me == SOURCE_REPLICA):
         listed = _listed_replicas(live, member_at)
         alive = {me, *(member for member, online in listed.items() if online)}
         problems = list(_primary_problems(me, listed, desired, primary))
+        if has_source and not live.linked:
+            problems.append("the replication link to the source is down")
     else:
         upstream = None if live.upstream is None else member_at(live.upstream.host)
         # A replica cannot see the other replicas. They count as alive, so the agents are ranked by ordinal.

@@ -133,6 +133,7 @@ def heal_replication(context: ReconcileContext, failover: FailoverHooks) -> Reco
             empty=reporter.status.empty,
             member_timeout_s=MEMBER_TIMEOUT_S,
             external=state.announced,
+            has_source=state.source is not None,
         )
         family = "IPv6" if ":" in env.address else "IPv4"
         for name in ensure_endpoints(

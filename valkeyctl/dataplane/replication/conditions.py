@@ -65,9 +65,9 @@ def report(spec: ReplicationSpec, view: ReplicationView) -> ReplicationReport:
         conditions=(
             _ready(planned),
             _members_present(state),
-            _one_primary(state, primary),
+            _source_linked(primary) if spec.has_source else _one_primary(state, primary),
             _replicas_in_sync(state, primary),
-            *_writes_refused(primary),
+            *(() if spec.has_source else _writes_refused(primary)),
             *((disks_written(state.nodes.values()),) if spec.persistent else ()),
         ),
         primary=primary.endpoint.pod if primary else "",
@@ -127,6 +127,14 @@ def _one_primary(state: ReplicationState, primary: ServerView | None) -> Conditi
     if primary.member not in state.spec.members:
         return Condition("OnePrimary", Status.FALSE, "PrimaryRemoved", f"{primary.member} is no longer in the spec")
     return Condition("OnePrimary", Status.TRUE, "SinglePrimary")
+
+
+def _source_linked(replica: ServerView | None) -> Condition:
+    if replica is None:
+        return Condition("SourceLinked", Status.FALSE, "NoReplica", "no reachable member replicates the source")
+    if not replica.linked:
+        return Condition("SourceLinked", Status.FALSE, "LinkDown", f"{replica.member} is not in sync with the source")
+    return Condition("SourceLinked", Status.TRUE, "Replicating")
 
 
 def _replicas_in_sync(state: ReplicationState, primary: ServerView | None) -> Condition:

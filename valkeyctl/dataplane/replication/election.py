@@ -15,7 +15,7 @@ from valkeyctl.dataplane.candidates import (
 from valkeyctl.dataplane.info import candidate_disk_problem
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Blocked
-from valkeyctl.dataplane.replication.model import Lineage, ReplicationSpec, ReplicationView, ServerView
+from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, Lineage, ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.view import Absent, Role, Unreachable, UnreachableReason
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -242,6 +242,8 @@ class PrimaryChoice:
 
 def decide_primary(state: ReplicationState) -> PrimaryChoice:
     """Determine the primary or the candidate for promotion, and what must be resolved first."""
+    if state.spec.has_source:
+        return _source_replica(state)
     with_data = [node for node in state.nodes.values() if node.has_data]
     if not with_data:
         return _bootstrap(state)
@@ -264,10 +266,26 @@ def settled_primary(state: ReplicationState) -> Member | None:
     primary role. If the primary is elected externally, only the recorded one is settled.
     """
     primary, recorded = decide_primary(state).primary, state.spec.last_primary
+    if primary is not None and state.spec.has_source:
+        return primary.member
     if primary is None or recorded is None:
         return None
     certain = not state.spec.external_election and Member(0, recorded) not in state.awaited
     return primary.member if certain or primary.member.ordinal == recorded else None
+
+
+def _source_replica(state: ReplicationState) -> PrimaryChoice:
+    """Choose the member that replicates the source. A primary is never demoted, because it may have new writes."""
+    if not state.primaries:
+        return PrimaryChoice(primary=state.nodes.get(SOURCE_REPLICA))
+    promoted = tuple(node.member for node in state.primaries)
+    return PrimaryChoice(
+        problem=Blocked(
+            f"{' and '.join(map(str, promoted))} was promoted by hand, and no longer receives the source's writes",
+            "To keep its data, remove `bootstrap`. To replicate the source again, recreate the instance.",
+            promoted,
+        )
+    )
 
 
 # --- A primary with data exists ---------------------------------------------------------------------------------------

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 MEMBER_TIMEOUT_S = 10.0
 """Seconds to wait for unresponsive members before the best responding member is promoted."""
+SOURCE_REPLICA = Member(0, 0)
+"""The member that replicates the source of a group that has one. No scale-in removes it."""
 
 
 @dataclass(frozen=True)
@@ -60,6 +62,8 @@ class ReplicationSpec:
         leaving: Members that exist but are no longer desired. The primary role is moved away from them, and no replica
             stays attached to them.
         external: The address that each member announces in place of its DNS name, for outside Sentinel clients.
+        has_source: The group replicates a server outside the instance. `SOURCE_REPLICA` then takes the place of the
+            primary without accepting writes, and no server is promoted.
     """
 
     instance: str
@@ -75,6 +79,7 @@ class ReplicationSpec:
     external_election: bool = False
     leaving: tuple[Member, ...] = ()
     external: Mapping[Member, Address] = field(default_factory=dict[Member, Address], hash=False)
+    has_source: bool = False
 
     def __post_init__(self) -> None:
         if not 0 <= self.replicas <= MAX_REPLICAS:

@@ -375,6 +375,9 @@ def plan(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
     announce_names(state, builder)
     if choice.primary is None:
         plan_promotion(state, choice, builder)
+    elif spec.has_source and not choice.primary.linked:
+        # Its agent attaches it to the source. Until then, it cannot serve a sync to the other members.
+        builder.wait(choice.primary.member, "it is in sync with the source", WaitReason.REPLICA_SYNC)
     else:
         attach_replicas(state, choice.primary, builder)
         plan_switchover(state, choice.primary, builder)

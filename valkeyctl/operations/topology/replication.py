@@ -74,6 +74,7 @@ from valkeyctl.operations.topology.base import (
     data_loss_blocker,
     health_outputs,
 )
+from valkeyctl.operations.topology.source import SourceUpdate
 
 FINAL_OBSERVATION_RETRIES = 5
 """The number of retries of the final observation if it is not Ready."""
@@ -107,6 +108,7 @@ class ReplicationTopology:
             persistent=desired.persistent,
             empty=bool(status and status.empty),
             external=desired.announced,
+            has_source=desired.source is not None,
         )
 
         def with_leaving(discovery: MemberDiscovery) -> ReplicationSpec:
@@ -270,13 +272,14 @@ class ReplicationUpdater:
         self._rollout = GroupRollout(session.spec, options, self._pods, self._mode, self._switchover)
         self._rollout.desired_primary = self._desired.primary
         self._endpoints = EndpointUpdater(session.api, self._ref.namespace, self._ref.instance, context.engine.progress)
+        self._source = SourceUpdate(session, context, self._await)
         self._last_view: ReplicationView | None = None
         self._primary_moved = False
 
     # --- The steps of an update --------------------------------------------------------------------------------------
 
     def prepare(self) -> None:
-        """Clean up after the previous failover mode, and create the EndpointSlices and any primary Lease."""
+        """Clean up after the previous failover mode, create the shared objects, and prepare a change of the source."""
         desired, previous, api = self._desired, self._context.previous, self.session.api
         namespace, instance, owner = self._ref.namespace, self._ref.instance, self._ref.owner
         self._reporter.record_steps(leave_previous_sentinels(desired, previous, api, self.session.dialer.credentials))
@@ -286,6 +289,7 @@ class ReplicationUpdater:
             ensure_primary_lease(api, namespace, instance, owner, duration_s=desired.automatic_failover_s)
             # A switchover request left by a killed run would fire as soon as its target is in sync again.
             cancel_switchover(api, namespace, instance)
+        self._source.prepare()
 
     def reconcile(self) -> None:
         """Reconcile the servers, Pods and Sentinels, and finally switch over to the desired primary."""
@@ -320,7 +324,9 @@ class ReplicationUpdater:
             time.sleep(_RETRY_INTERVAL_S)
             observed = self._observe()
         spec, pods = self.session.spec, self.watch.read_pods(self.session.spec.members)
-        summary = f"primary {observed.report.primary}, {pluralize(spec.replicas, 'replica')}"
+        source = self._desired.source
+        role = f"read-only copy of {source.address} on" if source else "primary"
+        summary = f"{role} {observed.report.primary}, {pluralize(spec.replicas, 'replica')}"
         return UpdateResult(self._health(observed, pods), summary, self._topology.outputs(observed.report, pods))
 
     def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:  # noqa: ARG002
@@ -352,6 +358,18 @@ class ReplicationUpdater:
     ) -> ReplicationView:
         """Run the reconcile loop on the servers for at most `at_most_s` seconds, within the update's deadline."""
         spec = self.session.spec if wanted is None else replace(self.session.spec, primary=wanted.ordinal)
+        return self._reconcile_with(lambda spec, view: self._plan(decide, spec, view), spec, at_most_s)
+
+    def _await(self, condition: GroupPlanner) -> ReplicationView:
+        """Observe the servers until `condition` returns Done, without recording a primary or routing clients."""
+        return self._reconcile_with(condition, self.session.spec, float("inf"))
+
+    def _reconcile_with(self, planner: GroupPlanner, spec: ReplicationSpec, at_most_s: float) -> ReplicationView:
+        def plan_and_keep_view(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+            self._last_view = view  # For `check_continue`.
+            self.watch.start_deadline.reset_responding(view.nodes)
+            return planner(spec, view)
+
         return reconcile_replication(
             spec,
             self.session.discovery,
@@ -359,13 +377,13 @@ class ReplicationUpdater:
             deadline_s=self._switchover.remaining_s(at_most_s),
             progress=self._on_progress,
             check_interrupted=self.check_continue,
-            planner=lambda spec, view: self._plan(decide, spec, view),
+            planner=plan_and_keep_view,
         )
 
     def _plan(self, decide: GroupPlanner, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-        """Plan one pass under the failover mode, and keep the view for `check_continue`."""
-        self._last_view = view
-        self.watch.start_deadline.reset_responding(view.nodes)
+        """Plan one pass under the failover mode."""
+        if (waiting := self._source.pending(view, replaces_pods=bool(self._pods.outdated))) is not None:
+            return waiting
         current = spec_with_fresh_primary(view, self._mode, spec)
         primary = settled_primary(ReplicationState(current, view))
         if primary is not None and primary.ordinal != self._mode.last_primary:

@@ -1,0 +1,83 @@
+"""Connections from an agent to the source, with the password and certificates that the desired state names."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Mapping
+from functools import partial
+
+from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import one_line
+from valkeyctl.dataplane.tls import CERT_FILE, KEY_FILE, load_pair
+from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import SecretReference, SourceConfig
+from valkeyctl.kube.secrets import read_keys
+
+TIMEOUT_S = 5.0
+"""Seconds to wait for a connection and for each reply. A large source does not reply while it forks."""
+PERMISSIONS_REMEDY = "Allow the source's user `+info +replconf +psync`. Most managed services do not allow replication."
+_CREDENTIALS_REMEDY = "Check `username` and `passwordSecret`. A password must not end with an unintended newline."
+_SETTING = "bootstrap.source"
+
+
+def connect(api: Api, namespace: str, source: SourceConfig) -> ServerConnection:
+    """Return an authenticated connection to the source. The Secrets are read on every call.
+
+    Raises a ValkeyctlError that contains no password.
+    """
+    password = _read_value(api, namespace, source.password)
+    try:
+        context = _tls_context(api, namespace, source) if source.tls else None
+        handshake = context and partial(context.wrap_socket, server_hostname=source.server_name or source.host)
+        link = ServerConnection(source.host, source.port, TIMEOUT_S, handshake)
+        refusal = link.authenticate(password.encode(), source.username or "") if password else None
+    except (OSError, MalformedReplyError) as error:
+        raise _unreachable(source, error) from error
+    if refusal is None:
+        return link
+    link.close()
+    # A server that does not know `AUTH` quotes its arguments.
+    cause = one_line(refusal.text.partition(", with args")[0].replace(password, "[redacted]"))
+    raise ValkeyctlError(f"{source.address} rejected the credentials", cause=cause, remedy=_CREDENTIALS_REMEDY)
+
+
+def read_info(link: ServerConnection, source: SourceConfig) -> Mapping[str, str]:
+    """Return the fields of the source's `INFO`. Raises a ValkeyctlError."""
+    try:
+        reply = link.execute(("INFO",))[0]
+        if not isinstance(reply, RawErrorReply):
+            return info_fields(reply)
+    except (OSError, MalformedReplyError) as error:
+        raise _unreachable(source, error) from error
+    remedy = _CREDENTIALS_REMEDY if reply.code == "NOAUTH" else PERMISSIONS_REMEDY if reply.code == "NOPERM" else ""
+    raise ValkeyctlError(f"{source.address} rejected INFO", cause=one_line(reply.text), remedy=remedy)
+
+
+def _read_value(api: Api, namespace: str, reference: SecretReference | None) -> str:
+    if reference is None:
+        return ""
+    return read_keys(api, namespace, str(reference["secretName"]), [str(reference["key"])], _SETTING)[0]
+
+
+def _tls_context(api: Api, namespace: str, source: SourceConfig) -> ssl.SSLContext:
+    """Return a context that verifies the source's certificate and name. Raises KubeError or ssl.SSLError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if ca_bundle := _read_value(api, namespace, source.ca):
+        context.load_verify_locations(cadata=ca_bundle.encode("ascii", "ignore").decode())
+    else:
+        context.load_default_certs()
+    if source.certificate_secret:
+        load_pair(context, *read_keys(api, namespace, source.certificate_secret, [CERT_FILE, KEY_FILE], _SETTING))
+    return context
+
+
+def _unreachable(source: SourceConfig, error: Exception) -> ValkeyctlError:
+    if isinstance(error, ssl.SSLError):
+        remedy = "Check that the source uses TLS, and check `tls.caSecret`, `tls.serverName`, `tls.certificateSecret`."
+    else:
+        remedy = (
+            "Check `host` and `port`, whether the source requires `tls` or a client certificate, and that its "
+            "NetworkPolicy admits the instance's Pods."
+        )
+    return ValkeyctlError(f"cannot connect to {source.address}", cause=one_line(str(error)), remedy=remedy)

@@ -1,0 +1,53 @@
+"""The thread and the HTTP route of replication from a source. Both are idle in an instance that has none.
+
+The server's start waits for this module, so the follower is imported only when it is needed.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from valkeyctl.agent.http import Request, Response
+from valkeyctl.agent.runtime import DesiredStateCache
+from valkeyctl.kube.serialization import encode
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.source.follower import SourceFollower
+
+INTERVAL_S = 1.0
+"""Seconds between passes."""
+
+
+class SourceLoop:
+    """The runner of the `SourceFollower`, which it creates on first use."""
+
+    def __init__(self, desired: DesiredStateCache, create: Callable[[], SourceFollower]) -> None:
+        self._desired, self._create = desired, create
+        self._follower: SourceFollower | None = None
+        self._requested = False
+
+    @property
+    def problems(self) -> tuple[str, ...]:
+        """Return the problems that need a reconcile."""
+        return () if self._follower is None else self._follower.problems
+
+    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
+        """Run a pass every `INTERVAL_S` seconds while the instance may have a source, until `stopping` is set."""
+        while not stopping.wait(INTERVAL_S):
+            beat()
+            if self._requested or self._desired.has_source or (self._follower and self._follower.is_active):
+                self._requested = False
+                self._follower = self._follower or self._create()
+                self._follower.run_pass()
+
+    def handle_request(self, _request: Request) -> Response:
+        """Respond with the latest `SourceReport`, or with `null`. The report has no secret, so it needs no signature.
+
+        A request also makes the next pass read the desired state, whose mounted copy can be a minute old.
+        """
+        self._requested = True
+        report = None if self._follower is None else self._follower.report()
+        return Response(200, f"{json.dumps(encode(report))}\n".encode(), {"Content-Type": "application/json"})

@@ -1,0 +1,177 @@
+"""The relay through which the local server replicates the source.
+
+The server replicates a loopback port with its usual settings. The relay completes the handshake with the source on its
+behalf, and then copies bytes in both directions. The server therefore never has the source's password or CA, and cannot
+reach the source once the relay is closed. Protocol: https://valkey.io/topics/replication/.
+"""
+
+from __future__ import annotations
+
+import hmac
+import io
+import select
+import socket
+import ssl
+import threading
+from collections.abc import Callable, Collection, Sequence
+from contextlib import ExitStack, suppress
+
+from valkeyctl.agent.client import MalformedReplyError
+from valkeyctl.dataplane.model import Address
+
+HANDSHAKE_TIMEOUT_S = 60.0
+"""Seconds that either side may be silent during the handshake. It equals Valkey's default `repl-timeout`."""
+POLL_S = 0.2
+"""Seconds between checks of whether the relay was closed."""
+CHUNK_BYTES = 256 << 10
+MAX_LINE_BYTES = 4096
+_OK = b"+OK\r\n"
+_PRIVATE_OPTIONS = frozenset({b"listening-port", b"ip-address"})
+"""The `REPLCONF` options that are not forwarded. With them, the source's Sentinels could try to promote this server."""
+_FULL_SYNC_REPLIES = (b"+FULLRESYNC", b"+DUALCHANNELSYNC")
+
+
+class Relay:
+    """A listener on the loopback interface that serves each connection in its own thread.
+
+    Attributes:
+        address: The address for `REPLICAOF`.
+        received_bytes: The bytes received from the source since the last handshake.
+        full_syncs: The number of full syncs that the source has begun. The caller may reset it.
+        refusal: The error reply with which the source last refused to replicate, or "". The caller may reset it.
+    """
+
+    def __init__(
+        self,
+        connect: Callable[[], socket.socket],
+        passwords: Callable[[], Collection[bytes]],
+        tls: Callable[[], ssl.SSLContext | None],
+    ) -> None:
+        """Listen on a free port. Raises OSError.
+
+        Args:
+            connect: Returns an authenticated connection to the source, or raises OSError to refuse the local server.
+            passwords: Returns the passwords with which the local server may authenticate.
+            tls: Returns the server-side context if the local server replicates over TLS, and otherwise None.
+        """
+        self._connect, self._passwords, self._tls = connect, passwords, tls
+        self._closed = threading.Event()
+        self._streams: set[socket.socket] = set()
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self._listener.settimeout(POLL_S)
+        self.address = Address(*self._listener.getsockname())
+        self.received_bytes = self.full_syncs = 0
+        self.refusal = ""
+        threading.Thread(target=self._accept, name="relay", daemon=True).start()
+
+    @property
+    def is_connected(self) -> bool:
+        """Return whether a connection to the source is open."""
+        return bool(self._streams)
+
+    def close(self) -> None:
+        """Stop listening and relaying within `POLL_S` seconds. Idempotent."""
+        self._closed.set()
+
+    def _accept(self) -> None:
+        with self._listener:
+            while not self._closed.is_set():
+                with suppress(OSError):
+                    replica, _ = self._listener.accept()
+                    threading.Thread(target=self._serve, args=(replica,), name="relay", daemon=True).start()
+
+    def _serve(self, replica: socket.socket) -> None:
+        # After a failure the server reconnects by itself. The follower's own queries report the cause.
+        with suppress(OSError, ValueError, MalformedReplyError), ExitStack() as sockets:
+            sockets.enter_context(replica).settimeout(HANDSHAKE_TIMEOUT_S)
+            replica.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if (context := self._tls()) is not None:
+                replica = sockets.enter_context(context.wrap_socket(replica, server_side=True))
+            self._authenticate(replica)
+            source = sockets.enter_context(self._connect())
+            self._streams.add(source)
+            sockets.callback(self._streams.discard, source)
+            source.settimeout(HANDSHAKE_TIMEOUT_S)
+            self._handshake(replica, source)
+            self._copy(replica, source)
+
+    def _authenticate(self, replica: socket.socket) -> None:
+        """Require the instance's replication password, because other containers share the loopback interface."""
+        while (command := _read_command(replica)) == [b"PING"]:
+            replica.sendall(b"+PONG\r\n")
+        if command[0] != b"AUTH" or not any(hmac.compare_digest(command[-1], known) for known in self._passwords()):
+            raise PermissionError("the replication password is wrong")
+        replica.sendall(_OK)
+
+    def _handshake(self, replica: socket.socket, source: socket.socket) -> None:
+        """Forward `REPLCONF` and the request for a sync, and return when the source has accepted that request."""
+        while (command := _read_command(replica))[0] == b"REPLCONF":
+            if _PRIVATE_OPTIONS.isdisjoint(command[1:2]):
+                _forward(command, replica, source)
+            else:
+                replica.sendall(_OK)
+        if command[0] not in {b"PSYNC", b"SYNC"}:
+            raise ValueError("unexpected command in the replication handshake")
+        reply = _forward(command, replica, source)
+        if reply.startswith(b"-"):
+            self.refusal = reply[1:].decode(errors="replace").strip()
+            raise ConnectionRefusedError(self.refusal)
+        self.received_bytes = 0
+        self.full_syncs += reply.startswith(_FULL_SYNC_REPLIES)
+
+    def _copy(self, replica: socket.socket, source: socket.socket) -> None:
+        """Copy in both directions until a side disconnects or the relay is closed.
+
+        Neither direction may block the other. A server that is loading an RDB reads nothing, but sends newlines to keep
+        the source from timing out. Two threads cannot share a TLS socket, so one thread uses nonblocking sockets.
+        """
+        directions = ((source, replica), (replica, source))
+        unsent = {replica: b"", source: b""}
+        for side in unsent:
+            side.setblocking(False)  # noqa: FBT003 - a positional-only argument
+        while not self._closed.is_set():
+            progressed = False
+            for sender, receiver in directions:
+                with suppress(BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+                    unsent[receiver] = data = unsent[receiver] or sender.recv(CHUNK_BYTES)
+                    if not data:
+                        return
+                    count = receiver.send(data)
+                    unsent[receiver], progressed = data[count:], True
+                    self.received_bytes += count if sender is source else 0
+            if not progressed:
+                readable = [sender for sender, receiver in directions if not unsent[receiver]]
+                select.select(readable, [side for side, data in unsent.items() if data], [], POLL_S)
+
+
+def _forward(command: Sequence[bytes], replica: socket.socket, source: socket.socket) -> bytes:
+    """Send a command to the source, pass the first line of the reply to the replica, and return that line."""
+    source.sendall(b"*%d\r\n" % len(command) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in command))
+    while True:
+        line = _read_line(source)
+        replica.sendall(line)
+        if line.strip():  # The source sends empty lines while it prepares the RDB.
+            return line
+
+
+def _read_command(replica: socket.socket) -> list[bytes]:
+    """Read one RESP array of bulk strings. Raises OSError, or ValueError if it is malformed."""
+    command: list[bytes] = []
+    for _ in range(int(_read_line(replica).removeprefix(b"*"))):
+        size, word = int(_read_line(replica).removeprefix(b"$")), b""
+        while len(word) < min(size, MAX_LINE_BYTES) + 2:
+            word += _read_line(replica)
+        command.append(word[:size])
+    if not command:
+        raise ValueError("empty command")
+    return command
+
+
+def _read_line(sock: socket.socket) -> bytes:
+    """Read one line without buffering, so that the bytes after the handshake stay in the socket. Raises OSError."""
+    line = io.BytesIO()
+    while line.tell() < MAX_LINE_BYTES and (byte := sock.recv(1)):
+        line.write(byte)
+        if byte == b"\n":
+            return line.getvalue()
+    raise ConnectionResetError("the connection was closed, or a line is too long")

@@ -1,0 +1,120 @@
+"""The state of replication from a source, which the first member's agent reports to `pulumi up` and `status`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import minor_version_tuple, server_version
+from valkeyctl.dataplane.progress import format_bytes
+
+PATH = "/source"
+"""The agent's HTTP route that returns a `SourceReport` as one line of JSON."""
+
+
+@dataclass(frozen=True)
+class SourceProblem:
+    """The reason why the source cannot be replicated. The fields are those of `ValkeyctlError`."""
+
+    what: str
+    cause: str = ""
+    remedy: str = ""
+
+    def __str__(self) -> str:
+        return self.as_error().message
+
+    def as_error(self) -> ValkeyctlError:
+        """Return the problem as an error for the user."""
+        return ValkeyctlError(self.what, where="bootstrap.source", cause=self.cause, remedy=self.remedy)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SourceReport:
+    """One observation of the source and of the server that replicates it. It contains no secret.
+
+    Attributes:
+        age_s: Seconds since the observation began.
+        server: The source's product and version, such as "Redis 7.0.15", or "" if it could not be queried.
+        keys: The number of keys in the source.
+        dataset_bytes: The memory that those keys use in the source.
+        linked: The full sync has finished, and the replication link is up.
+        received_bytes: The bytes that were received since the link was last established.
+        lag_bytes: The bytes of the source's replication stream that are not applied yet, or None if unknown.
+        comparable: The copy has a replication offset, by which the members' data can be ranked. A source that never
+            had a replica provides one only with its first write or `PING`.
+        idle_s: Seconds for which the source has accepted no write.
+    """
+
+    age_s: float = 0.0
+    server: str = ""
+    keys: int = 0
+    dataset_bytes: int = 0
+    linked: bool = False
+    received_bytes: int = 0
+    lag_bytes: int | None = None
+    comparable: bool = False
+    idle_s: float = 0.0
+    problem: SourceProblem | None = None
+
+    @property
+    def contents(self) -> str:
+        """The source's version and size, for display."""
+        return f"{self.server}, {self.keys:,} keys, {format_bytes(self.dataset_bytes)}"
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Compatibility of a source, from its `INFO`. Pure.
+
+FIRST_FOREIGN_REDIS = (7, 4)
+"""The first Redis version whose RDB format (12) Valkey cannot load. Source: https://valkey.io/topics/migration/."""
+
+
+def describe_server(info: Mapping[str, str]) -> str:
+    """Return the product and version of a server, such as "Redis 7.0.15". Raises KeyError."""
+    return f"{'Valkey' if 'valkey_version' in info else 'Redis'} {server_version(info)}"
+
+
+def incompatibility(source: Mapping[str, str], local_version: str) -> SourceProblem | None:
+    """Return why a Valkey server of `local_version` cannot replicate the server with the `INFO` fields `source`.
+
+    Valkey changes its RDB format only in major versions. Raises KeyError if `source` has no version.
+    """
+    mode = source.get("server_mode") or source.get("redis_mode")
+    if mode == "sentinel":
+        return SourceProblem("the source is a Sentinel", remedy="Set `host` and `port` to those of a data server.")
+    if mode == "cluster" or source.get("cluster_enabled") == "1":
+        return SourceProblem(
+            "the source runs in cluster mode",
+            "a `replica` instance can replicate only one server, which has only a part of the keys",
+            "Remove `follow: true` to copy all shards once.",
+        )
+    version, local = minor_version_tuple(server_version(source)) or (0, 0), minor_version_tuple(local_version)
+    unreadable = f"Valkey {local_version} cannot read the RDB format of {describe_server(source)}"
+    if "valkey_version" not in source and version >= FIRST_FOREIGN_REDIS:
+        return SourceProblem(
+            unreadable,
+            "Valkey can replicate Redis only up to version 7.2",
+            "Move the data with a tool that rewrites it as commands, such as RedisShake or RIOT.",
+        )
+    if "valkey_version" in source and local is not None and version[0] > local[0]:
+        remedy = f'Set `version: "{version[0]}.{version[1]}"` or later.'
+        return SourceProblem(unreadable, "the source has a newer major version", remedy)
+    if source.get("master_link_status") == "down":
+        return SourceProblem(
+            "the source is a replica whose link to its primary is down",
+            "its data may be outdated",
+            "Repair the source, or set `host` to its primary.",
+        )
+    return None
+
+
+def memory_shortage(dataset_bytes: int, maxmemory: int) -> SourceProblem | None:
+    """Return a problem if the source's data exceeds `maxmemory`, in bytes. A replica does not evict keys."""
+    if not 0 < maxmemory < dataset_bytes:
+        return None
+    return SourceProblem(
+        "the source's data does not fit into `maxmemory`",
+        f"it uses {dataset_bytes:,} bytes, and `maxmemory` is {maxmemory:,}",
+        "Raise `resources.limits.memory`, or `config.maxmemory` if it is set.",
+    )
