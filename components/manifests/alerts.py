@@ -49,6 +49,7 @@ class AlertScope:
         exporter: Whether the exporter is enabled. Without it, the alerts on its metrics are omitted.
         is_cache: Whether the eviction policy can evict any key, so that reaching `maxmemory` is normal.
         memory_limit: The memory limit of the server container in bytes, or None.
+        has_source: Whether the instance replicates a source, so that all its members are replicas.
     """
 
     namespace: str
@@ -60,6 +61,7 @@ class AlertScope:
     tls: bool = False
     is_cache: bool = False
     memory_limit: int | None = None
+    has_source: bool = False
 
     def series(self, metric: str, *matchers: str) -> str:
         """Return a selector for a metric of the instance's server Pods. Sentinel Pods have no `shard` label."""
@@ -116,15 +118,16 @@ def _availability(scope: AlertScope) -> Iterator[_Alert]:
             "Some hash slots are not served.",
             "{{ $value }} slots are unassigned or belong to a failed node.",
         )
-    yield _Alert(
-        "ValkeyNoPrimary",
-        "critical",
-        no_primary,
-        "1m",
-        "A shard has no primary.",
-        f"{{{{ $value }}}} of {scope.shards} primaries are down or not scraped.",
-    )
-    if replicas := scope.shards * scope.replicas:
+    if not scope.has_source:
+        yield _Alert(
+            "ValkeyNoPrimary",
+            "critical",
+            no_primary,
+            "1m",
+            "A shard has no primary.",
+            f"{{{{ $value }}}} of {scope.shards} primaries are down or not scraped.",
+        )
+    if replicas := scope.shards * scope.replicas + scope.has_source:
         yield _Alert(
             "ValkeyReplicaDown",
             "warning",

@@ -112,9 +112,9 @@ class ServerConnection:
         """Return the file descriptor, for `select`. It becomes readable when the server closes the connection."""
         return self._socket.fileno()
 
-    def detach(self) -> socket.socket:
-        """Return the socket, which the caller must close, and stop using it. No reply may be outstanding."""
-        self._connection._sock = None  # noqa: SLF001  # pyright: ignore  # otherwise valkey-py's finalizer closes it
+    @property
+    def stream(self) -> socket.socket:
+        """The socket, for a protocol other than commands and replies. Only valid while no reply is outstanding."""
         return self._socket
 
     def is_closed(self) -> bool:

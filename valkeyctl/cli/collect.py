@@ -13,11 +13,13 @@ from itertools import repeat
 from valkeyctl.cli.members import (
     MemberOverview,
     SentinelOverview,
+    SourceOverview,
     certificate_conditions,
     cluster_rows,
     memory_conditions,
     replication_rows,
     sentinel_rows,
+    source_overview,
 )
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster.conditions import Report, report
@@ -70,6 +72,7 @@ from valkeyctl.kube.replication import (
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
 from valkeyctl.kube.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
 from valkeyctl.kube.workloads import list_workloads, requested_members
+from valkeyctl.operations.topology.source import request_report
 
 _MAX_PARALLEL = 4
 
@@ -180,6 +183,7 @@ class Overview:
         observed_at: The time of the conditions if they come from the status ConfigMap, or "" if they are current.
         failure_by_agent: The failed reconcile was an agent's, not that of `pulumi up`.
         last_failover: The last failover or switchover that an agent or `pulumi up` recorded.
+        source: The server outside the instance that it replicates, or None.
     """
 
     namespace: str
@@ -200,6 +204,7 @@ class Overview:
     observed_at: str = ""
     failure_by_agent: bool = False
     last_failover: PrimaryChange | None = None
+    source: SourceOverview | None = None
 
 
 def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
@@ -228,6 +233,8 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
             result = _unreachable(recorded, discovery, found, error)
         else:
             result = _current(recorded, found.status, observation)
+    if (source := found.desired.source) is not None:
+        result = replace(result, source=source_overview(source.address, request_report(discovery, transport)))
     secret = (found.desired.credentials or {}).get("tls")
     return replace(result, conditions=(*result.conditions, *certificate_conditions(api, found.namespace, secret)))
 
@@ -377,6 +384,7 @@ def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance,
         persistent=desired.persistent,
         empty=bool(status and status.empty),
         external=desired.announced,
+        has_source=desired.source is not None,
     )
     watch = trusted_sentinel_config(desired.sentinel_config, namespace, instance)
     members = GroupMembers(

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import Address, Spec
 from valkeyctl.dataplane.progress import format_bytes
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ServerView
@@ -64,6 +65,38 @@ class SentinelOverview:
     zone: str = ""
     version: str = ""
     problem: str = ""
+
+
+@dataclass(frozen=True)
+class SourceOverview:
+    """The server outside the instance that it replicates.
+
+    Attributes:
+        link: `up`, `down`, or `unknown` if the agent that replicates the source does not respond.
+        lag: The bytes that are not replicated yet, or None if unknown.
+        server: The source's product and version, or "" if it does not respond.
+        idle_seconds: The seconds since the source last accepted a write, as far as the agent has observed it.
+    """
+
+    address: str
+    link: str = "unknown"
+    lag: int | None = None
+    server: str = ""
+    keys: int | None = None
+    idle_seconds: int | None = None
+    problem: str = ""
+
+
+def source_overview(address: Address, report: SourceReport | None) -> SourceOverview:
+    """Return the overview of the source at `address`, from the report of the agent that replicates it."""
+    if report is None:
+        return SourceOverview(str(address))
+    overview = SourceOverview(str(address), "up" if report.linked else "down", problem=str(report.problem or ""))
+    if not report.server:
+        return overview
+    return replace(
+        overview, lag=report.lag_bytes, server=report.server, keys=report.keys, idle_seconds=int(report.idle_s)
+    )
 
 
 # ----------------------------------------------------------------------------------------------------------------------

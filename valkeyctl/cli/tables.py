@@ -15,7 +15,7 @@ from rich.text import Text
 from valkeyctl.cli.collect import Overview, unhealthy_conditions
 from valkeyctl.cli.doctor import Finding, Level
 from valkeyctl.cli.logs import LogLine
-from valkeyctl.cli.members import MemberOverview, SentinelOverview
+from valkeyctl.cli.members import MemberOverview, SentinelOverview, SourceOverview
 from valkeyctl.dataplane.view import Condition
 
 _COLORS = {"Ready": "green", "Initializing": "yellow", "Rebalancing": "yellow", "Degraded": "yellow", "Paused": "cyan"}
@@ -56,6 +56,8 @@ def _show(console: Console, overview: Overview) -> None:
     console.print(line)
     if change := overview.last_failover:
         console.print(Text(f"last failover or switchover: {change.time}, {change.old_primary} -> {change.new_primary}"))
+    if overview.source:
+        console.print(Text(_source_line(overview.source)))
     if overview.members:
         console.print(_member_table(overview.members))
     if overview.sentinels:
@@ -63,6 +65,14 @@ def _show(console: Console, overview: Overview) -> None:
     for text, style in _detail_lines(overview):
         console.print(Text(f"  {text}", style=style))
     console.print()
+
+
+def _source_line(source: SourceOverview) -> str:
+    facts = [f"link {source.link}", *([] if source.lag is None else [f"lag {source.lag:,} B"])]
+    if source.server:
+        writes = f"no writes for {source.idle_seconds} s" if source.idle_seconds else "accepting writes"
+        facts += [source.server, f"{source.keys:,} keys", writes]
+    return f"read-only copy of {source.address}: {', '.join(facts)}"
 
 
 def _member_table(members: Sequence[MemberOverview]) -> Table:
@@ -121,6 +131,8 @@ def _detail_lines(overview: Overview) -> list[tuple[str, str]]:
     lines: list[tuple[str, str]] = []
     if overview.problem:
         lines.append((overview.problem, "red"))
+    if overview.source and overview.source.problem:
+        lines.append((overview.source.problem, "red"))
     prefix = f"as of {overview.observed_at}: " if overview.observed_at else ""
     lines += [(f"{prefix}{line}", "yellow") for line in _condition_lines(overview)]
     if overview.failure:

@@ -245,9 +245,18 @@ class PrimaryAssignmentProvider(AssignmentProvider):
 
     rollout_keys = ("architecture", "replicas", "workload_revision", "primary_ordinal", "handover")
 
-    def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
-        """Reject a `primary` or switchover target that is not a member. `Preflight` checks the running instance."""
+    def on_check(self, olds: Props, news: Props) -> Props:
+        """Reject a `primary` or switchover target that is not a member, and log a planned change of the source.
+
+        `Preflight` checks the running instance.
+        """
         refuse_invalid_primary(news)
+        if (olds.get("source") or news.get("source")) and not is_unknown([news.get(key) for key in input_keys()]):
+            from valkeyctl.operations.topology.source import preview_source
+
+            # Not in `diff`, which Pulumi does not call for a new instance.
+            for line, warn in preview_source(parse_inputs(news, olds)):
+                engine().log_planned(line, warn=warn)
         return news
 
     def topology(self, olds: Props, news: Props) -> Topology:

@@ -30,6 +30,7 @@ _UPDATE_KEYS = (
     "paused",
     "architecture",
     "sentinels",
+    "source",
     "tls",
     "cluster_domain",
     "access",
@@ -49,7 +50,7 @@ class PreflightProvider(Provider):
         the running instance does not allow. If a later resource rejected them, they would already be partly applied.
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
-        from valkeyctl.operations.preflight import checks, pod_templates, users  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, pod_templates, source, users  # noqa: PLC0415
 
         refuse_move(olds, news)
         refuse_replaced_provider(olds, news)
@@ -74,6 +75,7 @@ class PreflightProvider(Provider):
                 if not urns.is_in_state(requested_urn()):
                     checks.warn_of_adoption(inputs, found, engine())
             if checks.has_servers(inputs):
+                source.check_source(olds, inputs)
                 checks.refuse_unsafe_changes(olds, inputs, running)
                 checks.check_version_change(olds, inputs)
             checks.check_certificate(inputs, engine(), planning=True)
@@ -214,6 +216,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         architecture: str | None = None,
         sentinels: pulumi.Input[Mapping[str, Any] | None] = None,
         sentinel_storage: pulumi.Input[Mapping[str, Any] | bool | None] = None,
+        source: pulumi.Input[Mapping[str, Any] | None] = None,
         provider_id: pulumi.Input[str] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
@@ -239,6 +242,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             architecture: "replica" or "failover". None or "cluster" means a cluster. "sentinel" means a standalone set
                 of Sentinels, which skips the checks and steps for servers.
             sentinels: The `sentinel` input of `PrimaryAssignment`. Sentinels are deregistered before a scale-in.
+            source: The `source` input of `PrimaryAssignment`.
             sentinel_storage: Like `storage`, for the instance's own Sentinels. False if they have no PVCs.
             provider_id: ID of the program's Kubernetes provider, if `connection` is derived from it.
         """
@@ -274,5 +278,6 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "sentinels": sentinels,
             "provider_id": provider_id,
             "sentinel_storage": sentinel_storage,
+            "source": source,
         }
         super().__init__(PreflightProvider(), name, props, with_secret_outputs(opts))

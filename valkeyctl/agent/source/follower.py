@@ -6,7 +6,6 @@ relay therefore requires a desired state that is read from the API server after 
 
 from __future__ import annotations
 
-import socket
 import ssl
 import time
 from collections.abc import Callable, Mapping
@@ -186,12 +185,12 @@ class SourceFollower:
         lease = read_primary_lease(api, env.namespace, env.instance)
         return state is not None and state.source == source and (lease is None or lease.holder is None)
 
-    def _open(self, source: SourceConfig) -> socket.socket:
+    def _open(self, source: SourceConfig) -> ServerConnection:
         """Return a connection for the relay, which calls this in its own thread. Raises OSError."""
         session = self._session
         with suppress(ValkeyctlError):
             if session is not None and session.may_connect and self._may_replicate(source):
-                return connection.connect(self._api(), self._env.namespace, source).detach()
+                return connection.connect(self._api(), self._env.namespace, source)
         raise ConnectionRefusedError("the source must not or cannot be replicated now")
 
     def _tls_context(self) -> ssl.SSLContext | None:

@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, suppress
 
-from valkeyctl.agent.client import MalformedReplyError
+from valkeyctl.agent.client import MalformedReplyError, ServerConnection
 from valkeyctl.dataplane.model import Address
 
 HANDSHAKE_TIMEOUT_S = 60.0
@@ -43,7 +43,7 @@ class Relay:
 
     def __init__(
         self,
-        connect: Callable[[], socket.socket],
+        connect: Callable[[], ServerConnection],
         passwords: Callable[[], Collection[bytes]],
         tls: Callable[[], ssl.SSLContext | None],
     ) -> None:
@@ -88,7 +88,7 @@ class Relay:
             if (context := self._tls()) is not None:
                 replica = sockets.enter_context(context.wrap_socket(replica, server_side=True))
             self._authenticate(replica)
-            source = sockets.enter_context(self._connect())
+            source = sockets.enter_context(self._connect()).stream
             self._streams.add(source)
             sockets.callback(self._streams.discard, source)
             source.settimeout(HANDSHAKE_TIMEOUT_S)

@@ -16,11 +16,11 @@ from functools import partial
 from valkeyctl.agent.env import AGENT_PORT
 from valkeyctl.agent.source.report import PATH, SourceReport
 from valkeyctl.dataplane.client import open_tcp
-from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import pod_name
 from valkeyctl.dataplane.plan import Done, Plan, Steps
 from valkeyctl.dataplane.progress import format_bytes
-from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import Action
 from valkeyctl.dataplane.steps import CompletedStep, Wait
 from valkeyctl.dataplane.view import Role
@@ -182,10 +182,21 @@ class SourceUpdate:
         if replica is None or _has_primary(view):
             return None
         if self._source is None:
-            is_attached = self._previous is not None and replica.linked and view.member_at(replica.upstream) is None
-            return _waiting("it has disconnected from the source") if is_attached else None
+            return self._pending_disconnect(view, replica)
         if self._is_synced and replica.linked:
             return None
+        return self._pending_sync(self._source, replaces_pods=replaces_pods)
+
+    def _pending_disconnect(self, view: ReplicationView, replica: ServerView) -> Plan[Action] | None:
+        if self._previous is None:
+            return None
+        if replica.linked and view.member_at(replica.upstream) is None:
+            return _waiting(f"it has disconnected from {self._previous.address}")
+        self._record(f"disconnected from {self._previous.address}")
+        self._previous = None
+        return None
+
+    def _pending_sync(self, source: SourceConfig, *, replaces_pods: bool) -> Plan[Action] | None:
         report = self._fresh_report()
         if report is not None and report.problem is not None:
             if report.server and replaces_pods:
@@ -193,11 +204,11 @@ class SourceUpdate:
             if self._problem_persists():
                 raise report.problem.as_error()
         elif report is not None and report.linked:
-            if self._source != self._previous and not self._is_synced:
-                self._record(f"synchronized with {self._source.address} ({report.contents})")
+            if source != self._previous and not self._is_synced:
+                self._record(f"synchronized with {source.address} ({report.contents})")
             self._is_synced = True
             return None
-        return _waiting(f"it is in sync with {self._source.address} ({_describe_sync(report)})")
+        return _waiting(f"it is in sync with {source.address} ({_describe_sync(report)})")
 
     def _require_empty(self, source: SourceConfig) -> None:
         if self._context.formed:
@@ -272,7 +283,7 @@ def _has_primary(view: ReplicationView) -> bool:
 
 
 def _waiting(condition: str) -> Plan[Action]:
-    return Steps((), (Wait(SOURCE_REPLICA, condition, WaitReason.OTHER),))
+    return Steps((), (Wait(SOURCE_REPLICA, condition),))
 
 
 def _describe_sync(report: SourceReport | None) -> str:
