@@ -157,7 +157,7 @@ def version_of(link: ServerConnection) -> str:
     return info_fields(link.execute(("INFO", "server"))[0]).get("valkey_version", "")
 
 
-def config_get(link: ServerConnection, names: Mapping[str, str]) -> dict[str, str]:
+def config_get(link: ServerConnection, names: Collection[str]) -> dict[str, str]:
     """Return the server's values of the directives, by `CONFIG GET`.
 
     Raises ConfigSetError, and as `ServerConnection.execute`.

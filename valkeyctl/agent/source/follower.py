@@ -15,13 +15,14 @@ from functools import partial
 
 from valkeyctl.agent.client import MalformedReplyError, ServerConnection, info_fields
 from valkeyctl.agent.config.files import AppliedConfig
+from valkeyctl.agent.config.live import ConfigSetError, config_get
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import replication_state
 from valkeyctl.agent.peers import mounted_certificates
 from valkeyctl.agent.runtime import DesiredStateCache, ServerMonitor
 from valkeyctl.agent.source import connection
 from valkeyctl.agent.source.relay import Relay
-from valkeyctl.agent.source.report import SourceProblem, SourceReport, describe_server, incompatibility, memory_shortage
+from valkeyctl.agent.source.report import CAPACITY_SETTINGS, SourceProblem, SourceReport, capacity_problem, describe_server, incompatibility
 from valkeyctl.dataplane.acl import REPLICATION
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count
@@ -93,7 +94,7 @@ class SourceFollower:
             return
         report = self._observe(session)
         self._latest = began_at, report
-        # The checks need the local server's version and `maxmemory`.
+        # The checks need the local server's version and settings.
         session.is_usable = report.problem is None and self._monitor.state.serving
         if report.problem is not None:
             self._log.warning(LOG_SOURCE, str(report.problem))
@@ -148,7 +149,7 @@ class SourceFollower:
         )
         local = self._linked_server(session)
         if local is None:
-            shortage = memory_shortage(report.dataset_bytes, self._maxmemory())
+            shortage = capacity_problem(info, self._capacity())
             return replace(report, problem=report.problem or shortage or session.retry_problem())
         session.relay.full_syncs = 0
         same_stream = info.get("master_replid") == local.history.replication_id
@@ -161,11 +162,11 @@ class SourceFollower:
         is_linked = local is not None and local.linked and local.upstream == session.relay.address
         return local.view(self._endpoint) if local is not None and is_linked else None
 
-    def _maxmemory(self) -> int:
-        """Return the local server's `maxmemory` in bytes, or 0 if it has no limit or does not respond."""
-        with suppress(OSError, MalformedReplyError), self._connect() as link:
-            return int(info_fields(link.execute(("INFO", "memory"))[0]).get("maxmemory", "0"))
-        return 0
+    def _capacity(self) -> Mapping[str, str]:
+        """Return the local server's `CAPACITY_SETTINGS`, or none if it does not respond."""
+        with suppress(OSError, MalformedReplyError, ConfigSetError), self._connect() as link:
+            return config_get(link, CAPACITY_SETTINGS)
+        return {}
 
     def _attach(self, session: _Session) -> None:
         """Point the local server at the relay, unless it is a primary. Idempotent."""

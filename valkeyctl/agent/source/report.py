@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.info import minor_version_tuple, server_version
+from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, server_version
 from valkeyctl.dataplane.progress import format_bytes
 
 PATH = "/source"
@@ -68,6 +68,8 @@ class SourceReport:
 
 FIRST_FOREIGN_REDIS = (7, 4)
 """The first Redis version whose RDB format (12) Valkey cannot load. Source: https://valkey.io/topics/migration/."""
+CAPACITY_SETTINGS = ("maxmemory", "databases")
+"""The directives of the local server that limit what it can replicate."""
 
 
 def describe_server(info: Mapping[str, str]) -> str:
@@ -109,12 +111,23 @@ def incompatibility(source: Mapping[str, str], local_version: str) -> SourceProb
     return None
 
 
-def memory_shortage(dataset_bytes: int, maxmemory: int) -> SourceProblem | None:
-    """Return a problem if the source's data exceeds `maxmemory`, in bytes. A replica does not evict keys."""
-    if not 0 < maxmemory < dataset_bytes:
-        return None
-    return SourceProblem(
-        "the source's data does not fit into `maxmemory`",
-        f"it uses {dataset_bytes:,} bytes, and `maxmemory` is {maxmemory:,}",
-        "Raise `resources.limits.memory`, or `config.maxmemory` if it is set.",
-    )
+def capacity_problem(source: Mapping[str, str], settings: Mapping[str, str]) -> SourceProblem | None:
+    """Return why the source's data does not fit a server with these `CAPACITY_SETTINGS`, or None.
+
+    A replica does not evict keys, and it exits if an RDB has a database that it lacks. Raises KeyError or ValueError.
+    """
+    used, maxmemory = int(source.get("used_memory_dataset", "0")), int(settings.get("maxmemory", "0"))
+    if 0 < maxmemory < used:
+        return SourceProblem(
+            "the source's data does not fit into `maxmemory`",
+            f"it uses {used:,} bytes, and `maxmemory` is {maxmemory:,}",
+            "Raise `resources.limits.memory`, or `config.maxmemory` if it is set.",
+        )
+    needed = 1 + max((int(name.removeprefix("db")) for name in keys_by_database(source)), default=0)
+    if needed > int(settings.get("databases", needed)):
+        return SourceProblem(
+            f"the source has keys in database {needed - 1}",
+            f"`databases` is {settings['databases']}",
+            f"Set `config.databases` to at least {needed}.",
+        )
+    return None
