@@ -22,7 +22,14 @@ from valkeyctl.agent.peers import mounted_certificates
 from valkeyctl.agent.runtime import DesiredStateCache, ServerMonitor
 from valkeyctl.agent.source import connection
 from valkeyctl.agent.source.relay import Relay
-from valkeyctl.agent.source.report import CAPACITY_SETTINGS, SourceProblem, SourceReport, capacity_problem, describe_server, incompatibility
+from valkeyctl.agent.source.report import (
+    CAPACITY_SETTINGS,
+    SourceProblem,
+    SourceReport,
+    capacity_problem,
+    describe_server,
+    incompatibility,
+)
 from valkeyctl.dataplane.acl import REPLICATION
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count

@@ -97,7 +97,7 @@ def incompatibility(source: Mapping[str, str], local_version: str) -> SourceProb
         return SourceProblem(
             unreadable,
             "Valkey can replicate Redis only up to version 7.2",
-            "Move the data with a tool that rewrites it as commands, such as RedisShake or RIOT.",
+            "Remove `follow: true` to copy it once, and set `config.rdb-version-check: relaxed` for that.",
         )
     if "valkey_version" in source and local is not None and version[0] > local[0]:
         remedy = f'Set `version: "{version[0]}.{version[1]}"` or later.'

@@ -17,7 +17,7 @@ from valkeyctl.agent.env import AGENT_PORT
 from valkeyctl.agent.source.report import PATH, SourceReport
 from valkeyctl.dataplane.client import open_tcp
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
-from valkeyctl.dataplane.model import pod_name
+from valkeyctl.dataplane.model import pluralize, pod_name
 from valkeyctl.dataplane.plan import Done, Plan, Steps
 from valkeyctl.dataplane.progress import format_bytes
 from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, ReplicationSpec, ReplicationView, ServerView
@@ -129,9 +129,12 @@ def _preview_cutover(desired: AssignmentInputs, source: SourceConfig) -> Iterato
         obstacle = cutover_obstacle(request_report(MemberDiscovery(api, ref.namespace, ref.instance), ref.transport))
     failover = " and enable automatic failover" if desired.automatic_failover_s else ""
     yield (
-        f"cut over from {source.address}: wait until its writes have stopped and are replicated, disconnect from it, "
-        f"then accept writes{failover}; later writes to the source are not copied, and this cannot be undone"
-    ), False
+        (
+            f"cut over from {source.address}: wait until its writes have stopped and are replicated, disconnect from it, "
+            f"then accept writes{failover}; later writes to the source are not copied, and this cannot be undone"
+        ),
+        False,
+    )
     if obstacle and desired.allow_data_loss:
         yield f"accept DATA LOSS because `allowDataLoss` is set: cut over although {obstacle}", True
     elif obstacle:
@@ -217,7 +220,8 @@ class SourceUpdate:
         def all_empty(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
             for member, node in view.nodes.items():
                 if node.keys or node.role is Role.PRIMARY:
-                    raise not_new_error(source, f"{member} has {node.keys:,} keys" if node.keys else "it has a primary")
+                    cause = f"{member} has {pluralize(node.keys, 'key')}" if node.keys else f"{member} is a primary"
+                    raise not_new_error(source, cause)
             missing = [member for member in spec.members if member in view.missing]
             return Steps((), tuple(Wait(member, "its server responds") for member in missing)) if missing else Done()
 

@@ -1,0 +1,152 @@
+"""A `replica` instance of real agents and servers that the real `PrimaryAssignment` provider makes follow a source."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from tests.agent.group_pods import AGENT_TOKEN, INSTANCE, OWNER, PODS, GroupPods
+from tests.agent.pods import NAMESPACE
+from tests.dataplane.servers import PORT, Server, new_address
+from tests.desired_states import group_state
+from tests.passwords import secret_object
+from tests.unit.kube import pod_builders
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.kube.desired_state import KEY, ensure_desired_state, read_desired_state, render_desired_state
+from valkeyctl.kube.labels import system_credentials, system_secret_name
+from valkeyctl.kube.lock import ensure_lease
+from valkeyctl.kube.status import ensure_status
+from valkeyctl.providers.assignment import PrimaryAssignmentProvider
+
+SECRETS = f"/api/v1/namespaces/{NAMESPACE}/secrets"
+SOURCE_PASSWORD = "the source's password"  # noqa: S105 - only for the test server
+REDIS = "redis-7.0"
+LEASE_DURATION_S = 5
+
+
+@contextmanager
+def source_server(folder: Path, version: str = REDIS, *, cluster: bool = False, **options: str) -> Generator[Server]:
+    """Run a source with the password `SOURCE_PASSWORD`. `options` are directives, with _ for -."""
+    settings = {"requirepass": SOURCE_PASSWORD, "repl-ping-replica-period": "1"}
+    settings |= {name.replace("_", "-"): value for name, value in options.items()}
+    folder.mkdir(exist_ok=True)
+    server = Server(version, "source", new_address(), folder, settings, cluster_mode=cluster)
+    server.start()
+    try:
+        server.await_ping()
+        yield server
+    finally:
+        server.kill()
+
+
+def source_input(server: Server, **more: Any) -> dict[str, Any]:
+    """Return the `source` input for a server, with the password in the Secret `old`."""
+    return {"host": server.address, "port": float(PORT), "password": {"secretName": "old", "key": "password"}, **more}
+
+
+@dataclass
+class FollowingPods(GroupPods):
+    """The Pods, their StatefulSet controller, and Pulumi's state of the `PrimaryAssignment`."""
+
+    revision: str = "r1"
+    inputs: dict[str, Any] = field(default_factory=dict[str, Any])
+    outputs: dict[str, Any] = field(default_factory=dict[str, Any])
+    replaced: list[Member] = field(default_factory=list[Member])
+
+    def prepare(self) -> None:
+        """Create what exists before the first `PrimaryAssignment`. No desired state is published yet."""
+        (self.root / "kubeconfig").write_text(self.fake.kubeconfig.replace("not-so-secret-token", AGENT_TOKEN))
+        (self.root / "hosts").write_text("127.0.0.1 localhost\n")
+        for ensure in (ensure_lease, ensure_status, ensure_desired_state):
+            ensure(self.api, NAMESPACE, INSTANCE, OWNER, architecture="replica")
+        self.fake.put(f"{SECRETS}/{system_secret_name(INSTANCE)}", secret_object())
+        self.store_secret("old", {"password": SOURCE_PASSWORD})
+        self.declare(self.revision)
+
+    def store_secret(self, name: str, data: Mapping[str, str]) -> None:
+        """Create or replace a Secret."""
+        self.fake.put(f"{SECRETS}/{name}", secret_object(data))
+
+    def declare(self, revision: str) -> None:
+        """Write the StatefulSet with a template of `revision`."""
+        self.revision = revision
+        manifest = pod_builders.workload(0, revision=revision, replicas=len(self.spec.members))
+        labels = pod_builders.labels(0, INSTANCE)
+        manifest["metadata"] = {"name": f"{INSTANCE}-s0", "namespace": NAMESPACE, "uid": "set", "labels": labels}
+        manifest["spec"]["selector"]["matchLabels"] = labels
+        self.fake.put(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{INSTANCE}-s0", manifest)
+
+    def start_pod(self, member: Member, *, empty: bool = False) -> None:
+        """Start a Pod of the current revision, with the desired state as the kubelet would mount it now."""
+        if (published := read_desired_state(self.api, NAMESPACE, INSTANCE)) is not None:
+            (self.root / KEY).write_text(render_desired_state(published))
+        super().start_pod(member, empty=empty)
+        pod = self.pods[member]
+        manifest = pod_builders.pod(0, member.ordinal, revision=self.revision, podIP=pod.address)
+        manifest["metadata"] |= {"name": pod.name, "namespace": NAMESPACE, "generateName": f"{INSTANCE}-s0-"}
+        manifest["metadata"]["labels"] |= pod_builders.labels(0, INSTANCE)
+        manifest["metadata"]["ownerReferences"][0]["name"] = f"{INSTANCE}-s0"
+        self.fake.put(f"{PODS}/{pod.name}", manifest)
+
+    def pulumi_up(self, source: Mapping[str, Any] | None, **more: Any) -> None:
+        """Run `check`, and then `create` or `update`. A failure leaves Pulumi's state unchanged."""
+        provider = PrimaryAssignmentProvider()
+        inputs = provider.check(self.inputs, self.new_inputs(source, **more)).inputs
+        result = provider.update("id", self.outputs, inputs) if self.outputs else provider.create(inputs)
+        self.inputs, self.outputs = inputs, result.outs or {}
+
+    def new_inputs(self, source: Mapping[str, Any] | None, **more: Any) -> dict[str, Any]:
+        """Return the inputs of the `PrimaryAssignment`."""
+        return {
+            "kubeconfig": self.fake.kubeconfig,
+            "transport": "direct",
+            "owner": OWNER,
+            "namespace": NAMESPACE,
+            "instance": INSTANCE,
+            "architecture": "replica",
+            "replicas": float(self.spec.replicas),
+            "port": float(PORT),
+            "timeout_s": 60.0,
+            "credentials": system_credentials(INSTANCE),
+            "workload_revision": self.revision,
+            "automatic_failover_s": self.desired.automatic_failover_s,
+            "source": source,
+            **more,
+        }
+
+    def recreate_evicted_pods(self, stopping: threading.Event) -> None:
+        """Act as the StatefulSet controller until `stopping` is set."""
+        while not stopping.wait(0.05):
+            for member, pod in list(self.pods.items()):
+                if f"{PODS}/{pod.name}" not in self.fake.objects:
+                    pod.stop()
+                    self.replaced.append(member)
+                    self.start_pod(member, empty=True)
+
+
+@contextmanager
+def new_instance(version: str, replicas: int, *, lease: bool = True, **settings: str) -> Generator[FollowingPods]:
+    """Start the Pods of an instance on which `pulumi up` has not run yet."""
+    desired = group_state(
+        OWNER, INSTANCE, "replica", replicas, port=PORT, automatic_failover_s=LEASE_DURATION_S if lease else None
+    )
+    stopping = threading.Event()
+    pods = FollowingPods(ReplicationSpec(INSTANCE, replicas), version, settings, desired=desired)
+    # The processes that the controller starts are killed when its thread exits.
+    controller = threading.Thread(target=pods.recreate_evicted_pods, args=(stopping,))
+    with pods:
+        pods.start()
+        controller.start()
+        try:
+            yield pods
+        except BaseException:
+            print(pods.logs())
+            raise
+        finally:
+            stopping.set()
+            controller.join()
