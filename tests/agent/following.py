@@ -144,8 +144,8 @@ def new_instance(version: str, replicas: int, *, lease: bool = True, **settings:
         controller.start()
         try:
             yield pods
-        except BaseException:
-            print(pods.logs())
+        except Exception as error:
+            error.add_note(pods.logs())
             raise
         finally:
             stopping.set()
