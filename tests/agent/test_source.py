@@ -24,7 +24,8 @@ from valkeyctl.operations import switchover
 from valkeyctl.operations.topology import source as source_update
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
-LIBRARY = "#!lua name=lib\nredis.register_function{function_name='one', callback=function() return 1 end, flags={'no-writes'}}"
+LIBRARY = """#!lua name=lib
+redis.register_function{function_name='one', callback=function() return 1 end, flags={'no-writes'}}"""
 
 
 class KilledError(BaseException):
@@ -107,10 +108,8 @@ def test_follows_through_restarts_and_a_rollout_and_resumes_a_killed_cutover(
         assert status.source is not None
         assert (status.phase, status.source.link, status.source.lag, status.source.keys) == ("Ready", "up", 0, 3)
         # The source has one replica, without an address at which its Sentinels could promote it.
-        assert (info(source, "replication")["connected_slaves"], info(source, "replication")["slave0"]["port"]) == (
-            1,
-            0,
-        )
+        replication = info(source, "replication")
+        assert (replication["connected_slaves"], replication["slave0"]["port"]) == (1, 0)
 
         pods.pods[FIRST].kill_agent()
         pods.pods[FIRST].start_agent()

@@ -380,7 +380,7 @@ def test_json_output_has_stable_keys(api: Api, fake: FakeApi, tmp_path: Path) ->
     # The keys are camelCase, like the stack outputs.
     assert set(observed[0]) == {
         *("namespace", "instance", "phase", "conditions", "members", "advice", "todo", "failure", "failureOf", "busy"),
-        *("problem", "serverVersion", "architecture", "owner", "sentinels", "observedAt", "lastFailover"),
+        *("problem", "serverVersion", "architecture", "owner", "sentinels", "observedAt", "lastFailover", "source"),
     }
     keys = {
         "pod",

@@ -77,7 +77,7 @@ class SourceFollower:
         """Store the dependencies. `connect` returns an authenticated connection to the local server."""
         self._env, self._log, self._desired = environment, log, desired
         self._monitor, self._connect, self._api = monitor, connect, api
-        self._session: _Session | None = None
+        self._session: SourceSession | None = None
         self._latest: tuple[float, SourceReport] | None = None
         self._endpoints_due_at = float("-inf")
         self.problems: tuple[str, ...] = ()
@@ -130,9 +130,9 @@ class SourceFollower:
         if (source := state.source) is not None:
             passwords = AppliedConfig(self._env.run).passwords
             relay = Relay(partial(self._open, source), lambda: passwords(REPLICATION).accepted, self._tls_context)
-            self._session = _Session(source, relay)
+            self._session = SourceSession(source, relay)
 
-    def _observe(self, session: _Session) -> SourceReport:
+    def _observe(self, session: SourceSession) -> SourceReport:
         try:
             info = session.query(lambda: connection.connect(self._api(), self._env.namespace, session.source))
             return self._compare(session, info)
@@ -142,7 +142,7 @@ class SourceFollower:
             problem = SourceProblem(f"{session.source.address} is not a Redis or Valkey server")
         return SourceReport(linked=self._linked_server(session) is not None, problem=problem)
 
-    def _compare(self, session: _Session, info: Mapping[str, str]) -> SourceReport:
+    def _compare(self, session: SourceSession, info: Mapping[str, str]) -> SourceReport:
         """Compare the source's `INFO` with the local server. Raises LookupError or ValueError if it is malformed."""
         # Polled after the source, so that a lag of 0 means that everything that the source had is applied.
         version = self._monitor.refresh(POLL_TIMEOUT_S).fields.get("valkey_version", "")
@@ -163,7 +163,7 @@ class SourceFollower:
         lag = max(0, int(info["master_repl_offset"]) - local.history.offset) if same_stream else None
         return replace(report, linked=True, lag_bytes=lag, comparable=local.has_offset)
 
-    def _linked_server(self, session: _Session) -> ServerView | None:
+    def _linked_server(self, session: SourceSession) -> ServerView | None:
         """Return the local server's state if it is in sync through the relay, and otherwise None."""
         local = replication_state(self._monitor.state)
         is_linked = local is not None and local.linked and local.upstream == session.relay.address
@@ -175,7 +175,7 @@ class SourceFollower:
             return config_get(link, CAPACITY_SETTINGS)
         return {}
 
-    def _attach(self, session: _Session) -> None:
+    def _attach(self, session: SourceSession) -> None:
         """Point the local server at the relay, unless it is a primary. Idempotent."""
         local, address = replication_state(self._monitor.state), session.relay.address
         if local is None or local.upstream in (None, address) or not self._may_replicate(session.source):
@@ -224,7 +224,7 @@ class SourceFollower:
             self.problems = ("the primary Service does not select this Pod",) if is_outdated else ()
 
 
-class _Session:
+class SourceSession:
     """The relay to one source, and the connection over which that source is observed.
 
     Attributes:

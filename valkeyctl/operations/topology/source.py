@@ -100,7 +100,7 @@ def not_new_error(source: SourceConfig, cause: str) -> ChangeRefusedError:
         f"only a new, empty instance can replicate {source.address}",
         where="bootstrap.source.follow",
         cause=f"{cause}, and a full sync would overwrite its data",
-        remedy="Remove `bootstrap`, or use a new instance name. To discard the data, destroy the instance and its PVCs.",
+        remedy="Remove `bootstrap`, or use a new instance name. To start over, destroy the instance and its PVCs.",
     )
 
 

@@ -1,0 +1,128 @@
+"""Tests of the plans, refusals and preview of an instance that replicates a source."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from tests.desired_states import group_state
+from tests.unit.dataplane.replication.test_plan_rules import DOWN, change, formed, gone
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.operations.test_rollout_plan_replication import A, B, C, next_step, pods
+from tests.unit.providers.test_providers import OWNER, props
+from valkeyctl.agent.source.report import SourceProblem, SourceReport
+from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.replication.conditions import report
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.plan import Replicate, plan
+from valkeyctl.dataplane.view import Phase, ReplicaLink, Role
+from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import ReplicationSection, SourceConfig, write_desired_state
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.preflight.source import check_source
+from valkeyctl.operations.props import parse_inputs
+from valkeyctl.operations.rollout_plan import Replace
+from valkeyctl.operations.topology import source as source_update
+from valkeyctl.operations.topology.source import IDLE_S, cutover_obstacle, preview_source
+
+SPEC = ReplicationSpec("t", 2, formed=True, has_source=True)
+SOURCE = {"host": "old", "port": 6379.0}
+CAUGHT_UP = SourceReport(server="Redis 7.0.15", linked=True, lag_bytes=0, comparable=True, idle_s=IDLE_S)
+
+
+def following() -> ReplicationView:
+    """Return a group in which A replicates the relay, and B and C replicate A."""
+    link = ReplicaLink(up=True, syncing=False, was_up=True)
+    return change(formed().view(), A, role=Role.REPLICA, upstream=Address("127.0.0.1", 40000), link=link)
+
+
+def test_following_group_is_ready_and_repairs_its_replicas() -> None:
+    assert plan(SPEC, following()) == Done()
+    assert report(SPEC, following()).phase is Phase.READY
+    planned = plan(SPEC, change(following(), B, upstream=Address("elsewhere")))
+    assert isinstance(planned, Steps)
+    assert [(type(step), step.member) for step in planned.actions] == [(Replicate, B)]
+
+
+@pytest.mark.parametrize("view", [change(following(), A, link=DOWN), gone(following(), A, for_s=3600)])
+def test_no_member_is_promoted_when_the_source_or_its_replica_is_lost(view: ReplicationView) -> None:
+    planned = plan(replace(SPEC, accept_data_loss=True), view)
+    assert isinstance(planned, Steps)
+    assert planned.actions == ()
+    assert report(SPEC, view).condition("SourceLinked").status == "False"
+
+
+def test_member_that_was_promoted_by_hand_is_not_demoted() -> None:
+    planned = plan(SPEC, change(following(), B, role=Role.PRIMARY, upstream=None, link=None))
+    assert isinstance(planned, Blocked)
+    assert (planned.members, "remove `bootstrap`" in planned.remedy) == ((B,), True)
+
+
+def test_rollout_replaces_the_replica_of_the_source_last_without_a_switchover() -> None:
+    assert next_step(following(), pods(A, B, C), SPEC) == Replace((C,))
+    assert next_step(following(), pods(A), SPEC) == Replace((A,))
+
+
+def test_rollout_starts_with_the_replica_of_the_source_if_that_cannot_sync() -> None:
+    assert next_step(change(following(), A, link=DOWN), pods(A, B, C), SPEC) == Replace((A,))
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({"idle_s": 1.0}, "still accepts writes"),
+        ({"lag_bytes": 1200}, "1,200 bytes"),
+        ({"lag_bytes": None}, "not up"),
+        ({"linked": False}, "not up"),
+        ({"problem": SourceProblem("cannot connect", "refused")}, "cannot connect: refused"),
+    ],
+)
+def test_cutover_waits_for_an_idle_source_and_a_complete_copy(changes: dict[str, Any], expected: str) -> None:
+    assert cutover_obstacle(CAUGHT_UP) == ""
+    assert expected in cutover_obstacle(replace(CAUGHT_UP, **changes))
+
+
+def publish(api: Api, *, has_source: bool) -> None:
+    section = ReplicationSection(source=SourceConfig(host="old") if has_source else None)
+    state = replace(group_state(OWNER, "sessions", "replica", 1, formed=True), replication=section)
+    write_desired_state(api, "valkey", state)
+
+
+def inputs(fake: FakeApi, **more: Any) -> dict[str, Any]:
+    return props(fake, **{"architecture": "replica", "replicas": 1.0, "objects": [], **more})
+
+
+def test_source_is_refused_after_the_cutover_even_if_pulumi_did_not_record_that(fake: FakeApi, api: Api) -> None:
+    spec = inputs(fake, source=SOURCE)
+    check_source({}, spec)
+    publish(api, has_source=True)
+    check_source(spec, spec)
+    publish(api, has_source=False)
+    with pytest.raises(ChangeRefusedError, match="only a new, empty instance can replicate old:6379"):
+        check_source(spec, spec)
+
+
+@pytest.mark.parametrize("more", [{"paused": True}, {"architecture": "failover"}])
+def test_cutover_cannot_be_combined_with(fake: FakeApi, api: Api, more: dict[str, Any]) -> None:
+    publish(api, has_source=True)
+    check_source(inputs(fake, source=SOURCE), inputs(fake))
+    with pytest.raises(ChangeRefusedError, match=f"cannot change `{next(iter(more))}`"):
+        check_source(inputs(fake, source=SOURCE), inputs(fake, **more))
+
+
+def test_preview_of_the_cutover_warns_of_writes(fake: FakeApi, api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+    def preview(observed: SourceReport, **more: Any) -> list[tuple[str, bool]]:
+        monkeypatch.setattr(source_update, "request_report", lambda _discovery, _transport: observed)  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]
+        news = inputs(fake, automatic_failover_s=10.0, **more)
+        return list(preview_source(parse_inputs(news, inputs(fake, source=SOURCE))))
+
+    publish(api, has_source=True)
+    ((line, warns),) = preview(CAUGHT_UP)
+    assert all(fact in line for fact in ("cut over from old:6379", "automatic failover", "cannot be undone"))
+    assert not warns
+    busy = replace(CAUGHT_UP, idle_s=0.0)
+    assert preview(busy)[1] == ("the cutover cannot finish yet: the source still accepts writes", True)
+    assert "DATA LOSS" in preview(busy, allow_data_loss=True)[1][0]
