@@ -40,10 +40,10 @@ def test_compatibility_of_a_source(info: dict[str, str], local: str, expected: s
 
 
 def test_source_must_fit_into_maxmemory_and_databases() -> None:
-    info = {"used_memory_dataset": "2000", "db20": "keys=1,expires=0"}
+    info = {"used_memory_dataset": "9000000", "db20": "keys=1,expires=0"}
     assert capacity_problem(info, {"maxmemory": "0", "databases": "21"}) is None
-    assert "2,000 bytes" in str(capacity_problem(info, {"maxmemory": "1999", "databases": "21"}))
-    assert "at least 21" in str(capacity_problem(info, {"maxmemory": "2000", "databases": "16"}))
+    assert "about 9 MB" in str(capacity_problem(info, {"maxmemory": "8000000", "databases": "21"}))
+    assert "at least 21" in str(capacity_problem(info, {"maxmemory": "9000000", "databases": "16"}))
 
 
 @dataclass

@@ -120,7 +120,7 @@ def capacity_problem(source: Mapping[str, str], settings: Mapping[str, str]) -> 
     if 0 < maxmemory < used:
         return SourceProblem(
             "the source's data does not fit into `maxmemory`",
-            f"it uses {used:,} bytes, and `maxmemory` is {maxmemory:,}",
+            f"it uses {format_bytes(used)}, and `maxmemory` is {format_bytes(maxmemory)}",
             "Raise `resources.limits.memory`, or `config.maxmemory` if it is set.",
         )
     needed = 1 + max((int(name.removeprefix("db")) for name in keys_by_database(source)), default=0)

@@ -128,13 +128,8 @@ def _preview_cutover(desired: AssignmentInputs, source: SourceConfig) -> Iterato
             return
         obstacle = cutover_obstacle(request_report(MemberDiscovery(api, ref.namespace, ref.instance), ref.transport))
     failover = " and enable automatic failover" if desired.automatic_failover_s else ""
-    yield (
-        (
-            f"cut over from {source.address}: wait until its writes have stopped and are replicated, disconnect from it, "
-            f"then accept writes{failover}; later writes to the source are not copied, and this cannot be undone"
-        ),
-        False,
-    )
+    steps = f"wait until its writes have stopped and are replicated, disconnect from it, then accept writes{failover}"
+    yield f"cut over from {source.address}: {steps}; its later writes are not copied, and this cannot be undone", False
     if obstacle and desired.allow_data_loss:
         yield f"accept DATA LOSS because `allowDataLoss` is set: cut over although {obstacle}", True
     elif obstacle:
