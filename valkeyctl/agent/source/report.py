@@ -66,7 +66,7 @@ class SourceReport:
 # ----------------------------------------------------------------------------------------------------------------------
 # Compatibility of a source, from its `INFO`. Pure.
 
-FIRST_FOREIGN_REDIS = (7, 4)
+FIRST_FOREIGN_REDIS: tuple[int, int] = (7, 4)
 """The first Redis version whose RDB format (12) Valkey cannot load. Source: https://valkey.io/topics/migration/."""
 CAPACITY_SETTINGS = ("maxmemory", "databases")
 """The directives of the local server that limit what it can replicate."""
@@ -91,15 +91,15 @@ def incompatibility(source: Mapping[str, str], local_version: str) -> SourceProb
             "a `replica` instance can replicate only one server, which has only a part of the keys",
             "Remove `follow: true` to copy all shards once.",
         )
-    version, local = minor_version_tuple(server_version(source)) or (0, 0), minor_version_tuple(local_version)
+    version, local = minor_version_tuple(server_version(source)), minor_version_tuple(local_version)
     unreadable = f"Valkey {local_version} cannot read the RDB format of {describe_server(source)}"
-    if "valkey_version" not in source and version >= FIRST_FOREIGN_REDIS:
+    if "valkey_version" not in source and version and version >= FIRST_FOREIGN_REDIS:
         return SourceProblem(
             unreadable,
             "Valkey can replicate Redis only up to version 7.2",
             "Remove `follow: true` to copy it once, and set `config.rdb-version-check: relaxed` for that.",
         )
-    if "valkey_version" in source and local is not None and version[0] > local[0]:
+    if "valkey_version" in source and version and local and version[0] > local[0]:
         remedy = f'Set `version: "{version[0]}.{version[1]}"` or later.'
         return SourceProblem(unreadable, "the source has a newer major version", remedy)
     if source.get("master_link_status") == "down":
