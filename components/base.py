@@ -57,7 +57,7 @@ from .manifests.network import headless_spec, member_service_spec, service_spec
 from .manifests.network_policy import server_policy_spec
 from .manifests.pod import PodAgent, ServerPod, pod_template
 from .manifests.rbac import Rule
-from .manifests.scheduling import Labels, colocation_warnings, dry_run_scheduling, selector_warnings
+from .manifests.scheduling import Labels, colocation_warnings, dry_run_placement, selector_warnings
 from .manifests.statefulset import budget_spec
 from .monitoring import create_monitoring, monitoring_objects
 from .names import Names, instance_name_problem
@@ -259,10 +259,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         return [(self._names.workload(0), "", pod_template(self._pod(0)))]
 
     def _dry_run_placement(self) -> dict[str, Any]:
-        """Return the Pod spec fields with which the dry-run Pod is admitted, is scheduled and pulls its image."""
-        spec: Mapping[str, Any] = self._pod_templates()[0][2]["spec"]
-        shared = {field: spec[field] for field in ("imagePullSecrets", "securityContext") if field in spec}
-        return dry_run_scheduling(self._spec.scheduling) | shared
+        return dry_run_placement(self._spec.scheduling, pod_template(self._pod(0))["spec"])
 
     def _desired_state(self) -> dict[str, Any]:
         """Return the inputs that `SlotAssignment` and `PrimaryAssignment` share (see `AssignmentInputs`)."""

@@ -21,14 +21,14 @@ from .args.sentinel import SentinelArgs
 from .base import component_type, owner_of, revision_of
 from .certificate import certificate_objects, create_certificate
 from .config.render import CLIENT_PORT
-from .config.versions import version_label
+from .config.versions import is_official_release, version_label
 from .input_types import SentinelArgsDict
 from .inputs import Inputs
 from .manifests import exporter, monitoring, sentinel, statefulset
 from .manifests.access import service_annotations
 from .manifests.metadata import NO_WAIT, selector, template_labels
 from .manifests.network_policy import sentinel_policy_spec
-from .manifests.scheduling import selector_warnings
+from .manifests.scheduling import dry_run_placement, selector_warnings
 from .manifests.sentinel import SentinelIdentity, SentinelPods, config_data, start_hash
 from .manifests.tls import CertificateNames, credentials_with_tls, preflight_input
 from .monitoring import create_pod_monitor, has_sentinel_pod_monitor
@@ -179,6 +179,10 @@ class ValkeySentinel(pulumi.ComponentResource):
             instance=self._names.set_name,
             objects=[{"apiVersion": version, "kind": kind, "name": name} for version, kind, name in objects],
             pod_templates=derive(lambda: [sentinel_pod_template(self._current_pods())]),
+            start=derive(lambda: None if is_official_release(args.server_image) else {"image": args.server_image}),
+            dry_run_placement=derive(
+                lambda: dry_run_placement(args.scheduling, sentinel.pod_template(self._current_pods())["spec"])
+            ),
             storage=derive(lambda: statefulset.storage_of(args.persistence)),
             version=derive(lambda: version_label(args.server_image)),
             port=CLIENT_PORT,

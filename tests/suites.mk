@@ -5,7 +5,7 @@ SUITES := unit core journeys node-loss
 # `make test-full` runs these. Together they contain every test that is not in `make test`.
 E2E_PARTS := deployment config rollouts scaling storage kills recovery replication security customization monitoring backup
 EXCLUSIVE_PARTS := outages platform
-PARTS := properties integration dataplane dataplane-large agent agent-faults clients $(E2E_PARTS) $(EXCLUSIVE_PARTS)
+PARTS := properties integration dataplane dataplane-large agent agent-faults versions clients $(E2E_PARTS) $(EXCLUSIVE_PARTS)
 
 PYTEST = $(PY) -m pytest --durations=10 --junit-xml=tests/.results/$(@:test-%=%).xml
 # A stuck end-to-end test should hit its own timeout first, because that one names what it waited for.
@@ -64,6 +64,10 @@ test-agent:
 
 test-agent-faults:
 	$(PYTEST) -n 2 --dist worksteal -m 'not core' tests/agent/faults
+
+# The core again, on the two minor versions that no other part uses. It needs root and micromamba to fetch them.
+test-versions:
+	TEST_VALKEY_VERSIONS='9.0 8.0' $(PYTEST) -n 4 --dist worksteal -m core tests/integration tests/dataplane tests/agent
 
 # Installs the client libraries that the lock files in tests/clients pin.
 test-clients:

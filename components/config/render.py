@@ -33,6 +33,7 @@ from .versions import (
     image_of,
     is_9_1_or_newer,
     is_9_or_newer,
+    is_official_release,
     older_minor_versions,
     settings_of,
     start_only_of,
@@ -128,12 +129,12 @@ def modules_input(args: Settings) -> list[list[str]]:
 
 
 def start_input(args: Settings) -> dict[str, Any] | None:
-    """Return the `start` input of `Preflight`, or None if the servers start with the defaults, which need no dry run.
+    """Return the `start` input of `Preflight`, or None for an official image with the defaults, which need no dry run.
 
     The dry-run Pod lacks the added volumes. If a module, or a file in its arguments or settings, is on one, the modules
     and their settings are not tested. Neither are the users, whose rules may name the modules' commands.
     """
-    if not (args.config or args.modules or args.users):
+    if is_official_release(args.server_image) and not (args.config or args.modules or args.users):
         return None
     settings, modules = settings_input(args)["restart"], modules_input(args)
     values = [*chain.from_iterable(modules), *(value for name, value in settings.items() if is_module_setting(name))]
@@ -212,9 +213,7 @@ def _unsupported_by_older_versions(args: Settings) -> dict[str, str]:
             if name not in kinds or name in start_only or value_problem(name, kinds[name], value):
                 yield name
 
-    by_version = {minor: " ".join(unsupported(image_of(minor))) for minor in older_minor_versions(args.server_image)}
-    # The catalog does not cover 9.0, so only the directive that the component itself adds is listed for it.
-    return {**by_version, "9.0": SAVE_BEHAVIOR} if SAVE_BEHAVIOR in dict(desired) else by_version
+    return {minor: " ".join(unsupported(image_of(minor))) for minor in older_minor_versions(args.server_image)}
 
 
 def node_timeout_ms(args: ClusterSettings) -> int:

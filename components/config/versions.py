@@ -22,7 +22,7 @@ DEFAULTS: dict[str, dict[str, str]] = {version: entry["defaults"] for version, e
 
 REPOSITORY = "valkey/valkey"
 #: Minor version → the release that it selects.
-RELEASES = {"8.1": "8.1.8", "9.1": "9.1.2"}
+RELEASES = {"8.0": "8.0.14", "8.1": "8.1.8", "9.0": "9.0.8", "9.1": "9.1.2"}
 DEFAULT_VERSION = "9.1"
 #: The oldest supported minor version.
 OLDEST = (8, 0)
@@ -35,6 +35,9 @@ _REFERENCE = re.compile(
     r"(?P<tag>:\w[\w.-]{0,127})?(?P<digest>@sha256:[0-9a-f]{64})?",
     re.ASCII,
 )
+_OFFICIAL_IMAGE = re.compile(rf"(?:docker\.io/)?{REPOSITORY}:")
+# The well-known images of Redis, on Docker Hub or a mirror. Any other image is checked in the dry-run Job.
+_REDIS_IMAGE = re.compile(r"(?:(?:docker\.io/)?redis|(?:.+/)?(?:library|bitnami|bitnamilegacy)/redis|redis/[^/]+)[:@]")
 
 
 def reference_problem(image: str, example: str) -> str:
@@ -55,6 +58,8 @@ def image_problem(image: str) -> str:
     """Return why `image` is not a usable server image, or "". Only the reference is checked, not the image."""
     if problem := reference_problem(image, f"{REPOSITORY}:{RELEASES[DEFAULT_VERSION]}"):
         return problem
+    if _REDIS_IMAGE.match(image):
+        return f"is an image of Redis, not of Valkey; use `version`, or an image such as {image_of(DEFAULT_VERSION)}"
     version = version_of(image)
     if version and version < OLDEST:
         return f"Valkey before {OLDEST[0]}.{OLDEST[1]} is not supported; supported versions: {_describe_versions()}"
@@ -84,6 +89,11 @@ def version_of(image: str) -> tuple[int, int] | None:
     match = _REFERENCE.fullmatch(image)
     tag = _TAG.fullmatch((match["tag"] or "").lstrip(":")) if match else None
     return (int(tag[1]), int(tag[2])) if tag else None
+
+
+def is_official_release(image: str) -> bool:
+    """Return whether the image is the Valkey project's own, with a version in its tag."""
+    return bool(_OFFICIAL_IMAGE.match(image)) and version_of(image) is not None
 
 
 def is_9_or_newer(image: str) -> bool:

@@ -37,7 +37,7 @@ from . import tls
 from .customize import added_container, customize, restricted_security_context
 from .metadata import Identity
 from .pod import PYTHON, SYSTEM_DIR, TOKEN_DIR, base_pod_spec, from_field, resource_requirements, token_volume
-from .scheduling import dry_run_scheduling
+from .scheduling import job_scheduling
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import PodTemplateSpecArgsDict
@@ -190,7 +190,7 @@ def job_pod_template(pod: JobPod) -> Object:
         "metadata": {"labels": job_labels(pod.identity) | NO_MESH_LABELS, "annotations": NO_MESH_ANNOTATIONS},
         "spec": {
             **base_pod_spec([cast("Any", container)], grace_s=_GRACE_S),
-            **dry_run_scheduling(spec.scheduling),
+            **job_scheduling(spec.scheduling),
             **({"initContainers": init_containers} if init_containers else {}),
             "serviceAccountName": pod.names.backup,
             "restartPolicy": "Never",

@@ -57,8 +57,14 @@ def scheduling_fields(args: Scheduling, groups: PodGroups) -> PodSpecArgsDict:
     return cast("PodSpecArgsDict", {name: value for name, value in fields.items() if value})
 
 
-def dry_run_scheduling(args: Scheduling) -> Object:
-    """Return the Pod spec fields that restrict the dry-run Pod to the nodes that the servers may use.
+def dry_run_placement(args: Scheduling, pod_spec: Object) -> Object:
+    """Return the Pod spec fields with which the dry-run Pod is admitted, is scheduled and pulls like `pod_spec`."""
+    shared = {field: pod_spec[field] for field in ("imagePullSecrets", "securityContext") if field in pod_spec}
+    return job_scheduling(args) | shared
+
+
+def job_scheduling(args: Scheduling) -> Object:
+    """Return the Pod spec fields that restrict the Pod of a Job to the nodes that the servers may use.
 
     The priority class is omitted so that the Pod preempts nothing. `tolerationSeconds` is omitted because the Pod is
     short-lived.

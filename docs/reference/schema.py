@@ -290,7 +290,7 @@ def server_settings() -> Schema:
     kinds: dict[str, list[str]] = {}
     for line in lines:
         for name, kind in SETTINGS[line].items():
-            if not reserved_reason(name) and not _LEGACY_TERMS.search(name):
+            if not (reserved_reason(name) or _LEGACY_TERMS.search(name) or name in OBSOLETE_DIRECTIVES):
                 kinds.setdefault(name, []).append(kind)
     known = {name: _setting(name, kinds[name], lines) for name in sorted(kinds)}
     of_modules = {r"^[\w-]+\.[\w.-]+$": {"description": "Setting of a module; takes effect after a restart."}}
@@ -338,7 +338,7 @@ def _setting(name: str, kinds: list[str], lines: list[str]) -> Schema:
     variants = {json.dumps(_kind(name, kind), sort_keys=True): _kind(name, kind) for kind in kinds}
     made = next(iter(variants.values())) if len(variants) == 1 else {"anyOf": list(variants.values())}
     return {
-        "description": f"{MEANINGS[name]}. Valkey {' and '.join(having)}; takes effect {when}.",
+        "description": f"{MEANINGS[name]}. Valkey {', '.join(having)}; takes effect {when}.",
         "default": default,
         "examples": [SETTING_EXAMPLES.get(name, default)],
         **_or_null(made),

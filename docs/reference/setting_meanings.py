@@ -192,7 +192,6 @@ _MEANINGS: Mapping[str, str] = {
         "Promotion priority for Sentinel: the lowest value wins, and 0 is never promoted. Ignored in cluster mode"
     ),
     "replica-serve-stale-data": "Whether a replica that is disconnected from its primary serves possibly stale data",
-    "sanitize-dump-payload": "Which RDB and `RESTORE` payloads are fully validated: all, none, or those from clients",
     "save": "RDB snapshot schedule, as pairs of seconds and minimum number of changes; empty disables snapshots",
     "server-cpulist": "CPUs for the main thread and the I/O threads; empty for any",
     "set-max-intset-entries": "Maximum number of elements of an integer set in the compact intset encoding",
@@ -266,7 +265,6 @@ _EXAMPLES: Mapping[str, Any] = {
     "repl-backlog-size": "64mb",
     "repl-diskless-sync-max-replicas": 2,
     "repl-mptcp": True,
-    "sanitize-dump-payload": "clients",
     "save": ["3600 1", "60 10000"],
     "server-cpulist": "0-1",
     "slot-migration-max-failover-repl-bytes": "16mb",

@@ -1,4 +1,4 @@
-"""Checks of `valkey.conf` and the ACL users: a dry run before the update, and verification on every server after it."""
+"""Checks of the image, `valkey.conf` and the ACL users: a dry run before the update, and verification after it."""
 
 from __future__ import annotations
 
@@ -48,9 +48,16 @@ _POLL_S = 0.15
 _JOB_TTL_S = 60
 #: Exit codes from this value up mean that the container was killed or its command did not run.
 _FIRST_RUNTIME_EXIT_CODE = 125
-#: The container's exit code is the server's own. The server exits with an error if it rejects the file, and otherwise
-#: on `SHUTDOWN NOSAVE`. It listens only on a Unix socket, so no client can reach it.
-_SCRIPT = """printf '%s' "$SETTINGS" >valkey.conf
+_UNSUPPORTED_IMAGE_EXIT_CODE = 64
+#: The container runtime's error for an image without a shell.
+_NO_SHELL = '"sh": executable file not found'
+#: After the checks of the image, the container's exit code is the server's own. The server exits with an error if it
+#: rejects the file, and otherwise on `SHUTDOWN NOSAVE`. It listens only on a Unix socket, so no client can reach it.
+_SCRIPT = f"""unsupported() {{ echo "$1"; exit {_UNSUPPORTED_IMAGE_EXIT_CODE}; }}
+for program in valkey-server valkey-cli; do command -v $program >/dev/null || unsupported "it has no $program"; done
+version=$(valkey-server --version) version=${{version#* v=}}
+case $version in [0-7].*) unsupported "its server has version ${{version%% *}}" ;; esac
+printf '%s' "$SETTINGS" >valkey.conf
 printf '%s' "$USERS" >users.acl
 (while kill -0 $$ && ! valkey-cli -s ./socket shutdown nosave; do sleep 0.1; done) >/dev/null 2>&1 &
 exec valkey-server valkey.conf --port 0 --unixsocket ./socket --aclfile users.acl
@@ -78,12 +85,16 @@ class DryRun:
 
 @dataclass(frozen=True)
 class DryRunResult:
-    """The result of a dry run. Both fields are "" if the server started.
+    """The result of a dry run. All fields are "" if the server started.
 
-    `refusal` is the server's error message. `skip_reason` is the reason why the dry run could not be performed.
+    Attributes:
+        refusal: The server's error message.
+        image_problem: Why the image is not a supported Valkey.
+        skip_reason: Why the dry run could not be performed.
     """
 
     refusal: str = ""
+    image_problem: str = ""
     skip_reason: str = ""
 
 
@@ -128,6 +139,10 @@ def outcome_of(pod: Object) -> DryRunResult | None:
         terminated = (container.get("state") or {}).get("terminated")
         if container.get("name") == "dry-run" and terminated:
             code, output = int(terminated.get("exitCode") or 0), exit_message_of(str(terminated.get("message") or ""))
+            if code == _UNSUPPORTED_IMAGE_EXIT_CODE:
+                return DryRunResult(image_problem=output or "it has no supported valkey-server")
+            if _NO_SHELL in str(terminated.get("message")):
+                return DryRunResult(image_problem="it has no sh")
             if 0 < code < _FIRST_RUNTIME_EXIT_CODE:
                 return DryRunResult(refusal=output or f"the server exited with code {code}")
             return DryRunResult(
@@ -218,7 +233,7 @@ _UNSAFE_TO_TEST = ("maxmemory", "appendonly", "save", "cluster-node-timeout", "m
 
 
 class ConfigRejectedError(ValkeyctlError):
-    """A server rejected a desired directive. No configuration was written."""
+    """A server rejected a desired directive, or the image is unsupported. No configuration was written."""
 
 
 @dataclass(frozen=True)
@@ -307,6 +322,12 @@ def _test_in_job(ref: InstanceRef, desired: ConfigUnderTest, engine: Engine) -> 
     acl = render_users(replace(user, name=f"user-{index}").to_user() for index, user in enumerate(users))
     job = DryRun(ref.namespace, ref.instance, ref.owner, desired.image, text, desired.placement, acl)
     outcome = run_dry_run_job(kube_client(ref), job, engine.waiting)
+    if outcome.image_problem:
+        raise ConfigRejectedError(
+            f"image {desired.image} is not a supported Valkey; no Pod was changed",
+            cause=outcome.image_problem,
+            remedy="Set `version`, or an `image` with Valkey 8.0 or later, valkey-cli and a POSIX shell.",
+        )
     if error := _ACL_ERROR.search(outcome.refusal):
         raise rules_rejected(users[int(error["line"]) - 1], error["cause"])
     if outcome.refusal:

@@ -117,7 +117,8 @@ class PreflightProvider(Provider):
             steps.release_field_managers(props, found)
         if checks.has_servers(props):
             checks.check_architecture(props)
-            steps.dry_run_config({}, props, engine())
+        steps.dry_run_config({}, props, engine())
+        if checks.has_servers(props):
             steps.ensure_shared_objects(props)
             steps.pause_or_resume(props, engine())
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", dict(props))
@@ -135,10 +136,10 @@ class PreflightProvider(Provider):
         checks.check_certificate(news, engine())
         steps.wait_for_terminating(news, found, engine())
         steps.delete_replaced_budgets(olds, news)
+        steps.dry_run_config(olds, news, engine())
         if not checks.has_servers(news):
             return dict(news)
         steps.check_capacity(news, engine())
-        steps.dry_run_config(olds, news, engine())
         steps.ensure_shared_objects(news)
         steps.prepare_scale_in(news, engine())
         steps.pause_or_resume(news, engine())
@@ -232,9 +233,9 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             settings: The live settings. A change is tested on a running server of the same minor version as `version`,
                 if one responds, before it is written.
             users: The encoded `UserSpec` records. Changed rules are tested like `settings`.
-            start: `{"image", "settings", "modules"}` with what requires a restart, or None if the spec has no `config`,
-                `modules` or `users`. If it changes, or no running server can test the live settings, a temporary
-                server tests all settings.
+            start: `{"image", "settings", "modules"}` with what requires a restart, or None if an official image runs
+                with the defaults. If it changes, or no running server can test the live settings, a temporary server
+                tests the image and all settings.
             dry_run_placement: Scheduling fields of the Pod of that temporary server.
             replicas: Number of replicas per primary.
             client_secret: `{"secretName", "key"}` of the applications' password.

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.dataplane.servers import VERSIONS
+from tests.dataplane.servers import NEWEST, VERSIONS
 from tests.example_module import compile_module
 from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
@@ -14,7 +14,7 @@ from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode
 from tests.unit.operations.test_config_dry_run import GOOD, dry_run_of, ignore_progress
 from valkeyctl.dataplane.info import loadmodule_directive
 from valkeyctl.kube.client import Api
-from valkeyctl.operations.config_check import run_dry_run_job
+from valkeyctl.operations.config_check import DryRunResult, run_dry_run_job
 
 pytestmark = pytest.mark.core
 
@@ -51,3 +51,24 @@ def test_job_loads_modules(api: Api, tmp_path: Path, arguments: list[str], *, lo
     outcome = run_dry_run_job(api, dry_run_of(f"{GOOD}{loadmodule_directive([path, *arguments])}\n"), ignore_progress)
     assert outcome.skip_reason == ""
     assert outcome.refusal == "" if loads else f"Can't load module from {path}" in outcome.refusal
+
+
+@pytest.mark.parametrize(
+    ("program", "script", "problem"),
+    [
+        ("valkey-server", None, "it has no valkey-server"),
+        ("valkey-cli", None, "it has no valkey-cli"),
+        ("valkey-server", "echo Server v=7.2.5 sha=00000000:0 bits=64", "its server has version 7.2.5"),
+    ],
+    ids=["no server", "no client", "too old"],
+)
+def test_job_reports_an_unsupported_image(
+    api: Api, fake: FakeApi, tmp_path: Path, *, program: str, script: str | None, problem: str
+) -> None:
+    DryRunNode(fake, real_server(NEWEST, tmp_path))
+    path = tmp_path / "bin" / program
+    path.unlink()
+    if script:
+        path.write_text(f"#!/bin/sh\n{script}\n")
+        path.chmod(0o755)
+    assert run_dry_run_job(api, dry_run_of(), ignore_progress) == DryRunResult(image_problem=problem)

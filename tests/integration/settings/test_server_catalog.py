@@ -22,7 +22,7 @@ from components.config.validate import (
 )
 from components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
 from tests.dataplane.servers import VERSIONS, binary
-from tools.generate_catalog import TARGET, WHEELS, VersionCatalog, probe, render, running
+from tools.generate_catalog import TARGET, VersionCatalog, probe, render, running
 from valkeyctl.agent.config.live import read_directives
 from valkeyctl.dataplane.info import changed_settings, directive
 
@@ -33,8 +33,8 @@ WIRE_DEFAULTS = {"client-output-buffer-limit"}
 CATALOGS = {line: VersionCatalog(SETTINGS[line], START_ONLY[line], DEFAULTS[line]) for line in SETTINGS}
 
 
-def test_every_minor_version_has_a_server_binary() -> None:
-    assert set(VERSIONS) == set(WHEELS) == set(SETTINGS) == set(RELEASES)
+def test_every_minor_version_is_in_the_catalog() -> None:
+    assert set(VERSIONS) <= set(SETTINGS) == set(RELEASES)
 
 
 @pytest.mark.parametrize("version", VERSIONS)

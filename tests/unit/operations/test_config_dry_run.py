@@ -42,7 +42,6 @@ def pending(*containers: Any, **more: Any) -> Object:
     ("status", "reason"),
     [
         (ended(137, reason="OOMKilled"), "OOMKilled"),
-        (ended(127, "sh: valkey-server: not found"), "not found"),
         (pending(*waiting("ErrImagePull", "no such host")), "ErrImagePull: no such host"),
         (
             pending(
@@ -51,7 +50,7 @@ def pending(*containers: Any, **more: Any) -> Object:
             "PodUnschedulable: full",
         ),
     ],
-    ids=["killed", "no-server", "no-image", "unschedulable"],
+    ids=["killed", "no-image", "unschedulable"],
 )
 def test_pod_failure_skips_dry_run_instead_of_rejecting_config(
     api: Api, fake: FakeApi, status: Object, reason: str
@@ -61,6 +60,12 @@ def test_pod_failure_skips_dry_run_instead_of_rejecting_config(
     assert outcome.refusal == ""
     assert reason in outcome.skip_reason
     assert not any(path.startswith(JOBS) for path in fake.objects)
+
+
+def test_image_without_a_shell_is_unsupported(api: Api, fake: FakeApi) -> None:
+    message = 'runc create failed: exec: "sh": executable file not found in $PATH: unknown'
+    DryRunNode(fake, lambda _spec: ended(128, message, "StartError"))
+    assert run_dry_run_job(api, dry_run_of(), ignore_progress) == DryRunResult(image_problem="it has no sh")
 
 
 def test_dry_run_is_skipped_without_permission_to_create_jobs(api: Api, fake: FakeApi) -> None:

@@ -18,7 +18,7 @@ POLICIES = (
     "volatile-lru, volatile-lfu, volatile-random, volatile-ttl, allkeys-lru, allkeys-lfu, allkeys-random, noeviction"
 )
 FEW = "a cluster with fewer than 3 shards cannot fail over; set allowFewShards: true to allow it for development"
-VERSIONS = "9.1 (9.1.2), 8.1 (8.1.8)"
+VERSIONS = "9.1 (9.1.2), 9.0 (9.0.8), 8.1 (8.1.8), 8.0 (8.0.14)"
 THIRDS = {"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}
 VOLUME = {"size": "1Gi"}
 ANY_KEY = f"unknown key; valid keys: {', '.join(sorted(keys_of('cluster')))}"
@@ -265,8 +265,8 @@ BAD: dict[str, Bad] = {
         f'.version = "7.2": unknown version; supported versions: {VERSIONS} (use `image` for any other version)',
     ),
     "patch of an unknown minor version": _bad(
-        {"version": "9.0.1"},
-        f'.version = "9.0.1": unknown version; supported versions: {VERSIONS} (use `image: valkey/valkey:9.0.1`)',
+        {"version": "9.2.1"},
+        f'.version = "9.2.1": unknown version; supported versions: {VERSIONS} (use `image: valkey/valkey:9.2.1`)',
     ),
     "version and image": _bad(
         {"version": "9.1", "image": "valkey/valkey:9.1.2"},
@@ -281,8 +281,8 @@ BAD: dict[str, Bad] = {
         {"image": "Valkey 9.1"}, '.image = "Valkey 9.1": must be an image reference, such as valkey/valkey:9.1.2'
     ),
     "image too old": _bad(
-        {"image": "redis:6.2.1"},
-        f""".image = "redis:6.2.1": Valkey before 8.0 is not supported; supported versions: {VERSIONS}""",
+        {"image": "valkey/valkey:7.2.5"},
+        f""".image = "valkey/valkey:7.2.5": Valkey before 8.0 is not supported; supported versions: {VERSIONS}""",
     ),
     # Server settings.
     "config as a string": _bad({"config": "hz 10"}, '.config = "hz 10": must be a map of valkey.conf settings'),

@@ -17,7 +17,7 @@ def rendered_json(name: str, image: str, **config: str) -> dict[str, object]:
     return json.loads(config_data(ClusterArgs.model_validate({"image": image, "config": config}))[name])
 
 
-@pytest.mark.parametrize("image", ["valkey/valkey:8.0.1", "valkey/valkey:9.0.1", "valkey/valkey:9.2", DIGEST])
+@pytest.mark.parametrize("image", ["valkey/valkey:9.2", DIGEST])
 def test_defaults_are_rendered_for_any_image_version(image: str) -> None:
     defaults = rendered_json("defaults.json", image)
     assert defaults.items() >= rendered_json("defaults.json", "valkey/valkey:8.1.8").items()
@@ -27,9 +27,10 @@ def test_defaults_are_rendered_for_any_image_version(image: str) -> None:
 
 def test_shared_settings_have_same_default_in_all_versions() -> None:
     """The defaults of one minor version can therefore be used for adjacent versions."""
-    older, newer = DEFAULTS["8.1"], DEFAULTS["9.1"]
-    assert {name for name in older.keys() & newer.keys() if older[name] != newer[name]} == set()
-    assert START_ONLY["8.1"].isdisjoint(older)
+    newest = DEFAULTS["9.1"]
+    for version, older in DEFAULTS.items():
+        assert {name for name in older.keys() & newest.keys() if older[name] != newest[name]} == set()
+        assert START_ONLY[version].isdisjoint(older)
 
 
 @pytest.mark.parametrize(
@@ -47,7 +48,7 @@ def test_shared_settings_have_same_default_in_all_versions() -> None:
             {
                 "8.1": f"{SAVE_BEHAVIOR} cluster-slot-migration-log-max-len io-threads log-format "
                 f"shutdown-on-sigterm {MIGRATION_LIMIT}",
-                "9.0": SAVE_BEHAVIOR,
+                "9.0": f"{SAVE_BEHAVIOR} log-format",
             },
         ),
         (
@@ -60,14 +61,16 @@ def test_shared_settings_have_same_default_in_all_versions() -> None:
             {},
             {"8.1": f"{SAVE_BEHAVIOR} shutdown-on-sigterm {MIGRATION_LIMIT}", "9.0": SAVE_BEHAVIOR, "9.1": ""},
         ),
-        ("valkey/valkey:8.1.8", {}, {}),
+        ("valkey/valkey:8.0.1", {}, {}),
         (DIGEST, {"log-format": "json"}, {}),
     ],
 )
 def test_settings_unsupported_by_older_versions_are_listed(
     image: str, config: dict[str, str], newer: dict[str, str]
 ) -> None:
-    assert rendered_json("newer.json", image, **config) == newer
+    listed = rendered_json("newer.json", image, **config)
+    assert set(listed.pop("8.0", "").split()) >= set(newer.get("8.1", "").split())
+    assert listed == newer
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,8 @@
 
 import pytest
 
+from components import ClusterArgs
+from components.config.render import start_input
 from components.config.versions import (
     DEFAULT_VERSION,
     RELEASES,
@@ -26,7 +28,7 @@ def test_known_version_is_accepted(version: str) -> None:
     assert settings_of(image_of(version)) == SETTINGS[".".join(version.split(".")[:2])]
 
 
-@pytest.mark.parametrize("version", ["9", "9.0.3", "9.1.03", "9.10", "latest", "", "v9.1"])
+@pytest.mark.parametrize("version", ["9", "7.2", "9.2.0", "9.1.03", "9.10", "latest", "", "v9.1"])
 def test_unknown_version_is_rejected(version: str) -> None:
     assert "unknown version" in version_problem(version)
 
@@ -59,6 +61,34 @@ def test_untagged_or_too_old_image_is_rejected() -> None:
     assert "before 8.0 is not supported" in image_problem("valkey/valkey:7.2.5")
 
 
-@pytest.mark.parametrize("image", ["valkey/valkey:unstable", "valkey/valkey:9.0.1"])
+@pytest.mark.parametrize(
+    "image",
+    [
+        "redis:7-alpine",
+        "redis:8.2.1",
+        "docker.io/library/redis:latest",
+        "mirror.example/bitnami/redis:8.0",
+        "redis/redis-stack-server:latest",
+        "redis@sha256:" + "a" * 64,
+    ],
+)
+def test_image_of_redis_is_rejected(image: str) -> None:
+    assert "an image of Redis" in image_problem(image)
+
+
+@pytest.mark.parametrize(
+    ("image", "is_tested"),
+    [
+        ("valkey/valkey:9.1.2", False),
+        ("docker.io/valkey/valkey:8.0-alpine", False),
+        ("valkey/valkey:unstable", True),
+        ("registry.example/team/redis:9.1.2", True),
+    ],
+)
+def test_any_image_but_an_official_release_gets_a_dry_run(image: str, *, is_tested: bool) -> None:
+    assert (start_input(ClusterArgs(image=image)) is not None) is is_tested
+
+
+@pytest.mark.parametrize("image", ["valkey/valkey:unstable", "valkey/valkey:9.2.1"])
 def test_unknown_version_accepts_all_known_settings(image: str) -> None:
-    assert set(settings_of(image)) == set(SETTINGS["8.1"]) | set(SETTINGS["9.1"])
+    assert set(settings_of(image)) == set[str]().union(*SETTINGS.values())
