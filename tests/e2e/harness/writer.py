@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import select
 import shlex
 import subprocess
 import uuid
@@ -178,10 +179,11 @@ def _run_attached(
         text=True,
     )
     assert process.stderr is not None
-    first_line = process.stderr.readline()
-    assert first_line == "started\n", f"the writer didn't start: {first_line}{process.communicate()[1]}"
     result: dict[str, Any] = {}
     try:
+        assert select.select([process.stderr], [], [], 2 * END_S)[0], f"no write succeeded within {2 * END_S} s"
+        first_line = process.stderr.readline()
+        assert first_line == "started\n", f"the writer didn't start: {first_line}{process.communicate()[1]}"
         yield result
         result.update(_stop_writer(process, namespace, pod, stop, end_s))
     finally:

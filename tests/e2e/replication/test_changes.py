@@ -115,10 +115,11 @@ def test_sentinel_password_rotation_restarts_only_sentinels(group: ReplicationGr
     observed = group.ready()
     secret = group.stack.outputs()[group.name]["sentinelSecretName"]
     changed = {"_operator": "another for operators", "_sentinel": "another for Sentinels"}
-    group.kube.patch("secrets", group.namespace, f"{secret}-system", {"stringData": changed})
-    group.kube.patch("secrets", group.namespace, secret, {"stringData": {"password": "another for clients"}})
-    assert "restart Sentinels" in group.stack.run("preview").output
+    # Start the writers first: a new one would read the edited password, which the Sentinels do not accept yet.
     with group.writing() as records:
+        group.kube.patch("secrets", group.namespace, f"{secret}-system", {"stringData": changed})
+        group.kube.patch("secrets", group.namespace, secret, {"stringData": {"password": "another for clients"}})
+        assert "restart Sentinels" in group.stack.run("preview").output
         group.stack.up(timeout_s=360)
     assert group.missing(records) == []
     assert all(record.gap_ms < STEADY_GAP_MS for record in records), records

@@ -25,7 +25,7 @@ data:
     shutdown-on-sigterm "default"
     shutdown-timeout "10"
   memory-limit: '268435456'
-  newer.json: '{"8.1": ""}'
+  newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
   prestop.sh: <sha256:b0a2dba649ddc53b>
   probe.sh: <sha256:e1b2ed0550a3fd2c>
   start.sh: <sha256:1f4239b776455c11>
