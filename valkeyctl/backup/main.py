@@ -19,6 +19,7 @@ from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError,
 from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
 from valkeyctl.backup.sources import Servers
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.kube.status import LastBackup, write_last_backup
 
 Result = Mapping[str, object]
 Handler = Callable[[Job, argparse.Namespace], Result]
@@ -72,13 +73,16 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
     servers = Servers(job.endpoints, job.credentials)
     manifest = BackupRun(servers, storage, report, job.instance, job.namespace, job.architecture).run()
     with _warning_on_error(report):
+        last = LastBackup(manifest.name, manifest.started_at, manifest.keys, manifest.size_bytes)
+        write_last_backup(job.api(), job.namespace, job.instance, last)
+    with _warning_on_error(report):
         delete_expired(storage, Retention(args.keep, args.max_age_days), manifest, report)
     return {**manifest.summary(), "location": storage.location}
 
 
 @contextmanager
 def _warning_on_error(report: Reporter) -> Generator[None]:
-    """Continue after an error. A backup is good even if older ones cannot be deleted, as in a write-once bucket."""
+    """Continue after an error. A backup is good even if it cannot be recorded, or older ones cannot be deleted."""
     try:
         yield
     except ValkeyctlError as error:

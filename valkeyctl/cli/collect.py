@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from http import HTTPStatus
 from itertools import repeat
 
+from valkeyctl.cli.backups import BackupOverview, backup_overview
 from valkeyctl.cli.members import (
     MemberOverview,
     SentinelOverview,
@@ -184,6 +185,7 @@ class Overview:
         failure_by_agent: The failed reconcile was an agent's, not that of `pulumi up`.
         last_failover: The last failover or switchover that an agent or `pulumi up` recorded.
         source: The server outside the instance that it replicates, or None.
+        backup: The last good backup, or None if the instance has no backups.
     """
 
     namespace: str
@@ -205,6 +207,7 @@ class Overview:
     failure_by_agent: bool = False
     last_failover: PrimaryChange | None = None
     source: SourceOverview | None = None
+    backup: BackupOverview | None = None
 
 
 def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
@@ -246,7 +249,7 @@ def overviews(api: Api, found: Sequence[FoundInstance], transport: str) -> list[
 
 
 def _recorded(api: Api, found: FoundInstance) -> Overview:
-    """Build the overview from the status ConfigMap and the reconcile Lease, without querying any server."""
+    """Build the overview from the status ConfigMap, the Lease and the Jobs, without querying any server."""
     status = found.status or InstanceStatus("")
     return Overview(
         found.namespace,
@@ -262,6 +265,7 @@ def _recorded(api: Api, found: FoundInstance) -> Overview:
         observed_at=status.observed_at,
         failure_by_agent=status.failure_details.by_agent,
         last_failover=status.history.last_change,
+        backup=backup_overview(api, found.namespace, found.instance, status.last_backup),
     )
 
 

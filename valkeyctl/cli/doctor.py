@@ -40,8 +40,7 @@ DEPLOYER_PERMISSIONS: Mapping[str, Sequence[str]] = {
 _OPTIONAL_PERMISSIONS: Mapping[str, Mapping[str, Sequence[str]]] = {
     "the dry run of the Pods": {"pods": ("create",)},
     "`workloadType: Deployment`": {"deployments.apps": _MANAGE},
-    "the CronJobs of `backup` or `bootstrap`": {"cronjobs.batch": _MANAGE},
-    "running the Jobs of `backup` or `bootstrap`": {"jobs.batch": ("get", "list"), "pods/log": ("get",)},
+    "`backup` or `bootstrap`": {"cronjobs.batch": _MANAGE, "jobs.batch": ("get", "list"), "pods/log": ("get",)},
     "`issuerRef`": {"certificates.cert-manager.io": _MANAGE},
     "`monitoring.podMonitor`": {"podmonitors.monitoring.coreos.com": _MANAGE},
     "`monitoring.prometheusRule`": {"prometheusrules.monitoring.coreos.com": _MANAGE},

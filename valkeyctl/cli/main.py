@@ -7,15 +7,17 @@ import re
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import typer
 from rich.console import Console
 from rich.text import Text
 
+from valkeyctl.backup.manifest import LATEST, NAME_PATTERN
+from valkeyctl.cli.backups import backups_with_progress, print_backups, print_created, print_verified
 from valkeyctl.cli.collect import FoundInstance, Overview, find_instances, overview, overviews
 from valkeyctl.cli.connect import kubectl, port_forward_arguments, prompt_arguments, select_pod
 from valkeyctl.cli.doctor import Level, diagnose
@@ -28,8 +30,12 @@ from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.client import Api, connect, path_of
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
+backup_app = typer.Typer(no_args_is_help=True, help="Create, list and verify backups. Each command runs a Job.")
+app.add_typer(backup_app, name="backup")
 
 _API_RETRY_S = 3.0
+#: A Job can take long, so its command outlasts a restart of the API server.
+_JOB_API_RETRY_S = 30.0
 _WATCH_INTERVAL_S = 2.0
 _SECONDS = {"s": 1, "m": 60, "h": 3600}
 #: Exit codes of `status --exit-code`.
@@ -51,6 +57,12 @@ def _validate_stack(value: str | None) -> str | None:
     return value
 
 
+def _validate_backup(value: str) -> str:
+    if value != LATEST and not re.fullmatch(NAME_PATTERN, value):
+        raise typer.BadParameter(f"'{value}' is not a backup name: use {LATEST}, or one from `valkeyctl backup list`.")
+    return value
+
+
 def _parse_duration(value: str) -> int:
     """Return the seconds in a duration such as `90s`, `5m` or `2h`."""
     if not re.fullmatch(r"[1-9][0-9]{0,8}[smh]", value):
@@ -65,6 +77,7 @@ Namespace = Annotated[
 ]
 Context = Annotated[str | None, typer.Option(help="The kubeconfig context. Default: the current context.")]
 Kubeconfig = Annotated[str | None, typer.Option(help="Path to the kubeconfig file. Default: as for kubectl.")]
+Json = Annotated[bool, typer.Option("--json", help="Print JSON instead of text and tables.")]
 Transport = Annotated[
     Literal["portForward", "direct"],
     typer.Option(help="How to connect to the servers. Use direct inside the Kubernetes cluster."),
@@ -73,7 +86,7 @@ Transport = Annotated[
 
 @app.callback()
 def main() -> None:
-    """Inspect Valkey instances on Kubernetes."""
+    """Inspect and back up Valkey instances on Kubernetes."""
 
 
 @app.command()
@@ -87,7 +100,7 @@ def status(
         str | None, typer.Option(callback=_validate_stack, help="Show only instances of this Pulumi stack.")
     ] = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the status until interrupted.")] = False,
-    json_output: Annotated[bool, typer.Option("--json", help="Print JSON instead of tables.")] = False,
+    json_output: Json = False,
     exit_code: Annotated[
         bool,
         typer.Option(
@@ -242,6 +255,69 @@ def report(
     for problem in result.problems:
         typer.echo(f"warning: {problem}", err=True)
     typer.echo(f"Wrote {path}. It contains names, addresses and logs, so review it before you share it.")
+
+
+@backup_app.command("create")
+def create_backup(
+    instance: Instance,
+    *,
+    namespace: Namespace = None,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Take a backup now and wait for it. Like a scheduled backup, it then deletes those beyond the retention."""
+    with _exit_on_error():
+        api = _connect(kubeconfig, context)
+        found = _find_one(api, namespace, instance)
+        if found.desired.paused:
+            raise ValkeyctlError(
+                "cannot back up a paused instance", where=instance, remedy="Remove `paused`, and run `pulumi up`."
+            )
+        with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
+            result = backups.create()
+    (_print_json if json_output else print_created)(result)
+
+
+@backup_app.command("list")
+def list_backups(
+    instance: Instance,
+    *,
+    namespace: Namespace = None,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """List the complete backups in the instance's destination, oldest first."""
+    with _exit_on_error():
+        api = _connect(kubeconfig, context)
+        found = _find_one(api, namespace, instance)
+        with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
+            result = backups.list()
+    (_print_json if json_output else print_backups)(result)
+
+
+@backup_app.command("verify")
+def verify_backup(
+    instance: Instance,
+    name: Annotated[str, typer.Argument(callback=_validate_backup, help="The name of the backup.")] = LATEST,
+    *,
+    namespace: Namespace = None,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Check a backup's checksums, and load its files into a scratch server. Exits with 1 if that fails."""
+    with _exit_on_error():
+        api = _connect(kubeconfig, context)
+        found = _find_one(api, namespace, instance)
+        with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
+            result = backups.verify(name)
+    (_print_json if json_output else print_verified)(result)
+
+
+def _print_json(result: Mapping[str, Any]) -> None:
+    typer.echo(json.dumps(result, indent=2))
 
 
 def _connect(kubeconfig: str | None, context: str | None) -> Api:

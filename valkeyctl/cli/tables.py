@@ -58,6 +58,8 @@ def _show(console: Console, overview: Overview) -> None:
         console.print(Text(f"last failover or switchover: {change.time}, {change.old_primary} -> {change.new_primary}"))
     if overview.source:
         console.print(Text(_source_line(overview.source)))
+    if overview.backup:
+        console.print(Text(overview.backup.describe()))
     if overview.members:
         console.print(_member_table(overview.members))
     if overview.sentinels:
@@ -142,6 +144,8 @@ def _detail_lines(overview: Overview) -> list[tuple[str, str]]:
             else "the last `pulumi up` failed"
         )
         lines.append((f"{heading}: {overview.failure}", "red"))
+    if overview.backup and overview.backup.problem:
+        lines.append((f"{overview.backup.problem.rstrip('.')}. {overview.backup.remedy}".rstrip(), "red"))
     if overview.advice:
         lines.append(("suggested fixes:", "cyan"))
         lines += [(f"  {line}", "cyan") for line in overview.advice]

@@ -27,6 +27,7 @@ from valkeyctl.backup.storage import CA_FILE_VARIABLE, URL_VARIABLE, NotFoundErr
 from valkeyctl.dataplane.acl import BACKUP
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.desired_state import write_desired_state
+from valkeyctl.kube.status import LastBackup, ensure_status, read_status
 from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE, agent_bundle
 
 TIMEOUT_S = 120.0
@@ -94,6 +95,18 @@ def job(request: pytest.FixtureRequest, s3: S3Server, fake: FakeApi, tmp_path: P
 
 
 only_s3 = pytest.mark.parametrize("job", ["s3"], indirect=True)
+
+
+@pytest.mark.parametrize("job", ["pvc"], indirect=True)
+def test_only_a_complete_backup_is_recorded_in_the_status(job: JobPod, fake: FakeApi) -> None:
+    api, keys = connect(fake.kubeconfig, None), job.servers.write(FIRST, "key")
+    ensure_status(api, NAMESPACE, INSTANCE, "owner")
+    manifest = find_backup(job.storage, job.create())
+    code, _ = job.run("create", **{URL_VARIABLE: str(job.files / manifest.name / "manifest.json")})
+    assert code != 0
+    status = read_status(api, NAMESPACE, INSTANCE)
+    assert status is not None
+    assert status.last_backup == LastBackup(manifest.name, manifest.started_at, len(keys), manifest.size_bytes)
 
 
 def test_backups_are_listed_and_expire(job: JobPod, tmp_path: Path) -> None:

@@ -381,6 +381,7 @@ def test_json_output_has_stable_keys(api: Api, fake: FakeApi, tmp_path: Path) ->
     assert set(observed[0]) == {
         *("namespace", "instance", "phase", "conditions", "members", "advice", "todo", "failure", "failureOf", "busy"),
         *("problem", "serverVersion", "architecture", "owner", "sentinels", "observedAt", "lastFailover", "source"),
+        "backup",
     }
     keys = {
         "pod",

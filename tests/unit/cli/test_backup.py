@@ -1,0 +1,140 @@
+"""`valkeyctl backup`, and the last backup in `valkeyctl status`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner, Result
+
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.operations.backup.fake_jobs import INSTANCE, JOBS, NAMESPACE, FakeJobs, cron_job
+from valkeyctl.backup.report import timestamp
+from valkeyctl.cli.backups import format_age
+from valkeyctl.cli.main import app
+from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import DesiredState
+from valkeyctl.kube.status import InstanceStatus, LastBackup, read_status, write_last_backup, write_status
+from valkeyctl.operations.backup.jobs import job_from, main_container
+
+NAME, LOCATION = "20260101-000000-abcd", "s3://bucket/shop/carts"
+
+Run = Callable[..., Result]
+
+
+def hours_ago(hours: float) -> str:
+    return timestamp(datetime.now(UTC) - timedelta(hours=hours))
+
+
+def summary() -> dict[str, Any]:
+    facts = {"version": "9.1.2", "architecture": "cluster", "shards": 3, "keys": 2000, "sizeBytes": 5_000_000}
+    return {"name": NAME, "startedAt": hours_ago(50), **facts}
+
+
+@pytest.fixture
+def run(fake: FakeApi, api: Api) -> Run:
+    """Create an instance without Pods, and return a function that runs a command against it."""
+    write_status(api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Ready", formed=True))
+    return lambda *words: CliRunner().invoke(app, [*words, "-n", NAMESPACE, "--kubeconfig", fake.kubeconfig])
+
+
+def test_create_runs_the_scheduled_command(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
+    cron_job(fake)
+    jobs.play(lambda: jobs.succeed(**summary(), location=LOCATION))
+    result = run("backup", "create", INSTANCE)
+    assert result.stdout == f"Created backup {NAME} in {LOCATION}: 2,000 keys, about 5 MB.\n"
+    assert main_container(jobs.job)["args"] == ["create", "--keep", "7"]
+    assert jobs.existing == []
+
+
+def test_list_prints_a_table_or_only_json(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
+    cron_job(fake)
+    listed = {"location": LOCATION, "backups": [summary()]}
+    jobs.play(*[lambda: jobs.succeed(**listed)] * 2, lambda: jobs.succeed(location=LOCATION, backups=[]))
+    row = run("backup", "list", INSTANCE).stdout.splitlines()[-1]
+    assert row.split() == [NAME, "2d2h", "cluster", "9.1.2", "3", "2,000", "5.0", "MB"]
+    assert main_container(jobs.job)["args"] == ["list"]
+    assert json.loads(run("backup", "list", INSTANCE, "--json").stdout) == listed
+    assert run("backup", "list", INSTANCE).stdout == f"No backups in {LOCATION}.\n"
+
+
+@pytest.mark.parametrize(("arguments", "selected"), [((), "latest"), ((NAME,), NAME)])
+def test_verify_uses_the_template_with_the_scratch_server(
+    run: Run, fake: FakeApi, jobs: FakeJobs, arguments: tuple[str, ...], selected: str
+) -> None:
+    cron_job(fake, f"{INSTANCE}-verify", "verify")
+    jobs.play(
+        lambda: jobs.succeed(backup=NAME, keys=2000, shards=[{"file": "shard-0.rdb", "keys": 2000, "expired": 1}])
+    )
+    assert f"{NAME} is intact: loaded 2,000 keys from 1 file" in run("backup", "verify", INSTANCE, *arguments).stdout
+    assert main_container(jobs.job)["args"] == ["verify", selected]
+
+
+def test_failed_job_exits_with_its_cause_and_fix(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
+    cron_job(fake, f"{INSTANCE}-verify", "verify")
+    jobs.play(lambda: jobs.fail("shard-0.rdb is damaged", "wrong SHA-256", "Use another backup."))
+    result = run("backup", "verify", INSTANCE, "--json")
+    assert (result.exit_code, result.stdout) == (1, "")
+    assert "cause: shard-0.rdb is damaged: wrong SHA-256\n  fix:   Use another backup." in result.stderr
+
+
+def test_mistakes_start_no_job(run: Run, api: Api, jobs: FakeJobs) -> None:
+    assert "`backup.destination`" in run("backup", "list", INSTANCE).stderr
+    assert run("backup", "verify", INSTANCE, "$(SECRET)").exit_code == 2
+    write_status(
+        api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Paused", desired=DesiredState(replicas=1, paused=True))
+    )
+    assert "cannot back up a paused instance" in run("backup", "create", INSTANCE).stderr
+    assert jobs.created == 0
+
+
+def backup_status(run: Run) -> dict[str, Any] | None:
+    return json.loads(run("status", "--json").stdout)[0]["backup"]
+
+
+def test_status_shows_the_age_of_the_last_backup(run: Run, fake: FakeApi, api: Api) -> None:
+    assert backup_status(run) is None
+    cron_job(fake)
+    assert "last backup: none" in run("status").stdout
+    write_last_backup(api, NAMESPACE, INSTANCE, LastBackup(NAME, hours_ago(3.2), 2000, 5_000_000))
+    # Neither `pulumi up` nor an agent overwrites the record.
+    write_status(api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Ready", formed=True))
+    assert f"last backup: 3h12m ago, {NAME} (2,000 keys, about 5 MB)" in run("status").stdout
+    assert (backup_status(run) or {})["ageSeconds"] == pytest.approx(3.2 * 3600, abs=60)
+
+
+@pytest.mark.parametrize(
+    ("job_age_h", "args", "is_shown"), [(1, None, True), (5, None, False), (1, ["list"], False)], ids=str
+)
+def test_status_shows_a_backup_that_failed_after_the_last_good_one(
+    run: Run, fake: FakeApi, api: Api, jobs: FakeJobs, *, job_age_h: int, args: list[str] | None, is_shown: bool
+) -> None:
+    write_last_backup(api, NAMESPACE, INSTANCE, LastBackup(NAME, hours_ago(3)))
+    jobs.job = fake.put(f"{JOBS}/nightly", job_from(cron_job(fake), "nightly", args))
+    jobs.job["metadata"]["creationTimestamp"] = hours_ago(job_age_h)
+    jobs.fail("cannot write", "AccessDenied", "Check the credentials.")
+    line = "backup Job nightly failed: cannot write: AccessDenied. Check the credentials."
+    assert (line in run("status").stdout) == is_shown
+
+
+def test_status_shows_a_scheduled_backup_that_cannot_start(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
+    job = fake.put(f"{JOBS}/nightly", job_from(cron_job(fake), "nightly"))
+    job["metadata"]["creationTimestamp"] = hours_ago(0.1)
+    jobs.event(job, "FailedCreate", "exceeded quota: q")
+    assert (backup_status(run) or {})["problem"] == "backup Job nightly cannot start: exceeded quota: q"
+
+
+@pytest.mark.parametrize("time", ["yesterday", "2026-01-01T00:00:00"])
+def test_invalid_record_counts_as_no_backup(run: Run, api: Api, time: str) -> None:
+    record = json.dumps({"name": NAME, "time": time})
+    api.merge(f"/api/v1/namespaces/{NAMESPACE}/configmaps/{INSTANCE}-status", {"data": {"lastBackup": record}})
+    status = read_status(api, NAMESPACE, INSTANCE)
+    assert status is not None
+    assert status.last_backup is None
+
+
+def test_age_has_its_largest_units() -> None:
+    assert [format_age(age) for age in (-1, 59, 60, 3599, 3660, 90000)] == ["0s", "59s", "1m", "59m", "1h1m", "1d1h"]

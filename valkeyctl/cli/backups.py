@@ -1,0 +1,165 @@
+"""Backups in the CLI: the progress and results of `valkeyctl backup`, and the last backup in `status`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from rich.console import Console
+from rich.filesize import decimal
+from rich.table import Table
+from rich.text import Text
+
+from valkeyctl.dataplane.model import pluralize
+from valkeyctl.kube.client import Api, Object
+from valkeyctl.kube.errors import KubeError
+from valkeyctl.kube.labels import backup_name, job_selector
+from valkeyctl.kube.status import LastBackup
+from valkeyctl.operations.backup.commands import Backups, describe_contents
+from valkeyctl.operations.backup.diagnosis import failure_of, start_problem
+from valkeyctl.operations.backup.jobs import JobState, job_path, job_state, main_container, pods_of, read_template
+
+_MINUTE_S, _HOUR_S, _DAY_S = 60, 3600, 86400
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The last backup in `status`.
+
+
+@dataclass(frozen=True)
+class BackupOverview:
+    """The state of an instance's backups.
+
+    Attributes:
+        name: The last good backup, or "" if none is recorded. `time` is when it started.
+        problem: Why a later attempt failed or cannot start, or "".
+        remedy: How to fix that problem, or "".
+    """
+
+    name: str = ""
+    time: str = ""
+    age_seconds: int | None = None
+    keys: int | None = None
+    size_bytes: int | None = None
+    problem: str = ""
+    remedy: str = ""
+
+    def describe(self) -> str:
+        """Return the line for the last good backup."""
+        if self.age_seconds is None:
+            return "last backup: none"
+        contents = describe_contents(self.keys or 0, self.size_bytes or 0)
+        return f"last backup: {format_age(self.age_seconds)} ago, {self.name} ({contents})"
+
+
+def backup_overview(api: Api, namespace: str, instance: str, last: LastBackup | None) -> BackupOverview | None:
+    """Return the state of the backups, or None if none was taken and none is configured. Never raises KubeError."""
+    is_configured, problem, remedy = False, "", ""
+    with suppress(KubeError):  # RBAC may not allow reading CronJobs and Jobs.
+        is_configured = read_template(api, namespace, backup_name(instance)) is not None
+        if is_configured:
+            problem, remedy = _latest_problem(api, namespace, instance, last)
+    if last is None:
+        return BackupOverview(problem=problem, remedy=remedy) if is_configured else None
+    age_s = max(0, round(time.time() - last.timestamp))
+    return BackupOverview(last.name, last.time, age_s, last.keys, last.size_bytes, problem, remedy)
+
+
+def _latest_problem(api: Api, namespace: str, instance: str, last: LastBackup | None) -> tuple[str, str]:
+    """Return the problem and remedy of the latest attempt after the last good backup, or two empty strings."""
+    selector = ",".join(f"{label}={value}" for label, value in job_selector(instance).items())
+    attempts = [
+        job
+        for job in api.items(job_path(namespace), {"labelSelector": selector})
+        if main_container(job).get("args", [])[:1] == ["create"] and (last is None or _created_at(job) > last.timestamp)
+    ]
+    for job in sorted(attempts, key=_created_at, reverse=True):
+        state, name = job_state(job), job["metadata"]["name"]
+        if state is JobState.SUCCEEDED:
+            break
+        pod = next(reversed(pods_of(api, job)), None)
+        if state is JobState.FAILED:
+            failure = failure_of(job, pod, f"backup Job {name}", "backup")
+            return failure.problem, failure.remedy
+        if blocked := start_problem(api, job, pod, "backup"):
+            return f"backup Job {name} cannot start: {blocked.cause}", blocked.remedy
+    return "", ""
+
+
+def _created_at(job: Object) -> float:
+    return datetime.fromisoformat(job["metadata"]["creationTimestamp"]).timestamp()
+
+
+def format_age(seconds: float) -> str:
+    """Format an age in its largest units, as kubectl does: `42s`, `7m`, `3h12m` or `2d5h`."""
+    whole = max(0, int(seconds))
+    if whole < _HOUR_S:
+        return f"{whole}s" if whole < _MINUTE_S else f"{whole // _MINUTE_S}m"
+    if whole < _DAY_S:
+        return f"{whole // _HOUR_S}h{whole % _HOUR_S // _MINUTE_S}m"
+    return f"{whole // _DAY_S}d{whole % _DAY_S // _HOUR_S}h"
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The output of `valkeyctl backup`.
+
+
+@contextmanager
+def backups_with_progress(api: Api, namespace: str, instance: str) -> Generator[Backups]:
+    """Yield an instance's backups, whose Jobs report to standard error: on a terminal, in one changing line."""
+    console = Console(stderr=True, soft_wrap=True)
+    with console.status("") if console.is_terminal else nullcontext() as spinner:
+        try:
+            yield Backups(
+                api,
+                namespace,
+                instance,
+                show_progress=lambda message: (spinner.update if spinner else console.print)(Text(message)),
+                warn=lambda message: console.print(Text(f"warning: {message}", style="yellow")),
+            )
+        except KeyboardInterrupt:
+            console.print(Text(f"The Job continues; see `kubectl -n {namespace} get jobs`."))
+            raise
+
+
+def print_created(result: Mapping[str, Any]) -> None:
+    """Print the result of `Backups.create`."""
+    contents = describe_contents(result["keys"], result["sizeBytes"])
+    Console(soft_wrap=True).print(Text(f"Created backup {result['name']} in {result['location']}: {contents}."))
+
+
+def print_backups(result: Mapping[str, Any]) -> None:
+    """Print the result of `Backups.list` as a table, oldest first."""
+    console = Console(soft_wrap=True)
+    if not result["backups"]:
+        console.print(Text(f"No backups in {result['location']}."))
+        return
+    table = _table(["name", "age", "architecture", "version"], ["shards", "keys", "size"])
+    for backup in result["backups"]:
+        age = format_age(time.time() - datetime.fromisoformat(backup["startedAt"]).timestamp())
+        numbers = (str(backup["shards"]), f"{backup['keys']:,}", decimal(backup["sizeBytes"]))
+        table.add_row(*map(Text, (backup["name"], age, backup["architecture"], backup["version"], *numbers)))
+    console.print(Text(result["location"], style="bold"))
+    console.print(table)
+
+
+def print_verified(result: Mapping[str, Any]) -> None:
+    """Print the result of `Backups.verify`: the key counts of each file, and a summary."""
+    console, table = Console(soft_wrap=True), _table(["file"], ["keys", "expired"])
+    for shard in result["shards"]:
+        table.add_row(Text(shard["file"]), f"{shard['keys']:,}", f"{shard['expired']:,}")
+    console.print(table)
+    files = pluralize(len(result["shards"]), "file")
+    console.print(Text(f"Backup {result['backup']} is intact: loaded {result['keys']:,} keys from {files}."))
+
+
+def _table(text_columns: list[str], number_columns: list[str]) -> Table:
+    table = Table(box=None, pad_edge=False, padding=(0, 1))
+    for column in text_columns:
+        table.add_column(column, no_wrap=True)
+    for column in number_columns:
+        table.add_column(column, justify="right", no_wrap=True)
+    return table

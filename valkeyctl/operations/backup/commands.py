@@ -1,0 +1,69 @@
+"""The operations on an instance's backups: create, list and verify. Each runs a Job made from a CronJob's template."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.kube.client import Api, Object
+from valkeyctl.kube.labels import backup_name, verify_name
+from valkeyctl.operations.backup.jobs import job_from, read_template
+from valkeyctl.operations.backup.runner import run_job
+
+
+class BackupNotConfiguredError(ValkeyctlError):
+    """The instance has no CronJob for backups."""
+
+
+@dataclass(frozen=True)
+class Backups:
+    """The backups of one instance. `show_progress` and `warn` receive the messages of the Jobs.
+
+    The methods that run a Job raise BackupNotConfiguredError, JobError or KubeError.
+    """
+
+    api: Api
+    namespace: str
+    instance: str
+    show_progress: Callable[[str], None]
+    warn: Callable[[str], None]
+
+    def create(self) -> Mapping[str, Any]:
+        """Take a backup and apply the retention, as a scheduled run does. Returns its `Manifest.summary`."""
+        return self._run(backup_name(self.instance), "backup", "the backup", None)
+
+    def list(self) -> Mapping[str, Any]:
+        """Return the destination's `location`, and the summaries of its complete `backups`, oldest first."""
+        return self._run(backup_name(self.instance), "list", "listing the backups", ["list"])
+
+    def verify(self, name: str) -> Mapping[str, Any]:
+        """Check a backup's checksums, load its files into a scratch server, and return the key counts."""
+        return self._run(verify_name(self.instance), "verify", "the verification", ["verify", name])
+
+    def _run(self, cron_job: str, kind: str, action: str, args: Sequence[str] | None) -> Mapping[str, Any]:
+        template = require_template(self.api, self.namespace, self.instance, cron_job)
+        # A unique name, so that the result never comes from a Job that an interrupted command left behind.
+        job = job_from(template, f"{self.instance}-{kind}-{secrets.token_hex(3)}", args)
+        return run_job(self.api, job, action=action, show_progress=self.show_progress, warn=self.warn)
+
+
+def require_template(api: Api, namespace: str, instance: str, cron_job: str) -> Object:
+    """Read one of an instance's CronJobs. Raises BackupNotConfiguredError if it does not exist, or KubeError."""
+    template = read_template(api, namespace, cron_job)
+    if template is None:
+        raise BackupNotConfiguredError(
+            "backups are not configured",
+            where=instance,
+            cause=f"CronJob {cron_job} does not exist in namespace {namespace}",
+            remedy="Set `backup.destination`, and run `pulumi up --refresh`. See docs/how-to/back-up.md.",
+        )
+    return template
+
+
+def describe_contents(keys: int, size_bytes: int) -> str:
+    """Format the contents of a backup: `203,114 keys, about 240 MB`."""
+    return f"{keys:,} {'key' if keys == 1 else 'keys'}, {format_bytes(size_bytes)}"
