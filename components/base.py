@@ -24,7 +24,15 @@ from valkeyctl.kube.labels import (
     system_credentials,
 )
 from valkeyctl.kube.serialization import encode
-from valkeyctl.providers import AgentCode, Password, Preflight, PrimaryAssignment, SlotAssignment, SystemPasswords
+from valkeyctl.providers import (
+    AgentCode,
+    Password,
+    Preflight,
+    PrimaryAssignment,
+    SlotAssignment,
+    SystemPasswords,
+    UpgradeBackup,
+)
 from valkeyctl.providers.agent_bundle import agent_bundle
 
 from .args.backup import JobSettings
@@ -397,7 +405,28 @@ class ValkeyInstance(pulumi.ComponentResource):
             *self._create_admission_policies(preflight),
         ]
         passwords = self._create_passwords(preflight)
-        return [*resources, *passwords, *self._create_jobs(preflight, [*passwords, *self._certificate])]
+        resources += [*passwords, *self._create_jobs(preflight, [*passwords, *self._certificate])]
+        return [*resources, *self._create_upgrade_backup(resources)]
+
+    def _create_upgrade_backup(self, before: Sequence[pulumi.Resource]) -> list[pulumi.Resource]:
+        """Create the resource that takes a backup before a change of version, if the spec asks for one."""
+        args, derive = self._spec, self._derive
+        if args.backup is None or not args.backup.before_upgrade:
+            return []
+        return [
+            UpgradeBackup(
+                self._instance,
+                connection=self._access.connection,
+                namespace=args.namespace,
+                instance=self._instance,
+                image=derive(lambda: args.server_image),
+                version=derive(lambda: version_label(args.server_image)),
+                shards=self._shards,
+                paused=args.paused,
+                timeout_s=derive(lambda: args.timeout_s),
+                opts=self._child_options(*before),
+            )
+        ]
 
     def _job_settings(self) -> list[JobSettings]:
         """Return the parts of the spec that run Jobs."""

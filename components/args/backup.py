@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from datetime import date, timedelta
+from itertools import pairwise
 from typing import Annotated, ClassVar, Self
 from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
 from ..config.versions import reference_problem
+from .deferred import Plain
 from .pod import string_map
 from .resources import Amounts, Resources
 from .validation import Model, ObjectName, Problem, SecretKeyName, between, did_you_mean, fail, raise_problems
@@ -28,7 +31,15 @@ _DEFAULT_PATH = 'Defaults to `<namespace>/<instance>`; `""` is the root. Give ea
 # ----------------------------------------------------------------------------------------------------------------------
 # Schedules. Source: https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/#schedule-syntax.
 
-_MACROS = ("@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly")
+_MACROS = {
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+    "@monthly": "0 0 1 * *",
+    "@weekly": "0 0 * * 0",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@hourly": "0 * * * *",
+}
 _MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _WEEKDAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 #: The name of each field, its values, and the names that can replace them.
@@ -39,7 +50,11 @@ _CRON_FIELDS = (
     ("month", range(1, 13), _MONTHS),
     ("day of the week", range(7), _WEEKDAYS),
 )
-_CRON_TERM = re.compile(r"(?:[*?]|(\w+)(?:-(\w+))?)(?:/0*[1-9]\d*)?", re.ASCII)
+_CRON_TERM = re.compile(r"(?:[*?]|(\w+)(?:-(\w+))?)(?:/(0*[1-9]\d*))?", re.ASCII)
+#: The days of one cycle of the calendar, after which leap years and weekdays repeat.
+_CYCLE_START, _CYCLE_DAYS = date(2000, 1, 1), 28 * 365 + 7
+_HOUR_S, _DAY_S = 3600, 86400
+_UTC = "Etc/UTC"
 
 
 def _schedule(value: str) -> str:
@@ -51,18 +66,41 @@ def _schedule(value: str) -> str:
     if len(fields) != len(_CRON_FIELDS):
         fail('must be a cron schedule with five fields, such as "0 3 * * *"')
     for text, (name, values, words) in zip(fields, _CRON_FIELDS, strict=True):
-        if not all(_is_cron_term(term, values, words) for term in text.split(",")):
+        if not all(_term_values(term, values, words) for term in text.split(",")):
             fail(f"{text} is not a valid {name}, which ranges from {values[0]} to {values[-1]}")
     return value
 
 
-def _is_cron_term(term: str, values: range, words: tuple[str, ...]) -> bool:
+def _term_values(term: str, values: range, words: tuple[str, ...]) -> range:
+    """Return the values that a term such as `mon-fri` or `*/15` selects. The range is empty if the term is invalid."""
     match = _CRON_TERM.fullmatch(term)
     if match is None:
-        return False
-    named = dict(zip(words, values, strict=False))
-    bounds = [int(bound) if bound.isdigit() else named.get(bound, -1) for bound in match.groups() if bound]
-    return all(bound in values for bound in bounds) and bounds == sorted(bounds)
+        return range(0)
+    named, step = dict(zip(words, values, strict=False)), match[3]
+    bounds = [int(bound) if bound.isdigit() else named.get(bound, -1) for bound in (match[1], match[2]) if bound]
+    if not all(bound in values for bound in bounds):
+        return range(0)
+    # With a step, a single value is the start of an open range.
+    last = bounds[-1] if bounds and (match[2] or not step) else values[-1]
+    return range(bounds[0] if bounds else values[0], last + 1, int(step or 1))
+
+
+def longest_interval_s(schedule: str) -> int:
+    """Return the longest time in seconds between two consecutive runs of a valid schedule, in UTC."""
+    fields = _MACROS.get(schedule, schedule).lower().split()
+    minutes, hours, days, months, weekdays = (
+        {value for term in text.split(",") for value in _term_values(term, values, words)}
+        for text, (_, values, words) in zip(fields, _CRON_FIELDS, strict=True)
+    )
+    # If both the day of the month and the day of the week are restricted, a day needs to match only one of them.
+    matches = all if {"*", "?"} & {fields[2], fields[4]} else any
+    dates = (_CYCLE_START + timedelta(days=number) for number in range(_CYCLE_DAYS))
+    runs = [
+        day for day in dates if day.month in months and matches((day.day in days, day.isoweekday() % 7 in weekdays))
+    ]
+    days_apart = max(((later - earlier).days for earlier, later in pairwise(runs)), default=1)
+    times = sorted(hour * _HOUR_S + minute * 60 for hour in hours for minute in minutes)
+    return max(later - earlier for earlier, later in pairwise([*times, times[0] + days_apart * _DAY_S]))
 
 
 def _time_zone(value: str) -> str:
@@ -265,9 +303,7 @@ class Backup(JobSettings):
         default=None,
         description='Cron schedule, such as `"0 3 * * *"`. If omitted, backups are taken only on demand.',
     )
-    time_zone: Annotated[str, AfterValidator(_time_zone)] = Field(
-        default="Etc/UTC", description="Time zone of `schedule`."
-    )
+    time_zone: Annotated[str, AfterValidator(_time_zone)] = Field(default=_UTC, description="Time zone of `schedule`.")
     retention: Retention = Field(
         default=Retention(count=7),
         description="Limits that are applied after each successful backup. A value replaces the whole default, so "
@@ -276,6 +312,18 @@ class Backup(JobSettings):
     timeout_s: Annotated[int, between(*TIMEOUT_RANGE_S, "must be 60 to 86400 seconds")] = Field(
         default=3600, description="Time limit in seconds for one backup, including its retries."
     )
+    before_upgrade: Plain[bool] = Field(
+        default=True,
+        description="Whether `pulumi up` takes a backup before it changes the Valkey version, and stops if that fails.",
+    )
+
+    @property
+    def max_age_s(self) -> int | None:
+        """The age in seconds beyond which the last backup shows that a scheduled one failed, or None without any."""
+        if self.schedule is None:
+            return None
+        daylight_saving_s = 0 if self.time_zone in (_UTC, "UTC") else _HOUR_S
+        return longest_interval_s(self.schedule) + self.timeout_s + daylight_saving_s
 
     @property
     def egress_ports(self) -> set[int]:

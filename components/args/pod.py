@@ -20,9 +20,9 @@ from valkeyctl.kube.labels import (
     NAME_LABEL,
     PART_OF_LABEL,
     SERVER_CONTAINER,
+    VERSION_LABEL,
 )
 
-from ..manifests.metadata import VERSION_LABEL
 from .deferred import Plain, lazy
 from .scheduling import Scheduling, sentinel_scheduling
 from .validation import KubernetesObject, Model, ObjectName, Problem, fail, raise_problems

@@ -16,13 +16,13 @@ from valkeyctl.kube.labels import (
     ORDINAL_LABEL,
     OWNER_ANNOTATION,
     SHARD_LABEL,
+    VERSION_LABEL,
     instance_labels,
 )
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
 
-VERSION_LABEL = "app.kubernetes.io/version"
 #: Pod template annotation with the hash of the files that require a restart. A change marks the Pods as outdated.
 CONFIG_ANNOTATION = "valkeyctl/config"
 #: Pod template annotation with the digest of the agent bundle, because a running agent does not reload its code.

@@ -27,6 +27,7 @@ from valkeyctl.kube.labels import (
     SENTINEL,
     SENTINEL_CONTAINER,
     SENTINEL_NAME,
+    VERSION_LABEL,
     instance_labels,
     service_host,
 )
@@ -41,7 +42,7 @@ from ..names import SentinelNames
 from .access import pod_service_spec
 from .customize import customize, restricted_security_context
 from .exporter import sentinel_exporter
-from .metadata import CONFIG_ANNOTATION, FORCE_APPLY, VERSION_LABEL
+from .metadata import CONFIG_ANNOTATION, FORCE_APPLY
 from .pod import (
     CONFIG_DIR,
     base_pod_spec,

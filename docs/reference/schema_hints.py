@@ -381,6 +381,7 @@ EXAMPLES: Mapping[str, Any] = {
     "Backup.destination": {"s3": {"bucket": "backups"}},
     "Backup.retention": {"count": 14, "maxAgeDays": 30},
     "Backup.timeout_s": 7200,
+    "Backup.before_upgrade": False,
     "Backup.resources": {"requests": {"cpu": "500m", "memory": "256Mi"}, "limits": {"memory": "256Mi"}},
     "Backup.rclone_image": f"registry.example.com/{RCLONE_IMAGE}",
     "Backup.service_account_annotations": {"eks.amazonaws.com/role-arn": "arn:aws:iam::123456789012:role/backup"},

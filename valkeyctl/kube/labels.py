@@ -13,6 +13,8 @@ INSTANCE_LABEL = "app.kubernetes.io/instance"
 COMPONENT_LABEL = "app.kubernetes.io/component"
 PART_OF_LABEL = "app.kubernetes.io/part-of"
 MANAGED_BY_LABEL = "app.kubernetes.io/managed-by"
+#: On a Pod: the Valkey version, if the image tag has one.
+VERSION_LABEL = "app.kubernetes.io/version"
 SHARD_LABEL = "valkeyctl/shard"
 #: On a Pod: its ordinal within the shard. The StatefulSet controller sets it, and a Deployment's template has it too.
 ORDINAL_LABEL = "apps.kubernetes.io/pod-index"

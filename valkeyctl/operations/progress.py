@@ -181,7 +181,7 @@ class PhaseLog:
             if phase is not UpdatePhase.REPLACE_PODS or not rollout_continues:
                 closed = self._open.pop(phase)
                 duration_s = (now if closed.ended_at is None else closed.ended_at) - closed.started_at
-                lines.append(f"{self._describe(phase, closed.steps)} ({_format_duration(duration_s)})")
+                lines.append(f"{self._describe(phase, closed.steps)} ({format_duration(duration_s)})")
         if not rollout_continues:
             self._replaced.clear()
         self._isolated -= self._joined
@@ -237,7 +237,8 @@ def _name_shards(shards: Collection[int]) -> str:
     return f"shard {min(shards)}" if len(shards) == 1 else f"{len(shards)} shards"
 
 
-def _format_duration(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
+    """Format the duration of a phase: `1.2s` or `3m05s`."""
     minutes, rest = divmod(round(seconds), 60)
     return f"{minutes}m{rest:02}s" if minutes else f"{seconds:.1f}s"
 

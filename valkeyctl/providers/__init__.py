@@ -8,6 +8,7 @@ from valkeyctl.providers.namespace import Namespace
 from valkeyctl.providers.password import Password, SystemPasswords
 from valkeyctl.providers.preflight import Preflight
 from valkeyctl.providers.sentinels import SentinelMonitor
+from valkeyctl.providers.upgrade_backup import UpgradeBackup
 
 __all__ = [
     "AgentCode",
@@ -21,4 +22,5 @@ __all__ = [
     "ShardGuard",
     "SlotAssignment",
     "SystemPasswords",
+    "UpgradeBackup",
 ]

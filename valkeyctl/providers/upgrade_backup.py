@@ -1,0 +1,120 @@
+"""The dynamic resource that takes a backup before an instance's Valkey version changes."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import pulumi
+from pulumi import dynamic
+
+from valkeyctl.kube.errors import KubeError
+from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
+from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.pulumi_compat import engine
+
+if TYPE_CHECKING:
+    from valkeyctl.operations.backup.upgrade import PendingUpgrade, UpgradeTarget
+
+# ruff: noqa: PLC0415 - the program imports this module too, but never calls a provider
+
+_UPDATE_KEYS = ("namespace", "instance", "image", *CONNECTION_KEYS)
+
+
+class UpgradeBackupProvider(Provider):
+    """The provider of UpgradeBackup. Pulumi pickles it by reference, so its import path must not change."""
+
+    def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+        """Log the planned backup, or refuse the upgrade if the rest of the update rules out a backup.
+
+        `diff` cannot log it, because it is skipped when the same update adds `backup` and changes the version.
+        """
+        from valkeyctl.operations.backup.upgrade import require_backup_possible
+
+        if upgrade := _planned_upgrade(news):
+            require_backup_possible(
+                instance_ref_of(news), upgrade, shards=int(news["shards"]), paused=bool(news.get("paused"))
+            )
+            engine().log_planned(f"take a backup before any Pod changes to {upgrade.target}")
+        return news
+
+    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
+        """Report a change if the image changed, or an earlier update stopped before the upgrade began."""
+        return dynamic.DiffResult(changes=bool(changed(olds, news, _UPDATE_KEYS) or _planned_upgrade(news)))
+
+    def on_create(self, props: Props) -> dynamic.CreateResult:
+        """Take a backup if the instance exists already and has another version; see `on_update`."""
+        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", self.on_update({}, props))
+
+    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+        """Take a backup if an upgrade is about to begin. Resumable. Raises like `back_up_before`."""
+        from valkeyctl.operations.backup.upgrade import back_up_before, pending_upgrade
+        from valkeyctl.operations.session import kube_client
+        from valkeyctl.operations.update import API_RETRY_S
+
+        ref = instance_ref_of(news)
+        api = kube_client(ref, retry_s=API_RETRY_S)
+        if upgrade := pending_upgrade(api, ref, _target_of(news)):
+            back_up_before(upgrade, api, ref, engine(), stall_timeout_s=float(news["timeout_s"]))
+        return dict(news)
+
+
+def _target_of(props: Props) -> UpgradeTarget:
+    from valkeyctl.operations.backup.upgrade import UpgradeTarget
+
+    return UpgradeTarget(str(props["image"]), str(props.get("version") or ""))
+
+
+def _planned_upgrade(props: Props) -> PendingUpgrade | None:
+    """Return the pending upgrade, or None if there is none or a preview cannot determine it."""
+    from valkeyctl.operations.backup.upgrade import pending_upgrade
+    from valkeyctl.operations.session import kube_client
+
+    if not is_unknown(props):
+        ref = instance_ref_of(props)
+        with suppress(KubeError):  # Preflight reports an unreachable API server, so that the error appears only once.
+            return pending_upgrade(kube_client(ref), ref, _target_of(props))
+    return None
+
+
+class UpgradeBackup(dynamic.Resource, module="valkey", name="UpgradeBackup"):
+    """The backup before a change of version. It depends on the backup CronJob, and the workloads depend on it.
+
+    The backup thus uses the settings of the same update, and no Pod can start with the new image before it is complete.
+    Deleting the resource deletes no backup.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        connection: Connection,
+        namespace: pulumi.Input[str],
+        instance: str,
+        image: pulumi.Input[str],
+        version: pulumi.Input[str | None],
+        shards: int,
+        paused: pulumi.Input[bool],
+        timeout_s: pulumi.Input[float],
+        opts: pulumi.ResourceOptions | None = None,
+    ) -> None:
+        """Declare the backup.
+
+        Args:
+            image: The desired server image.
+            version: The version in its tag, or None. Every change of such an image counts as a change of version.
+            shards: The desired number of shards.
+            paused: Whether the instance is to be paused.
+            timeout_s: Seconds for which the backup may make no progress.
+        """
+        props: dict[str, Any] = {
+            **connection.props(),
+            "namespace": namespace,
+            "instance": instance,
+            "image": image,
+            "version": version,
+            "shards": shards,
+            "paused": paused,
+            "timeout_s": timeout_s,
+        }
+        super().__init__(UpgradeBackupProvider(), name, props, with_secret_outputs(opts))
