@@ -92,10 +92,10 @@ def rows() -> dict[str, list[stat.Panel | timeseries.Panel]]:
     failover_s = "sum(increase(valkey_agent_failover_duration_seconds_{}[$__rate_interval]))"
     return {
         "Overview": [
-            number("Phase", "max by (phase) (valkey_agent_instance_phase) == 1", label="phase"),
-            number("Primaries", 'sum(valkey_agent_role{role="primary"})'),
-            number("Replicas in sync", "sum(valkey_agent_replica_in_sync)"),
-            number("Keys", f"sum(redis_db_keys {_OF_PRIMARIES})"),
+            number("Phase", "max by (phase) (valkey_agent_instance_phase) == 1", label="phase").span(3),
+            number("Primaries", 'sum(valkey_agent_role{role="primary"})').span(3),
+            number("Replicas in sync", "sum(valkey_agent_replica_in_sync)").span(3),
+            number("Keys", f"sum(redis_db_keys {_OF_PRIMARIES})").span(3),
             number(
                 "Highest use of maxmemory",
                 "max(redis_memory_used_bytes / (redis_memory_max_bytes > 0))",
@@ -106,6 +106,9 @@ def rows() -> dict[str, list[stat.Panel | timeseries.Panel]]:
                 "min(valkey_agent_certificate_expiration_timestamp_seconds) - time()",
                 unit="s",
             ).no_value("No TLS"),
+            number(
+                "Age of the last backup", "time() - (max(valkey_agent_last_backup_timestamp_seconds) > 0)", unit="s"
+            ).no_value("No backup"),
         ],
         "Traffic": [
             graph("Commands", "ops", {_POD: rate("redis_commands_processed_total", "pod")}),

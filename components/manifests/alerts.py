@@ -34,6 +34,8 @@ ALERT_NAMES = (
     "ValkeyStartupHeld",
     "ValkeyCertificateExpiring",
     "ValkeyExporterDown",
+    "ValkeyBackupTooOld",
+    "ValkeyBackupMissing",
 )
 
 _SLOTS = len(SlotSet.all())
@@ -50,6 +52,7 @@ class AlertScope:
         is_cache: Whether the eviction policy can evict any key, so that reaching `maxmemory` is normal.
         memory_limit: The memory limit of the server container in bytes, or None.
         has_source: Whether the instance replicates a source, so that all its members are replicas.
+        max_backup_age_s: The age beyond which a scheduled backup is overdue, or None without a schedule.
     """
 
     namespace: str
@@ -62,6 +65,7 @@ class AlertScope:
     is_cache: bool = False
     memory_limit: int | None = None
     has_source: bool = False
+    max_backup_age_s: int | None = None
 
     def series(self, metric: str, *matchers: str) -> str:
         """Return a selector for a metric of the instance's server Pods. Sentinel Pods have no `shard` label."""
@@ -83,7 +87,7 @@ def alerting_rules(
     scope: AlertScope, *, runbook_url: str, labels: Mapping[str, str], disabled: Collection[str] = ()
 ) -> list[dict[str, Any]]:
     """Return the rules that apply to the instance, in the format of a Prometheus rule group's `rules`."""
-    alerts = [*_availability(scope), *_agent(scope), *(_server(scope) if scope.exporter else ())]
+    alerts = [*_availability(scope), *_agent(scope), *(_server(scope) if scope.exporter else ()), *_backups(scope)]
     identity = dict(zip(RULE_LABELS, (scope.namespace, scope.instance), strict=True))
     return [
         {
@@ -182,6 +186,29 @@ def _agent(scope: AlertScope) -> Iterator[_Alert]:
             "A TLS certificate expires soon, or has expired.",
             "{{ $labels.file }} expires in {{ $value | humanizeDuration }}.",
         )
+
+
+def _backups(scope: AlertScope) -> Iterator[_Alert]:
+    if scope.max_backup_age_s is None:
+        return
+    last = f"max({scope.series('valkey_agent_last_backup_timestamp_seconds')})"
+    yield _Alert(
+        "ValkeyBackupTooOld",
+        "warning",
+        f"time() - ({last} > 0) > {scope.max_backup_age_s}",
+        "5m",
+        "A scheduled backup is overdue.",
+        "the last complete backup is {{ $value | humanizeDuration }} old.",
+    )
+    yield _Alert(
+        "ValkeyBackupMissing",
+        "warning",
+        f"{last} == 0",
+        # A new instance has no backup until its schedule first comes due.
+        f"{scope.max_backup_age_s}s",
+        "No backup has ever completed.",
+        "the first scheduled backup is overdue.",
+    )
 
 
 def _server(scope: AlertScope) -> Iterator[_Alert]:

@@ -129,7 +129,12 @@ def test_every_metric_of_the_alerts_and_the_dashboard_exists(monitored: Monitore
         for first, second in zip(*(dashboard_queries(namespace, instance) for instance in SPECS), strict=True)
         if not prometheus.query(first) and not prometheus.query(second)
     }
-    rare = ("redis_keyspace_", "valkey_agent_failover_duration_", "valkey_agent_instance_condition")
+    rare = (
+        "redis_keyspace_",
+        "valkey_agent_failover_duration_",
+        "valkey_agent_instance_condition",
+        "valkey_agent_last_backup_",
+    )
     assert [names for names in empty if not all(name.startswith(rare) for name in names)] == []
     assert prometheus.query("redis_exporter_last_scrape_ping_time_seconds"), "exporter.args reach the exporter"
 

@@ -27,6 +27,8 @@ GONE = "_"
 END, START = (f"valkey_agent_certificate_{name}_timestamp_seconds" for name in ("expiration", "not_before"))
 PRIMARY = 'valkey_agent_role role="primary"'
 OFFSET = 'redis_connected_slave_offset_bytes slave_state="online"'
+BACKUP = "valkey_agent_last_backup_timestamp_seconds"
+BACKED_UP = replace(REPLICA, max_backup_age_s=600)
 QUORUM = 'valkey_agent_instance_condition condition="Quorum",status="true"'
 
 #: `<metric> <labels>` → a constant, or values in promtool's notation.
@@ -57,6 +59,7 @@ def healthy(*, primary: bool) -> Series:
         f'{START} file="tls.crt"': -30 * DAY_S,
         f'{END} file="tls.crt"': 60 * DAY_S,
         QUORUM: 1,
+        BACKUP: 0,
         "redis_up": 1,
         "redis_cluster_slots_ok": 16384,
         "redis_master_repl_offset": f"{100 * MIB}+{1000 * MIB}x{STEPS}",
@@ -126,6 +129,10 @@ CASES = {
         REPLICA, {"*": {f'{END} file="tls.crt"': 5 * DAY_S}}, {"ValkeyCertificateExpiring": "tls.crt expires in 4d"}
     ),
     "short-lived certificate": Case(REPLICA, {"*": {f'{START} file="tls.crt"': 0, f'{END} file="tls.crt"': DAY_S}}),
+    "backups on schedule": Case(BACKED_UP, {"*": {BACKUP: rising(30)}}),
+    "backups stopped": Case(BACKED_UP, {"*": {BACKUP: 60}}, {"ValkeyBackupTooOld": "18m"}),
+    "first backup not yet due": Case(BACKED_UP, {}, at="9m"),
+    "first backup overdue": Case(BACKED_UP, {}, {"ValkeyBackupMissing": "shop/carts"}),
     "exporter crashed": Case(REPLICA, {"0-1": {"redis_up": GONE}}, {"ValkeyExporterDown": "carts-s0-1"}),
 }
 

@@ -26,7 +26,7 @@ from valkeyctl.agent.metrics.promotions import PromotionCounter, Silence, bus_si
 from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Condition, Status
-from valkeyctl.kube.status import InstanceStatus
+from valkeyctl.kube.status import InstanceStatus, LastBackup
 
 ENVIRONMENT = Environment("s-s0-0", "n", "s", "127.0.0.1", "s-s0-0.s-headless.n.svc", Member(0, 0))
 DOWN = ServerState(0, ServerPhase.DOWN, 0, 0)
@@ -102,6 +102,12 @@ def test_phase_and_conditions_have_one_series_per_value() -> None:
     assert sum(scraped.values("valkey_agent_instance_phase")) == 1
     assert scraped.value("valkey_agent_instance_condition", condition="Quorum", status="unknown") == 1
     assert sorted(scraped.values("valkey_agent_instance_condition")) == [0, 0, 1]
+
+
+def test_last_backup_is_a_timestamp_or_zero() -> None:
+    name, backup = "valkey_agent_last_backup_timestamp_seconds", LastBackup("b", "1970-01-02T00:00:00.500Z")
+    assert gauges(status=InstanceStatus("Ready")).value(name) == 0
+    assert gauges(status=InstanceStatus("Ready", last_backup=backup)).value(name) == 86400.5
 
 
 def test_chain_expires_with_its_first_certificate_and_ca_bundle_with_its_last(tmp_path: Path) -> None:

@@ -47,6 +47,7 @@ def failover() -> Program:
     return declare(
         FailoverArgs,
         networking={"tls": TLS},
+        backup={"schedule": "0 3 * * *", "destination": {"pvc": {"claimName": "backups"}}},
         exporter={
             "args": ["-ping-on-connect"],
             "securityContext": {"runAsUser": 59000, "readOnlyRootFilesystem": False},
@@ -127,6 +128,7 @@ def test_rules_follow_the_assignment_and_carry_the_settings(failover: Program) -
     rule = rules["ValkeyNoPrimary"]
     assert rule["labels"] == {"severity": "critical", "team": "a", "namespace": "shop", "valkey_instance": "carts"}
     assert rule["annotations"]["runbook_url"] == "https://r/b#valkeynoprimary"
+    assert rules["ValkeyBackupTooOld"]["expr"].endswith(f"> {25 * 3600}"), "one day, and the Job's time limit"
 
 
 def test_rules_depend_on_the_spec() -> None:
@@ -137,7 +139,9 @@ def test_rules_depend_on_the_spec() -> None:
     assert rules["ValkeyNoPrimary"]["expr"].startswith("3 - ")
     assert rules["ValkeyEvictingKeys"]["labels"]["severity"] == "info"
     omitted = {"StartupHeld", "ReplicaDown", "ReplicaLagging", "MemoryNearMaxmemory", "CertificateExpiring"}
-    assert set(ALERT_NAMES) - set(rules) == {f"Valkey{name}" for name in (*omitted, "SentinelQuorumLost")}
+    assert set(ALERT_NAMES) - set(rules) == {
+        f"Valkey{name}" for name in (*omitted, "SentinelQuorumLost", "BackupTooOld", "BackupMissing")
+    }
 
 
 def test_paused_instance_has_no_alerts() -> None:

@@ -92,7 +92,7 @@ def _role_of(state: ServerState, member_name: str) -> Role | None:
 
 
 def _status_gauges(status: InstanceStatus) -> Iterator[GaugeMetricFamily]:
-    """Yield the phase and the conditions with one series per possible value, as kube-state-metrics does."""
+    """Yield the last backup, and one series per possible phase and condition status, as kube-state-metrics does."""
     yield _gauge(
         "valkey_agent_instance_phase",
         "Whether the instance is in this phase, according to its status ConfigMap.",
@@ -104,6 +104,11 @@ def _status_gauges(status: InstanceStatus) -> Iterator[GaugeMetricFamily]:
         "Whether a condition of the instance has this status, according to its status ConfigMap.",
         ["condition", "status"],
         {(one.type, value.lower()): one.status is value for one in status.conditions for value in Status},
+    )
+    yield GaugeMetricFamily(
+        "valkey_agent_last_backup_timestamp_seconds",
+        "Start of the instance's last complete backup; 0 if none is recorded.",
+        0 if status.last_backup is None else status.last_backup.timestamp,
     )
 
 
