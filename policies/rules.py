@@ -52,7 +52,8 @@ RULES: tuple[Rule, ...] = (
         "Images must be pinned.",
         "a floating tag can resolve to a different, untested image whenever a Pod restarts",
         "use a full version (`valkey/valkey:9.1.2`) and, if the profile requires one, a digest "
-        "(`valkey/valkey:9.1.2@sha256:...`). In a stack config, set `image`, `agent.image` or `exporter.image`",
+        "(`valkey/valkey:9.1.2@sha256:...`). In a stack config, set `image`, `agent.image`, `exporter.image` or "
+        "`backup.rcloneImage`",
         check=images.pinned,
         limitations="patch and list resources such as `StatefulSetPatch` and `StatefulSetList`. This applies to "
         "every rule about Pods",
@@ -72,7 +73,7 @@ RULES: tuple[Rule, ...] = (
         "Images must come from approved registries.",
         "an image from another registry may not be scanned, and may change or disappear",
         "use an image from an approved registry, or add the registry to `registries` in the profile. In a stack "
-        "config, set `image`, `agent.image` or `exporter.image`",
+        "config, set `image`, `agent.image`, `exporter.image` or `backup.rcloneImage`",
         check=images.approved_registries,
         parameters={
             "registries": _strings(
@@ -87,8 +88,8 @@ RULES: tuple[Rule, ...] = (
         "Containers must have resource requests and a memory limit.",
         "without requests the scheduler overcommits the node, and without a memory limit one server can exhaust "
         "the node's memory",
-        "set the container's requests and limits. In a stack config, set `resources`, `agent.resources` or "
-        "`exporter.resources`",
+        "set the container's requests and limits. In a stack config, set `resources`, `agent.resources`, "
+        "`exporter.resources` or `backup.resources`",
         check=resources.requests_and_limits,
         parameters={
             "required": _strings(
@@ -291,6 +292,17 @@ RULES: tuple[Rule, ...] = (
         stack_check=data.persistence_disabled,
         includes_related=True,
         parameters={"required": _flag(default=True, description="Require volumes. If false, allow in-memory servers.")},
+    ),
+    Rule(
+        "backup-scheduled",
+        "Every instance must have a scheduled backup.",
+        "replicas and volumes do not protect against a mistaken FLUSHALL, a faulty application or a deleted namespace",
+        "set `backup.schedule` and `backup.destination`. If the data can be rebuilt, as in a cache, add the "
+        "instance's workloads to `exempt` in the profile",
+        stack_check=data.unscheduled_backups,
+        valkey_only=True,
+        limitations="servers that the Valkey components did not create, and whether the backups succeed; the alert "
+        "ValkeyBackupTooOld covers that",
     ),
     Rule(
         "approved-storage-classes",

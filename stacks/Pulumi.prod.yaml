@@ -8,8 +8,10 @@
 #      docker buildx imagetools inspect valkey/valkey:9.1.2 --format '{{.Manifest.Digest}}'
 #      docker buildx imagetools inspect python:3.13.9-slim --format '{{.Manifest.Digest}}'
 #      docker buildx imagetools inspect oliver006/redis_exporter:v1.86.0 --format '{{.Manifest.Digest}}'
+#      docker buildx imagetools inspect rclone/rclone:1.73.3 --format '{{.Manifest.Digest}}'
 # 4. Create a TLS Secret for each instance, or let cert-manager do it with `issuerRef`; see docs/how-to/enable-tls.md.
 # 5. List the namespaces or Pods of your applications under `networking.policy.clients`.
+# 6. Set the bucket for `backup`, and create the Secret with its access key; see docs/how-to/back-up.md.
 # CI checks this stack against policies/profiles/prod.json.
 config:
   valkey:kubernetes:
@@ -43,6 +45,13 @@ config:
       log: json
     exporter:
       image: "oliver006/redis_exporter:v1.86.0@sha256:0000000000000000000000000000000000000000000000000000000000000000"
+    # Each instance is stored under <namespace>/<instance> in the bucket.
+    backup:
+      schedule: "0 3 * * *"
+      retention: {count: 14}
+      destination:
+        s3: {bucket: my-valkey-backups, region: eu-west-1, credentialsSecret: {name: backup-credentials}}
+      rcloneImage: "rclone/rclone:1.73.3@sha256:0000000000000000000000000000000000000000000000000000000000000000"
     # With the Prometheus Operator, add `monitoring`; see docs/how-to/monitor.md.
   valkey:instances:
     sessions:

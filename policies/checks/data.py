@@ -1,4 +1,4 @@
-"""Checks for persistence, volume retention, and changes that delete or migrate data."""
+"""Checks for persistence, volume retention, backups, and changes that delete or migrate data."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
 from ..parsing import as_list, as_str, at, has_unknown
-from ..pods import LONG_RUNNING, member_ordinal, once_per_instance, pod_spec
+from ..pods import INSTANCE_LABEL, LONG_RUNNING, member_ordinal, once_per_instance, pod_labels, pod_spec, same_namespace
 from ..server_config import server_settings
 from ..servers import data_containers, data_workloads, is_sentinel
 from .resources import is_persistent, may_be_persistent
@@ -79,6 +79,35 @@ def persistence_disabled(resources: Sequence[Resource], params: Params, _: Conte
 
 def _writes_nothing(settings: Mapping[str, Sequence[str]]) -> bool:
     return list(settings.get("save", ())) == [""] and list(settings.get("appendonly", ["no"]))[:1] != ["yes"]
+
+
+def unscheduled_backups(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report the components' instances whose backup CronJob is missing or suspended."""
+    found = (
+        Violation(workload, problem)
+        for workload in data_workloads(resources)
+        if workload.is_from_component and (problem := _backup_problem(workload, resources))
+    )
+    yield from once_per_instance(found, params)
+
+
+def _backup_problem(workload: Resource, resources: Sequence[Resource]) -> str:
+    instance = at(pod_labels(workload), INSTANCE_LABEL)
+    if not isinstance(instance, str):
+        return ""
+    cron_jobs = [
+        resource
+        for resource in resources
+        if resource.kind == "CronJob"
+        and at(resource.props, "metadata", "name") in (f"{instance}-backup", UNKNOWN)
+        and same_namespace(resource, workload)
+    ]
+    if not cron_jobs:
+        return f"instance {instance} has no backup destination"
+    # The CronJob of a paused instance is suspended whatever its schedule is.
+    is_running = at(workload.props, "spec", "replicas") not in (0, UNKNOWN)
+    is_suspended = all(at(cron_job.props, "spec", "suspend") is True for cron_job in cron_jobs)
+    return f"instance {instance} has no backup schedule" if is_running and is_suspended else ""
 
 
 def storage_classes(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:

@@ -174,8 +174,8 @@ BATCHES = [
         "an open client port",
         "a password in the stack config",
     ],
-    ["a tag without a digest", "no requests", "maxmemory too high", "another storage class"],
-    ["an unapproved registry", "no volumes", "a shared certificate"],
+    ["a tag without a digest", "no requests", "maxmemory too high", "another storage class", "no backup"],
+    ["an unapproved registry", "no volumes", "a shared certificate", "no backup schedule"],
 ]
 
 

@@ -239,6 +239,8 @@ MISTAKES: dict[str, tuple[Callable[[Config], None], str, str, str]] = {
     ),
     "an open client port": (_set("networking.policy", None), "client-port-restricted", "NetworkPolicy", "(6379)"),
     "a shared certificate": (_shared_certificate, "tls-secret-not-shared", "StatefulSet", "TLS Secret shared"),
+    "no backup": (_set("backup", None), "backup-scheduled", "StatefulSet", "no backup destination"),
+    "no backup schedule": (_set("backup.schedule", None), "backup-scheduled", "StatefulSet", "no backup schedule"),
     "no protection": (_set("protect", None), "protected", "PersistentVolumeClaim", "not protected"),
     "a password in the stack config": (_plain_password, "no-plain-password", "Stack", "backup:password in plain text"),
 }

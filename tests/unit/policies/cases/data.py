@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from policies.model import Resource
+from policies.model import UNKNOWN, Resource
 from tests.unit.policies.cases.case import Case, Cases, one
 from tests.unit.policies.objects import (
     LABELS,
@@ -19,6 +19,7 @@ from tests.unit.policies.objects import (
     service,
     statefulset,
     topology,
+    with_value,
 )
 
 
@@ -26,11 +27,16 @@ def namespace(name: str) -> Resource:
     return resource("Namespace", name, {"metadata": {"name": name}})
 
 
+def cron_job(name: str = "cache-backup", *, suspend: object = False) -> Resource:
+    return resource("CronJob", name, {"spec": {"schedule": "0 3 * * *", "suspend": suspend}})
+
+
 NAMESPACE = namespace("data")
 VOLUME = resource(
     "PersistentVolume", "disk", {"metadata": {"name": "disk"}, "spec": {"claimRef": {"namespace": "data", "name": "c"}}}
 )
 WITH_PVC = statefulset(spec=pod_spec(volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": "c"}}]))
+COMPONENT = replace(statefulset(), urn="urn:pulumi:x::team::valkey:index:Cluster$kubernetes:apps/v1:StatefulSet::cache")
 THIRDS = {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
 HALVES = {"s0": "0-8191", "s1": "8192-16383"}
 
@@ -74,6 +80,14 @@ BAD: Cases = {
         ),
         "RDB and AOF disabled": Case(
             [statefulset(), config_map('save ""\nappendonly no\n')], ["RDB and AOF are disabled"]
+        ),
+    },
+    "backup-scheduled": {
+        "no backup": one(COMPONENT, "instance cache has no backup destination"),
+        "no schedule": Case([COMPONENT, cron_job(suspend=True)], ["instance cache has no backup schedule"]),
+        "backup of another instance": Case([COMPONENT, cron_job("other-backup")], ["no backup destination"]),
+        "backup in another namespace": Case(
+            [COMPONENT, with_value(cron_job(), ("metadata", "namespace"), "other")], ["no backup destination"]
         ),
     },
     "approved-storage-classes": {
@@ -156,6 +170,13 @@ GOOD: Cases = {
             )
         ),
         "AOF without RDB": Case([statefulset(), config_map('save ""\nappendonly yes\n')]),
+    },
+    "backup-scheduled": {
+        "scheduled": Case([COMPONENT, cron_job()]),
+        "paused": Case([with_value(COMPONENT, ("spec", "replicas"), 0.0), cron_job(suspend=True)]),
+        "unknown schedule": Case([COMPONENT, cron_job(suspend=UNKNOWN)]),
+        "unknown metadata": Case([COMPONENT, with_value(cron_job(), ("metadata",), UNKNOWN)]),
+        "not from a component": one(statefulset()),
     },
     "approved-storage-classes": {
         "no approved list": one(claim(storageClassName=None)),
