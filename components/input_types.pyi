@@ -203,6 +203,7 @@ class BackupDict(TypedDict, total=False):
     time_zone: Input[str]
     retention: Input[backup.Retention | RetentionDict]
     timeout_s: Input[int]
+    before_upgrade: bool
 
 class Backup(backup.Backup):
     def __init__(self, **args: Unpack[BackupDict]) -> None: ...

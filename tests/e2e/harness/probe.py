@@ -107,7 +107,7 @@ def cli(kube: Kube, namespace: str, pod: str, arguments: str, *, timeout_s: int)
 def _query_nodes(kube: Kube, namespace: str, instance: str) -> list[Node | NoResponseError]:
     pods = [
         pod
-        for pod in kube.items("pods", namespace, f"app.kubernetes.io/instance={instance}")
+        for pod in kube.items("pods", namespace, f"app.kubernetes.io/name=valkey,app.kubernetes.io/instance={instance}")
         if "deletionTimestamp" not in pod["metadata"]
     ]
     pids = direct.processes(direct.SERVER)

@@ -1,7 +1,7 @@
 """Actions and checks that several journeys share. They work on every topology."""
 
 import signal
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from tests.e2e.harness import direct, probe, users
@@ -314,10 +314,15 @@ def pause_and_resume(deployment: Deployment[Any], kube: Kube) -> None:
     assert_system_users_were_never_denied(deployment)
     with deployment.writing(max_gap_ms=None):
         deployment.apply(paused=True)
-    assert object_uids(kube, stack.namespace, "pods") == {}
+    pods = kube.items("pods", stack.namespace, "app.kubernetes.io/managed-by=pulumi")
+    assert [pod["metadata"]["name"] for pod in pods if not _is_finished_job(pod)] == []
     assert {output["phase"] for output in stack.outputs().values()} == {"Paused"}
     deployment.apply(paused=None)
     assert object_uids(kube, stack.namespace, *kinds) == before
+
+
+def _is_finished_job(pod: Mapping[str, Any]) -> bool:
+    return "batch.kubernetes.io/job-name" in pod["metadata"]["labels"] and pod["status"]["phase"] == "Succeeded"
 
 
 def destroy_and_recreate(deployment: Deployment[Any], kube: Kube) -> None:

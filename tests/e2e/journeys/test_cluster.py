@@ -11,10 +11,15 @@ from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
-from tests.e2e.journeys import commands, steps
+from tests.e2e.journeys import backups, commands, steps
 
 SPEC = small(
-    version="8.1", exporter={}, persistence=steps.RETAINED_VOLUMES, config={"hz": 20}, containers=steps.OWN_AGENT_USER
+    version="8.1",
+    exporter={},
+    persistence=steps.RETAINED_VOLUMES,
+    config={"hz": 20},
+    containers=steps.OWN_AGENT_USER,
+    backup=backups.SPEC,
 )
 
 Nodes = Mapping[str, probe.Node]
@@ -26,6 +31,7 @@ def deployment(module_sandbox: Sandbox, kube: Kube) -> Deployment[Cluster]:
     stack.up()
     # `up` returns only when the cluster is Ready. Check that before the client Pod gives it more time.
     probe.assert_ready(kube, stack.namespace, INSTANCE)
+    backups.create_volume(kube, stack.namespace)
     return Deployment(stack, (Cluster(kube, stack, module_sandbox.client(stack)),))
 
 
@@ -67,6 +73,7 @@ def test_first_up(deployment: Deployment[Cluster], cluster: Cluster) -> None:
     assert {member["pod"]: member["role"] for member in status["members"]} == roles
     assert all(0 < member["usedMemory"] < member["maxMemory"] for member in status["members"])
     assert status["lastFailover"] is None
+    assert status["backup"]["name"] == "", "neither the first `up` nor a missing schedule takes a backup"
 
 
 def test_exporters_and_agents_serve_metrics(deployment: Deployment[Cluster]) -> None:
@@ -163,12 +170,15 @@ def test_bad_image_stops_the_rollout_and_is_reverted(
 
 def test_upgrade_from_8_1_to_9_1(deployment: Deployment[Cluster], cluster: Cluster) -> None:
     before = cluster.ready()
-    steps.upgrade(deployment)
+    keys = cluster.client.count(INSTANCE)
+    result = steps.upgrade(deployment)
     after = cluster.ready()
     assert node_ids(after) == node_ids(before)
     assert probe.layout(after) == probe.layout(before)
     assert all(primaries(after)[shard] != pod for shard, pod in primaries(before).items()), "one switchover per shard"
     deployment.assert_nothing_lost()
+    # The bad image was a change of version too, but its revert was not.
+    backups.assert_taken_before_upgrade(cluster, result, min_keys=keys, earlier_backups=1)
 
 
 def test_downgrade_is_refused(deployment: Deployment[Cluster]) -> None:

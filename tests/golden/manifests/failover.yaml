@@ -130,7 +130,7 @@ metadata:
 ---
 apiVersion: v1
 data:
-  valkey.valkey.queue.json: <sha256:4e5f9e769f698e85>
+  valkey.valkey.queue.json: <sha256:e7eedf3564510fb6>
 kind: ConfigMap
 metadata:
   annotations:

@@ -1,0 +1,51 @@
+"""Journey steps for the backup before an upgrade, and for the commands that show it."""
+
+import json
+import re
+from typing import Any
+
+from tests.e2e.harness.deployment import Instance
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.program import Result
+from tests.e2e.harness.scraping import AGENT_PORT, Scraper
+from tests.e2e.journeys import commands, steps
+from valkeyctl.kube.status import LastBackup
+
+CLAIM = "backups"
+SPEC = {"destination": {"pvc": {"claimName": CLAIM}}}
+
+
+def create_volume(kube: Kube, namespace: str) -> None:
+    """Create the PVC of `SPEC`, which only a Job needs."""
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}}
+    kube.create("persistentvolumeclaims", namespace, {"metadata": {"name": CLAIM}, "spec": spec})
+
+
+def assert_taken_before_upgrade(instance: Instance, upgrade: Result, *, min_keys: int, earlier_backups: int) -> None:
+    """Check that an upgrade from 8.1 took one backup, which `list`, `verify`, `status` and the metric all show."""
+    stack = instance.stack
+
+    def run(command: str) -> dict[str, Any]:
+        return json.loads(stack.valkeyctl("backup", command, instance.name, "-n", stack.namespace, "--json"))
+
+    assert "to do: take a backup before any Pod changes to Valkey 9.1" in upgrade.output
+    (name,) = set(re.findall(r"created backup (\S+):", upgrade.output))
+
+    *earlier, backup = run("list")["backups"]
+    assert (len(earlier), backup["name"]) == (earlier_backups, name)
+    assert backup["version"].startswith("8.1."), "no server was upgraded before the backup"
+    assert backup["finishedAt"][:19] <= min(pod["metadata"]["creationTimestamp"] for pod in instance.pods().values())
+
+    verified = run("verify")
+    assert (verified["backup"], len(verified["shards"])) == (name, backup["shards"])
+    assert verified["keys"] >= min_keys
+
+    status = commands.status(stack, instance.name)["backup"]
+    assert (status["name"], status["time"], status["problem"]) == (name, backup["startedAt"], "")
+    scraper, pod = Scraper(instance.kube, stack.namespace, instance.client.name), next(iter(instance.pods().values()))
+    expected = [LastBackup(name, backup["startedAt"]).timestamp]
+    eventually(
+        "the agent reports the time of the backup",
+        lambda: scraper.scrape(pod, AGENT_PORT).values("valkey_agent_last_backup_timestamp_seconds") == expected,
+        timeout_s=steps.TIMEOUT_S,
+    )
