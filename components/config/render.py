@@ -39,7 +39,7 @@ from .versions import (
     start_only_of,
 )
 
-SCRIPTS = ("start.sh", "probe.sh", "cli.sh", "prestop.sh")
+SCRIPTS = ("start.sh", "probe.sh", "cli.sh", "prestop.sh", "repair.sh")
 #: Entry point of the `replica` topology. It runs the server, and stops a primary that may no longer accept writes.
 WATCHDOG = "watchdog.sh"
 DATA_DIR = "/data"

@@ -3,8 +3,8 @@
 # serves the startup and readiness probes.
 #
 # A server that is loading its dataset, running a long script, unable to write to disk or at `maxclients` replies with
-# an error. It counts as live, because a restart would not help. The probe bypasses the agent, so that an agent failure
-# does not restart a healthy server.
+# an error. It counts as live, because a restart would not help or could lose the only copy of the data. The probe
+# bypasses the agent, so that an agent failure does not restart a healthy server.
 set -eu
 
 run="${VALKEY_RUN:-/run/valkey}"

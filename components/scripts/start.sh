@@ -37,8 +37,8 @@ fi
 
 data="${VALKEY_DATA:-/data}"
 
-# Move a former member's files to a directory that the server does not read. nodes.conf goes last: if this is
-# interrupted, the agent reads it again and repeats its decision.
+# Move unloadable files, or those of a former member, to a directory that the server does not read. nodes.conf goes
+# last: if this is interrupted, the agent reads it again and repeats its decision.
 if [ -f "$run/set-aside" ]; then
   read -r backup_dir <"$run/set-aside"
   mkdir -p "$data/$backup_dir"

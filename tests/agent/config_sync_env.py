@@ -30,6 +30,7 @@ from valkeyctl.agent.config.sync import ConfigSync
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.self_report import ServerFiles
 from valkeyctl.dataplane.acl import ADMIN, DEFAULT, OPERATOR
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.users import UserSpec
@@ -135,6 +136,9 @@ class SyncPod:
             server=stubs.server,
             peers=stubs.peers,
             password=lambda: b"",
+            connect=lambda: connect_authenticated(
+                *self.environment.local_server, ServerFiles(self.environment).passwords(), 2.0
+            ),
             beat=lambda _name: None,
         )
         config_sync = ConfigSync(

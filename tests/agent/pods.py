@@ -225,6 +225,19 @@ class Pod:
         if self._kubelet is not None:
             self._kubelet.join()
 
+    def repair(self, action: str) -> subprocess.CompletedProcess[str]:
+        """Run `repair.sh` as `kubectl exec` would. The server's binary acts as `valkey-check-aof` under that name."""
+        check_aof = self.folder / "valkey-check-aof"
+        if not check_aof.exists():
+            check_aof.symlink_to(binary(self.line))
+        return subprocess.run(
+            ["sh", str(CHECKOUT / "components" / "scripts" / "repair.sh"), action],
+            env={**self.environment, "VALKEY_CHECK_AOF": str(check_aof)},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+
     def log(self) -> str:
         """Return the agent's log."""
         return (self.folder / "agent.log").read_text()

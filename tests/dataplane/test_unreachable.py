@@ -113,9 +113,15 @@ def outcome_of(endpoint: Endpoint, *, password: str | None = None) -> Unreachabl
         ),
         (
             reply_with(b"-ERR max number of clients reached\r\n"),
-            UnreachableReason.CONNECT_FAILED,
-            "max number of clients",
+            UnreachableReason.TOO_MANY_CLIENTS,
+            "`maxclients`",
         ),
+        (
+            reply_with(b"-ERR max number of clients + cluster connections reached\r\n"),
+            UnreachableReason.TOO_MANY_CLIENTS,
+            "`maxclients`",
+        ),
+        (reply_with(b"-BUSY Valkey is busy running a script.\r\n"), UnreachableReason.BUSY, "running a script"),
         (reply_with(b"+OK\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
         (reply_with(b":1\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
         (reply_with(b"$-1\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),

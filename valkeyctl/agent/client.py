@@ -132,6 +132,21 @@ class ServerConnection:
         self.close()
 
 
+class BorrowedConnection(ServerConnection):
+    """Exclusive use of another `ServerConnection`, which stays open when this one is closed."""
+
+    def __init__(self, lender: ServerConnection, give_back: Callable[[], None]) -> None:
+        """Share the socket of `lender`. The first call of `close` calls `give_back`."""
+        self._socket, self._connection = lender._socket, lender._connection  # noqa: SLF001 - the base class
+        self._give_back: Callable[[], None] | None = give_back
+
+    def close(self) -> None:
+        """Give the connection back. Idempotent; never raises."""
+        give_back, self._give_back = self._give_back, None
+        if give_back is not None:
+            give_back()
+
+
 def connect_authenticated(
     address: str,
     port: int,

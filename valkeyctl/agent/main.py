@@ -63,6 +63,7 @@ class Agent:
             server=self._local.monitor,
             peers=self._topology.peers,
             password=self._local.password,
+            connect=self._local.connect,
             beat=self._threads.beat,
         )
 
@@ -93,6 +94,7 @@ class Agent:
         self._threads.start_loop("monitor", HEARTBEAT_S, self._local.monitor.run)
         self._threads.start_loop("gate", HEARTBEAT_S, self._topology.gate.run)
         self._threads.start_loop("http", HEARTBEAT_S, self._http.run)
+        self._threads.start_loop("reserve", HEARTBEAT_S, self._local.reserve.run)
         self._topology.start(self._threads)
 
     def _start_metrics(self) -> None:

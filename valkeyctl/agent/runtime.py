@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
+from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import ServerState
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -165,6 +166,7 @@ class Runtime:
     Attributes:
         stopping: Set when the process should exit. A part must then return from `run` within two seconds.
         password: Returns the `_operator` password for the instance's servers. Never log it.
+        connect: Returns an authenticated connection to the local server, even if that has reached `maxclients`.
         beat: Records a heartbeat by thread name. A part must call it at least every 60 seconds.
     """
 
@@ -174,6 +176,7 @@ class Runtime:
     server: ServerMonitor
     peers: PeerAddressBook
     password: Callable[[], bytes]
+    connect: Callable[[], ServerConnection]
     beat: Callable[[str], None]
 
 

@@ -28,9 +28,10 @@ from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
 from valkeyctl.agent.peers import Peers, RecentStatusCache, is_server_loading
+from valkeyctl.agent.recovery.failed_starts import FailedStarts
 from valkeyctl.agent.runtime import DesiredStateCache, read_mounted_state
 from valkeyctl.agent.self_report import StatusReporter
-from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.candidates import DataKind
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import SOURCE_REPLICA
 from valkeyctl.dataplane.slots import SlotSet, union
@@ -276,6 +277,9 @@ def _set_external_address(environment: Environment, desired: DesiredState | None
 # ----------------------------------------------------------------------------------------------------------------------
 # The start policy of a replication group.
 
+PEER_DISCOVERY_S = 8.0
+"""Seconds for which a start with files that have failed to load waits for the addresses and statuses of the peers."""
+
 
 class ReplicationStartPolicy(StartPolicy):
     """The `StartPolicy` that starts the server in the role that the failover mode selects."""
@@ -287,6 +291,8 @@ class ReplicationStartPolicy(StartPolicy):
         status: StatusReporter,
         peers: Peers,
         desired: DesiredStateCache,
+        *,
+        log: Log,
     ) -> None:
         """Create the policy. `desired` provides the members to query, and their addresses."""
         self._environment = environment
@@ -294,6 +300,7 @@ class ReplicationStartPolicy(StartPolicy):
         self._status = status
         self._peers = peers
         self._desired = desired
+        self._failed_starts = FailedStarts(environment, log)
         self._recent = RecentStatusCache[MemberStatus](is_server_loading)
 
     def decide(self, waited_s: float) -> StartDecision:
@@ -306,9 +313,34 @@ class ReplicationStartPolicy(StartPolicy):
         verdict = self._evaluate(statuses, waited_s)
         if isinstance(verdict, StartAs) and verdict.writable and len(with_cached) > len(statuses):
             verdict = self._evaluate(with_cached, waited_s)
-        if isinstance(verdict, StartAs):
-            return StartDecision(str(verdict), partial(self._prepare, verdict), verdict.warning)
-        return StartDecision(str(verdict))
+        if isinstance(verdict, DelayStart):
+            return StartDecision(str(verdict))
+        if self._failed_starts.may_set_aside:
+            upstream = None if verdict.replica_of is None else statuses.get(verdict.replica_of)
+            # While the instance replicates a source, the upstream is itself a replica.
+            if upstream is not None and (upstream.is_primary or upstream.linked):
+                return StartDecision(str(verdict), partial(self._prepare, verdict, self._failed_starts.description))
+            if len(statuses) < len(self._desired.others) and waited_s < PEER_DISCOVERY_S:
+                reason = f"{self._failed_starts.description}, and some peers have not responded yet"
+                return StartDecision(str(DelayStart(reason, PEER_DISCOVERY_S)))
+        if reason := self._failed_starts.hold_reason(waited_s):
+            return StartDecision(reason, warning=True)
+        return StartDecision(str(verdict), partial(self._prepare, verdict), verdict.warning)
+
+    def on_request(self) -> None:
+        """Count the previous start if it failed."""
+        self._failed_starts.record_request()
+
+    def on_serving(self) -> None:
+        """Reset the count of failed starts."""
+        self._failed_starts.reset()
+
+    def status_for(self, me: MemberStatus, peer: MemberStatus) -> MemberStatus:
+        """Return the local status `me` as it compares with that of `peer`.
+
+        Unloadable data ranks below any other copy. It still ranks above none, because it may be repaired.
+        """
+        return me if peer.data.kind is DataKind.NONE else self._failed_starts.without_unloadable_data(me)
 
     def _evaluate(self, statuses: Mapping[Member, MemberStatus], waited_s: float) -> StartAs | DelayStart:
         try:
@@ -316,13 +348,15 @@ class ReplicationStartPolicy(StartPolicy):
         except (OSError, NodeTableError) as error:
             # A replica without a primary accepts no writes, so there is no need to wait for the disk.
             return StartAs(f"cannot read the data directory ({error}); see the server's log", warning=True)
+        for peer in statuses.values():
+            me = self.status_for(me, peer)
         verdict = self._mode.start_as(me, statuses, waited_s)
         if self._desired.has_source and isinstance(verdict, StartAs) and verdict.replica_of is None:
             upstream = None if me.member == SOURCE_REPLICA else SOURCE_REPLICA
             return StartAs("the instance replicates a source", upstream)
         return verdict
 
-    def _prepare(self, verdict: StartAs) -> None:
+    def _prepare(self, verdict: StartAs, set_aside: str = "") -> None:
         env = self._environment
         primary = None if verdict.replica_of is None else self._desired.address_of(verdict.replica_of)
         _set_external_address(env, self._desired.current)
@@ -330,83 +364,7 @@ class ReplicationStartPolicy(StartPolicy):
         sentinels = acl.desired_sentinel_hashes(env)
         render.write(env)
         acl.record_sentinel_hashes(env, sentinels)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Detection of data that cannot be loaded: the server repeatedly exits before it serves.
-#
-# A corrupt AOF or a dataset that exceeds the memory limit makes every start fail. So does an invalid directive, but
-# then the server exits before it writes its PID file, and the attempt is not counted.
-
-MAX_FAILED_STARTS = 4
-"""Consecutive failed starts after which the data counts as unloadable.
-
-With the kubelet's restart backoff that takes about a minute, as long as peers wait for newer data (`Timeouts.stuck_s`).
-"""
-
-
-class FailedStarts:
-    """A counter of consecutive failed starts. It resets when the agent restarts."""
-
-    def __init__(self, pid_file: Path) -> None:
-        """Create the counter. `pid_file` is the path of the server's PID file."""
-        self._pid_file = pid_file
-        self._in_progress = False
-        self._failed = 0
-        self._has_set_aside = False
-
-    def record_permit(self, verdict: Start) -> None:
-        """Record that a server is about to start, and remove the old PID file. Raises OSError."""
-        self._pid_file.unlink(missing_ok=True)
-        self._in_progress = True
-        self._has_set_aside |= verdict.without_data
-
-    def reset(self) -> None:
-        """Reset the counter, because the server is serving."""
-        self._in_progress, self._failed = False, 0
-
-    def record_request(self) -> None:
-        """Record a new start request. The previous start failed if its server wrote the PID file but never served."""
-        self._failed += self._in_progress and self._pid_file.exists()
-        self._in_progress = False
-
-    @property
-    def data_unloadable(self) -> bool:
-        """Return whether so many starts have failed that the data on disk counts as unloadable."""
-        return self._failed >= MAX_FAILED_STARTS
-
-    def status_as_primary(self, me: MemberStatus) -> MemberStatus:
-        """Return the status to rank this member by. A primary with unloadable data ranks below every replica."""
-        return replace(me, data=DataState()) if self.data_unloadable and me.role is Role.PRIMARY else me
-
-    def status_as_replica(self, me: MemberStatus) -> MemberStatus:
-        """Return the status to report to peers. A replica omits unloadable data, so that its primary does not wait."""
-        return replace(me, data=DataState()) if self.data_unloadable and me.role is Role.REPLICA else me
-
-    def amend(self, verdict: Start, me: MemberStatus, statuses: Mapping[Member, MemberStatus]) -> Start:
-        """Amend the verdict to set unloadable data aside, provided that another node serves that data.
-
-        The only copy is never moved. Data is set aside at most once per agent process: a further failure has another
-        cause, and repeated copies would fill the volume.
-        """
-        if (
-            not self.data_unloadable
-            or self._has_set_aside
-            or not (verdict.release_slots or _has_serving_primary(me, statuses))
-        ):
-            return verdict
-        why = f"{verdict.reason}; setting its data aside because the server exited {self._failed} times before serving"
-        return replace(verdict, reason=why, warning=True, without_data=True)
-
-
-def _has_serving_primary(me: MemberStatus, statuses: Mapping[Member, MemberStatus]) -> bool:
-    """Return whether this member is a replica with data whose primary is serving."""
-    if me.role is not Role.REPLICA or me.data.kind is DataKind.NONE:
-        return False
-    return any(
-        peer.node_id == me.primary_id and peer.server is ProcessState.UP and peer.may_hold_keys
-        for peer in statuses.values()
-    )
+        self._failed_starts.record_permit(set_aside=set_aside)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -462,8 +420,6 @@ def classify_membership(me: MemberStatus, statuses: Mapping[Member, MemberStatus
 
 STATUS_MAX_AGE_S = 1.0
 """Seconds for which a peer's status, and a decision based on it, stays valid."""
-SET_ASIDE = "set-aside"
-"""The file that names the directory into which `start.sh` moves the data that the server must not load."""
 
 
 class ClusterStartPolicy(StartPolicy):
@@ -486,7 +442,7 @@ class ClusterStartPolicy(StartPolicy):
         self._rules = rules
         self._upstream = upstream
         self._log = log
-        self._failed_starts = FailedStarts(environment.run / render.PID_FILE)
+        self._failed_starts = FailedStarts(environment, log)
         self._recent = RecentStatusCache[MemberStatus](is_server_loading)
         self._received: dict[Member, tuple[float, MemberStatus]] = {}
         """The peers' statuses since the last start request, each with the monotonic time of the query."""
@@ -494,9 +450,12 @@ class ClusterStartPolicy(StartPolicy):
     def decide(self, waited_s: float) -> StartDecision:
         """Query the peers and apply the startup rules."""
         verdict = self._evaluate(waited_s)
-        if isinstance(verdict, Start):
-            return StartDecision(str(verdict), partial(self._prepare, verdict), verdict.warning, STATUS_MAX_AGE_S)
-        return StartDecision(str(verdict))
+        if isinstance(verdict, Hold):
+            return StartDecision(str(verdict))
+        keeps_files = not verdict.as_new_node and not verdict.without_data
+        if keeps_files and (reason := self._failed_starts.hold_reason(waited_s)):
+            return StartDecision(reason, warning=True)
+        return StartDecision(str(verdict), partial(self._prepare, verdict), verdict.warning, STATUS_MAX_AGE_S)
 
     def on_request(self) -> None:
         """Count the previous start if it failed, and discard the peers' statuses."""
@@ -522,18 +481,22 @@ class ClusterStartPolicy(StartPolicy):
         # A peer without a node ID may be a replica whose agent cannot build its status yet.
         may_act = peer.running and (is_replica_of(peer, me.node_id) or not peer.node_id)
         if not me.held or not may_act:
-            return self._failed_starts.status_as_replica(me)
+            return self._ranked_as(Role.REPLICA, me)
         try:
             if failsafe.guarantee():
-                return self._failed_starts.status_as_primary(me)
+                return self._ranked_as(Role.PRIMARY, me)
         except OSError as error:
             self._log.error("gate", f"not allowing a takeover: cannot record the failsafe guarantee: {error}")
         return replace(me, held=False, server=ProcessState.LOADING)
 
+    def _ranked_as(self, role: Role, me: MemberStatus) -> MemberStatus:
+        """Omit unloadable data if `me` has this role, so that no other member of the shard waits for it."""
+        return self._failed_starts.without_unloadable_data(me) if me.role is role else me
+
     def _evaluate(self, waited_s: float) -> Start | Hold:
         rules = self._rules()
         try:
-            me = self._failed_starts.status_as_primary(self._status.current())
+            me = self._ranked_as(Role.PRIMARY, self._status.current())
         except (OSError, NodeTableError) as error:
             # An unreadable disk is not an empty one, and the next read may succeed.
             reason = f"cannot read the data directory ({error})"
@@ -549,7 +512,9 @@ class ClusterStartPolicy(StartPolicy):
             verdict = cached_verdict if isinstance(cached_verdict, Hold) else verdict
         if membership is MembershipState.UNKNOWN and isinstance(verdict, Start) and waited_s < rules.membership_s:
             return Hold("no peer has confirmed yet that this node is still in the cluster", rules.membership_s)
-        return self._failed_starts.amend(verdict, me, statuses) if isinstance(verdict, Start) else verdict
+        if isinstance(verdict, Hold) or not self._failed_starts.may_set_aside:
+            return verdict
+        return replace(verdict, without_data=verdict.release_slots or _has_serving_primary(me, statuses))
 
     def _query_peers(self, me: MemberStatus) -> Mapping[Member, MemberStatus]:
         """Query the relevant peers, and return the statuses received for this request that are still valid.
@@ -559,7 +524,7 @@ class ClusterStartPolicy(StartPolicy):
         does not list them.
         """
         has_no_claim = me.role is Role.REPLICA or not me.may_hold_keys
-        if has_no_claim and not knows_other_shards(me) and not self._failed_starts.data_unloadable:
+        if has_no_claim and not knows_other_shards(me) and not self._failed_starts.may_set_aside:
             return {}
         requested_at, received = time.monotonic(), self._received
         replicas = {node.member for node in me.shard_replicas}
@@ -573,24 +538,15 @@ class ClusterStartPolicy(StartPolicy):
         return {member: status for member, (at, status) in received.items() if now - at <= STATUS_MAX_AGE_S}
 
     def _prepare(self, verdict: Start) -> None:
-        self._request_set_aside(verdict)
         # `start.sh` installs this file at every start, so one from an earlier start must not remain.
         (self._environment.run / NODE_TABLE).unlink(missing_ok=True)
         self._upstream.check_before_start("" if verdict.as_new_node else self._node_table(verdict))
         _set_external_address(self._environment, read_mounted_state(self._environment))
         render.write(self._environment)
-        self._failed_starts.record_permit(verdict)
-
-    def _request_set_aside(self, verdict: Start) -> None:
-        """Write or remove the request to set data aside. The directory has a timestamp, so nothing is overwritten."""
-        file = self._environment.run / SET_ASIDE
-        if not verdict.as_new_node and not verdict.without_data:
-            file.unlink(missing_ok=True)
-            return
-        folder = f"set-aside-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
-        replace_file(file, f"{folder}\n".encode())
-        reason = "they belong to a former member" if verdict.as_new_node else "the server cannot load them"
-        self._log.warning("gate", f"moving nodes.conf and the data files to {folder} on the volume: {reason}")
+        unloadable = self._failed_starts.description if verdict.without_data else ""
+        self._failed_starts.record_permit(
+            set_aside="they belong to a former member" if verdict.as_new_node else unloadable
+        )
 
     def _node_table(self, verdict: Start) -> str:
         """Return the node table that the server will start with.
@@ -606,3 +562,11 @@ class ClusterStartPolicy(StartPolicy):
         if verdict.release_slots or verdict.without_data:
             replace_file(self._environment.run / NODE_TABLE, table.encode())
         return table
+
+
+def _has_serving_primary(me: MemberStatus, statuses: Mapping[Member, MemberStatus]) -> bool:
+    """Return whether this member is a replica whose primary is serving."""
+    return me.role is Role.REPLICA and any(
+        peer.node_id == me.primary_id and peer.server is ProcessState.UP and peer.may_hold_keys
+        for peer in statuses.values()
+    )

@@ -39,6 +39,8 @@ from valkeyctl.agent.prestop import (
     SentinelShutdown,
     writes_paused,
 )
+from valkeyctl.agent.recovery.busy import BusyServerGuard, cluster_copy, has_group_copy
+from valkeyctl.agent.recovery.reserve import ReservedConnection
 from valkeyctl.agent.runtime import DesiredStateCache, Loop, Part, PeerAddressBook, Runtime, Threads
 from valkeyctl.agent.self_report import ClusterStatusReporter, ReplicationStatusReporter, ServerFiles
 from valkeyctl.agent.source import report as source_report
@@ -76,13 +78,17 @@ class LocalMember:
         self._environment = environment
         self.files = ServerFiles(environment)
         self.monitor = ServerPoller(*environment.local_server, self.files.passwords, log, query)
+        self.reserve = ReservedConnection(self.monitor, self._open)
 
     def password(self) -> bytes:
         """Return the password with which to authenticate to the servers as `_operator`."""
         return self.files.passwords()[0]
 
     def connect(self) -> client.ServerConnection:
-        """Return an authenticated connection to the local server. Raises OSError."""
+        """Return an authenticated connection to the local server, even at `maxclients`. Raises OSError."""
+        return self.reserve.connect()
+
+    def _open(self) -> client.ServerConnection:
         return client.connect_authenticated(*self._environment.local_server, self.files.passwords(), SERVER_TIMEOUT_S)
 
     def connect_to(self, address: str, port: int) -> client.ServerConnection:
@@ -179,6 +185,7 @@ class ClusterAgentTopology:
         self._promotion = TakeoverLoop(
             monitor, self._status, self.peers, log, connect=local.connect, timeouts=files.startup_rules
         )
+        self._busy = BusyServerGuard(monitor, local.connect, self._other_copy, log)
         self._last_copy = LastCopyGuard(environment, monitor.refresh, local.api, log)
         self._pre_stop = PreStop(
             IpcChannel(environment.run / "prestop"),
@@ -201,9 +208,10 @@ class ClusterAgentTopology:
         return {peers.PATH: _peer_route(self._peer_api, self._status_for), "/prestop": self._last_copy.handle_request}
 
     def start(self, threads: Threads) -> None:
-        """Start the threads that handle takeover and the preStop hook."""
+        """Start the threads that handle takeover, a busy server and the preStop hook."""
         threads.start_loop("upstream", 10.0, self._upstream.run)
         threads.start_loop("takeover", 10.0, self._promotion.run)
+        threads.start_loop("busy", 30.0, self._busy.run)
         threads.start_loop("prestop", 30.0, self._pre_stop.run)
 
     def reconcile_parts(self, runtime: Runtime) -> Mapping[str, Part]:
@@ -215,6 +223,12 @@ class ClusterAgentTopology:
     def _status_for(self, peer: MemberStatus) -> MemberStatus:
         self._promotion.on_peer_status(peer)
         return self._policy.status_for(self._status.poll_for(peer), peer, self.gate.failsafe)
+
+    def _other_copy(self) -> Member | None:
+        me = self._status.current_or_placeholder()
+        members = (node.member for node in (*me.owners, *me.shard_replicas) if node.member is not None)
+        in_shard = [member for member in members if member.shard == me.member.shard]
+        return cluster_copy(me, self.peers.query(in_shard, PEER_TIMEOUT_S))
 
     def _update_peer_addresses(self, state: ServerState) -> None:
         # Not from `CLUSTER NODES`, which shows the external address of a node that announces one.
@@ -246,7 +260,7 @@ class ReplicationAgentTopology:
         self._environment, self._log = environment, log
         self.local = local = LocalMember(environment, log, REPLICATION_POLL)
         monitor = local.monitor
-        self._was_replica = False
+        self._last_upstream: Member | None = None
         self._router: ClientRouter | None = None
         self._peer_api = PeerApi(environment, local.files.passwords)
         self.peers = Peers(environment, self._peer_api, self._local_status, log)
@@ -268,12 +282,14 @@ class ReplicationAgentTopology:
         self._mode: FailoverMode = (
             self._sentinel_mode
             or self._lease_mode
-            or ManualMode(lambda: self._desired.current, lambda: self._was_replica, self._switchover.to_best_replica)
+            or ManualMode(
+                lambda: self._desired.current, lambda: self._last_upstream is not None, self._switchover.to_best_replica
+            )
         )
         may_follow = environment.architecture == REPLICA and environment.member == SOURCE_REPLICA
         self._source = SourceLoop(self._desired, self._create_source_follower) if may_follow else None
-        policy = ReplicationStartPolicy(environment, self._mode, self._status, self.peers, self._desired)
-        self.gate: StartupGate = StartupGate(environment, monitor, policy, log)
+        self._policy = ReplicationStartPolicy(environment, self._mode, self._status, self.peers, self._desired, log=log)
+        self.gate: StartupGate = StartupGate(environment, monitor, self._policy, log)
         self._pre_stop = PreStop(
             IpcChannel(environment.run / "prestop"),
             self._switch_over,
@@ -295,13 +311,14 @@ class ReplicationAgentTopology:
         """Return the peer API, including the routes of Lease failover, and the report on the source."""
         lease_routes = {} if self._lease_mode is None else self._lease_mode.paths
         source_routes = {} if self._source is None else {source_report.PATH: self._source.handle_request}
-        return {peers.PATH: _peer_route(self._peer_api, self._status.poll_for), **lease_routes, **source_routes}
+        return {peers.PATH: _peer_route(self._peer_api, self._status_for), **lease_routes, **source_routes}
 
     def start(self, threads: Threads) -> None:
-        """Start the threads that handle failover, the preStop hook, the source and the Sentinels' ACL user."""
+        """Start the threads that handle failover, a busy server, the preStop hook, the source and the ACL user."""
         env, local = self._environment, self.local
         loops: dict[str, Loop] = {
             "failover": self._mode.run,
+            "busy": BusyServerGuard(local.monitor, local.connect, self._other_copy, self._log).run,
             "prestop": self._pre_stop.run,
         }
         if self._sentinel_mode is not None:
@@ -430,11 +447,21 @@ class ReplicationAgentTopology:
     def _local_status(self) -> MemberStatus:
         return self._status.current_or_placeholder()
 
+    def _status_for(self, peer: MemberStatus) -> MemberStatus:
+        return self._policy.status_for(self._status.poll_for(peer), peer)
+
+    def _other_copy(self) -> Member | None:
+        """Return the primary according to the failover mode, if that is another member which has the local data."""
+        primary = self._last_upstream if isinstance(self._mode, ManualMode) else self._refresh_primary()
+        status = None if primary is None else self.peers.query([primary], PEER_TIMEOUT_S).get(primary)
+        was_replica = self._last_upstream is not None
+        return primary if status and has_group_copy(self._local_status(), status, was_replica=was_replica) else None
+
     def _track_role(self, state: ServerState) -> None:
         live = replication_state(state)
         if live is not None:
             upstream = live.upstream
-            self._was_replica = upstream is not None and self._desired.member_at(upstream.host) is not None
+            self._last_upstream = None if upstream is None else self._desired.member_at(upstream.host)
 
     def _primary_silence_s(self, state: ServerState) -> float:
         if self._lease_mode is not None:

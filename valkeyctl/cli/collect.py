@@ -56,6 +56,7 @@ from valkeyctl.kube.lock import held_by
 from valkeyctl.kube.pod_diagnosis import (
     describe_pod_problems,
     log_hints,
+    overload_advice,
     paused_condition,
     pending_rollout,
     pod_conditions,
@@ -285,7 +286,11 @@ def _current(recorded: Overview, status: InstanceStatus | None, observation: _Ob
         conditions=(*observation.report.conditions, *memory, *pod_conditions(pods), *configured),
         members=observation.members,
         sentinels=observation.sentinels,
-        advice=(*hints, *log_hints(pods, observation.outcomes)),
+        advice=(
+            *hints,
+            *overload_advice(recorded.namespace, observation.outcomes.values()),
+            *log_hints(pods, observation.outcomes),
+        ),
         todo=(*steps, *map(PlanLine, rollout)),
         failure=failure,
         failed_process=recorded.failed_process if failure else "",

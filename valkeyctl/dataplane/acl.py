@@ -137,9 +137,12 @@ AGENT_COMMANDS = (
     "client|list",
     "cluster|myid",
     "exec",
+    "function|kill",
     "module|list",
     "multi",
     "ping",
+    "script|kill",
+    "shutdown",
 )
 """The additional commands of the agents, the liveness probe, password rotation and the check of the modules."""
 

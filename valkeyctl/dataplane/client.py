@@ -26,6 +26,8 @@ from valkeyctl.dataplane.tls import Certificates, client_context
 _AUTH_REPLY = re.compile(
     r"^(NOAUTH|WRONGPASS|ERR AUTH|ERR invalid password|AUTH <password> called|invalid username)", re.I
 )
+#: The reply to a connection beyond `maxclients`. It has no error code of its own.
+_TOO_MANY_CLIENTS = "max number of clients"
 
 
 @contextmanager
@@ -47,7 +49,7 @@ def translate_error(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlErr
     location = describe_endpoint(endpoint)
     if isinstance(
         error, valkey_errors.ResponseError | valkey_errors.AuthenticationError | valkey_errors.BusyLoadingError
-    ):
+    ) or str(error).startswith(_TOO_MANY_CLIENTS):
         return translate_reply(error, endpoint)
     if isinstance(error, valkey_errors.TimeoutError | TimeoutError):
         return errors.ReplyTimeoutError("timed out waiting for a reply", where=location)
@@ -69,6 +71,11 @@ def _not_connected(error: ssl.SSLError | ConnectionRefusedError, location: str) 
             "connection refused: the server is not running or not listening yet", where=location
         )
     detail = _short(error)
+    if isinstance(error, ssl.SSLEOFError):
+        # A full server cannot send its error reply, because that would need the handshake.
+        return errors.ConnectFailedError(
+            "the server closed the connection during the TLS handshake, as it does at `maxclients`", where=location
+        )
     renew = "Renew the certificate in the Secret; the servers reload it." if "expired" in detail else ""
     return errors.ConnectFailedError(
         "TLS failed",
@@ -104,6 +111,10 @@ def translate_reply(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlErr
         )
     if isinstance(error, valkey_errors.BusyLoadingError) or text.startswith("LOADING"):
         return errors.LoadingError("the server is still loading its dataset", where=location)
+    if text.startswith("BUSY "):
+        return errors.BusyError("the server is blocked", where=location, cause=text)
+    if text.startswith(_TOO_MANY_CLIENTS):
+        return errors.TooManyClientsError("the server has reached `maxclients`", where=location, cause=text)
     return errors.ReplyError("the server returned an error", where=location, cause=text)
 
 

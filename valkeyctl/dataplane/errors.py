@@ -74,6 +74,10 @@ class NotListeningError(ConnectFailedError):
     """The connection was refused: the server is not running or not listening yet."""
 
 
+class TooManyClientsError(ConnectFailedError):
+    """The server is running, but rejects new connections because it has reached `maxclients`."""
+
+
 class ReplyTimeoutError(UnreachableError):
     """The server did not reply before the timeout."""
 
@@ -100,6 +104,10 @@ class ReplyError(ValkeyctlError):
 
 class LoadingError(ReplyError):
     """The server is still loading its dataset: it is live but not ready."""
+
+
+class BusyError(ReplyError):
+    """A script, function or module command has been running for longer than `busy-reply-threshold`."""
 
 
 class _ReconcileError(ValkeyctlError):

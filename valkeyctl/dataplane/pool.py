@@ -211,6 +211,8 @@ _REASONS: tuple[tuple[type[errors.ValkeyctlError], UnreachableReason], ...] = (
     (errors.AuthFailedError, UnreachableReason.AUTH_FAILED),
     (errors.NoPermissionError, UnreachableReason.NO_PERMISSION),
     (errors.LoadingError, UnreachableReason.LOADING),
+    (errors.BusyError, UnreachableReason.BUSY),
+    (errors.TooManyClientsError, UnreachableReason.TOO_MANY_CLIENTS),
     (errors.ReplyError, UnreachableReason.ERROR_REPLY),
     (errors.InvalidReplyError, UnreachableReason.INVALID_REPLY),
     (errors.ReplyTimeoutError, UnreachableReason.TIMEOUT),

@@ -30,6 +30,8 @@ class UnreachableReason(StrEnum):
     AUTH_FAILED = "authentication failed"
     NO_PERMISSION = "permission denied"
     LOADING = "loading"
+    BUSY = "busy"
+    TOO_MANY_CLIENTS = "too many clients"
     ERROR_REPLY = "error reply"
 
 

@@ -69,6 +69,9 @@ AGENT_CONTAINER = "agent"
 EXPORTER_CONTAINER = "metrics-exporter"
 #: The containers without which a Pod cannot work. Any other container is an optional sidecar.
 CORE_CONTAINERS = (SERVER_CONTAINER, AGENT_CONTAINER, SENTINEL_CONTAINER, NAMES_CONTAINER)
+#: Consecutive failed starts after which the agent treats a server's data as unloadable, and holds the next start. With
+#: the kubelet's restart backoff they take about a minute, as long as peers wait for newer data.
+MAX_FAILED_STARTS = 4
 #: Built-in container → the prefix of its spec keys `image` and `resources`.
 CONTAINER_KEYS = {
     SERVER_CONTAINER: "",

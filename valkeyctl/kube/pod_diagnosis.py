@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 
 from valkeyctl.dataplane.model import Member
@@ -12,11 +12,13 @@ from valkeyctl.dataplane.view import Condition, Status, Unreachable, Unreachable
 from valkeyctl.kube.client import age_s
 from valkeyctl.kube.labels import CONTAINER_KEYS, CORE_CONTAINERS, SENTINEL_CONTAINER, SERVER_CONTAINER
 from valkeyctl.kube.pods import (
+    DATA_DAMAGED,
     NO_WORKLOAD_REASONS,
     NODE_LOST,
     NOT_SELECTED,
     OUT_OF_MEMORY,
     SCALED_DOWN,
+    START_HELD,
     TERMINATING,
     PodState,
 )
@@ -37,7 +39,9 @@ _NO_VOLUME = re.compile("unbound (immediate )?PersistentVolumeClaims|persistent 
 _VOLUME_ELSEWHERE = re.compile("volume node affinity|PersistentVolume's node affinity|no available volume zone")
 #: Scheduler messages for the rules under `scheduling`.
 _SCHEDULING_RULE = re.compile("Pod's node affinity/selector|pod (anti-)?affinity rules|topology spread constraints")
-_CRASH_REASONS = frozenset({"CrashLoopBackOff", "RunContainerError", "CreateContainerError", "Error", OUT_OF_MEMORY})
+_CRASH_REASONS = frozenset(
+    {"CrashLoopBackOff", "RunContainerError", "CreateContainerError", "Error", OUT_OF_MEMORY, DATA_DAMAGED, START_HELD}
+)
 #: A ResourceQuota lists what it lacks as `must specify limits.cpu for: agent,server; limits.memory for: proxy`.
 _QUOTA_REQUIREMENT = re.compile(r"(?:(limits|requests)\.)?(cpu|memory) for: ([a-z0-9,-]+)")
 #: The kubelet's message for a container that has neither `runAsUser` nor a numeric non-root user in its image.
@@ -127,6 +131,12 @@ def suggest_fixes(states: Sequence[PodState]) -> list[str]:
     return list(dict.fromkeys([*causes, *(_memory_advice(state) for state in states if state.recent_oom_kill)]))
 
 
+def as_remedy(fixes: Sequence[str]) -> str:
+    """Join suggested fixes into a sentence for the remedy of an error. Returns "" if there are none."""
+    text = "; ".join(fixes)
+    return text and f"{text[0].upper()}{text[1:]}."
+
+
 def _pending_without_reason(state: PodState) -> bool:
     """Return whether a Pod has long been unscheduled without a reason, as when its volume is not yet provisioned."""
     pending = state.phase == "Pending" and not state.scheduled and not state.reason and bool(state.created_at)
@@ -155,6 +165,45 @@ def log_hints(states: Sequence[PodState], outcomes: Mapping[Member, object]) -> 
         f"{SENTINEL_CONTAINER if _is_sentinel(pod) else SERVER_CONTAINER}`"
         for pod in not_listening[:_CAUSES_SHOWN]
     ]
+
+
+def repair_advice(states: Iterable[PodState]) -> list[str]:
+    """Return the repair procedure for each Pod whose AOF or RDB file is damaged."""
+    return [
+        f"if another member serves the data, {state.pod} resynchronizes by itself. Otherwise its files are kept, and "
+        "its server container stays running from about a minute after the first crash: run "
+        f"`{_run_script(state.namespace, state.pod, 'repair.sh truncate')}` to keep the writes before the damage in "
+        "its AOF, or `repair.sh discard` to start it empty"
+        for state in states
+        if state.reason == DATA_DAMAGED
+    ][:_CAUSES_SHOWN]
+
+
+def overload_advice(namespace: str, outcomes: Iterable[object]) -> list[str]:
+    """Return the fixes for servers that are blocked by a script or have reached `maxclients`.
+
+    `outcomes` has the result of querying each member. Sentinels are ignored.
+    """
+    servers = [one for one in outcomes if isinstance(one, Unreachable) and not isinstance(one.member, Sentinel)]
+    busy = [one.endpoint.pod for one in servers if one.reason is UnreachableReason.BUSY]
+    full = [one.endpoint.pod for one in servers if one.reason is UnreachableReason.TOO_MANY_CLIENTS]
+    advice = [
+        f"if another member can serve its data, {pod} recovers by itself. Otherwise wait for its script to end, or run "
+        f"`{_run_script(namespace, pod, 'cli.sh script kill')}` (`function kill` for a function). If the script has "
+        "already written, only `cli.sh shutdown nosave` stops it, which loses the data that is on neither a volume nor "
+        "a replica"
+        for pod in busy[:_CAUSES_SHOWN]
+    ]
+    if full:
+        advice.append(
+            f"raise `config.maxclients`, which needs no restart, or stop the clients that hold the connections to "
+            f"{', '.join(full[:_NAMES_SHOWN])}"
+        )
+    return advice
+
+
+def _run_script(namespace: str, pod: str, command: str) -> str:
+    return f"kubectl -n {namespace} exec {pod} -c {SERVER_CONTAINER} -- sh /etc/valkey/{command}"
 
 
 def unreachable_reason(state: PodState, outcome: object) -> str:
@@ -194,7 +243,7 @@ def _advice(group: Sequence[PodState]) -> Iterator[str]:
     elif state.reason == TERMINATING:
         yield from _termination_advice(group)
     elif state.reason in _CRASH_REASONS:
-        yield _crash_advice(state)
+        yield from repair_advice(group) or [_crash_advice(state)]
 
 
 def _creation_advice(state: PodState) -> Iterator[str]:

@@ -16,6 +16,7 @@ from valkeyctl.kube.errors import ApiBusyError, ApiConflictError, ApiForbiddenEr
 from valkeyctl.kube.labels import (
     CORE_CONTAINERS,
     INSTANCE_LABEL,
+    MAX_FAILED_STARTS,
     NAME_LABEL,
     SENTINEL_NAME,
     SERVER_CONTAINER,
@@ -43,6 +44,10 @@ NO_WORKLOAD_REASONS = (NO_STATEFULSET, NO_DEPLOYMENT)
 SCALED_DOWN = "ScaledDown"
 #: The Pod exists, but its StatefulSet has released it because it lacks a selector label.
 NOT_SELECTED = "NotSelected"
+#: The server's log shows that it exited because its AOF or RDB file is damaged.
+DATA_DAMAGED = "DataDamaged"
+#: The server has exited repeatedly for another reason. Its container is running, but the agent holds the next start.
+START_HELD = "StartHeld"
 #: The reasons that can indicate insufficient node capacity or quota.
 NO_CAPACITY_REASONS = ("PodUnschedulable", "FailedCreate")
 #: The reasons that waiting does not resolve. A user must correct the image, the Secret or the configuration.
@@ -51,6 +56,8 @@ STUCK_REASONS = frozenset(
         *NO_WORKLOAD_REASONS,
         SCALED_DOWN,
         NOT_SELECTED,
+        DATA_DAMAGED,
+        START_HELD,
         "ErrImagePull",
         "ImagePullBackOff",
         "ErrImageNeverPull",
@@ -71,6 +78,11 @@ NODE_LOST = "NodeNotReady"
 _MAX_MESSAGE_LENGTH = 300
 #: The prefix of a Valkey log line: PID, role, timestamp and level.
 _LOG_PREFIX = re.compile(r"^\d+:[A-Z] .*?\d\d:\d\d:\d\d\.\d+ [*#.-] ")
+#: The log lines of a server that cannot read its AOF or RDB file. It has no exit code for that.
+_LOAD_ERROR = re.compile(
+    "(Bad file format|Unexpected end of file|Unrecoverable error) reading the append only file|AOF MANIFEST FILE ERROR"
+    "|The AOF file .* doesn't exist|Error reading the RDB|Internal error in RDB reading|Wrong signature trying to load"
+)
 _OVERDUE_S = 60.0
 """Seconds past its `deletionTimestamp` after which a terminating Pod counts as stuck. Allows for clock skew."""
 _RECENT_OOM_S = 3600.0
@@ -86,13 +98,13 @@ class PodState:
     Attributes:
         phase: The Pod's phase, or "Absent" if the member has no Pod.
         zone: The zone of its node, if the Pod has the zone label.
-        started: All containers are running.
+        started: All containers are running, and the server's start is not held after repeated failures.
         outdated: The Pod was created from an older template than its workload's current one, or has `changed_images`.
         changed_images: The images that were changed after the Pod was created from the current template.
         reason: A CamelCase reason for the Pod's problem, or "" if there is none.
         message: A one-line description of the problem.
         uid: The UID, which distinguishes Pods of the same name.
-        server_running: The server or Sentinel container is running.
+        server_running: The server or Sentinel container is running, and its start is not held after repeated failures.
         container: The container that `reason` or `recent_oom_kill` refers to. `image` is its image.
         revision: The Pod's revision annotation, or "".
         template_revision: The revision annotation of the workload's template, or "".
@@ -177,6 +189,7 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
     kind = WorkloadKind.DEPLOYMENT if is_deployment_pod(pod) else WorkloadKind.STATEFULSET
     outdated = workload is not None and is_outdated(pod, workload)
     changed = tuple(changed_images(pod, workload)) if workload and not outdated else ()
+    held = any(map(_is_start_held, containers))
     return PodState(
         member=member,
         pod=str(metadata["name"]),
@@ -184,7 +197,7 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         node=node,
         zone=str((metadata.get("labels") or {}).get(ZONE_LABEL) or ""),
         scheduled=bool(node),
-        started=bool(containers) and all("running" in (c.get("state") or {}) for c in containers),
+        started=bool(containers) and all("running" in (c.get("state") or {}) for c in containers) and not held,
         ready=(conditions.get("Ready") or {}).get("status") == "True",
         outdated=outdated or bool(changed),
         changed_images=changed,
@@ -192,7 +205,7 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         reason=reason,
         message=message,
         uid=str(metadata.get("uid") or ""),
-        server_running=is_server_running(status),
+        server_running=is_server_running(status) and not held,
         container=problem.container,
         image=_image_of(pod, problem.container),
         revision=revision_of(pod),
@@ -206,6 +219,18 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         workload_kind=kind,
         held_by=name_of(workload) if workload and outdated and kind is WorkloadKind.DEPLOYMENT else "",
         unready_sidecars=tuple(str(container.get("name")) for container in sidecars if not _is_settled(container)),
+    )
+
+
+def _is_start_held(container: Object) -> bool:
+    """Return whether this is a server container that has failed repeatedly, and has not passed its startup probe."""
+    last: Object = (container.get("lastState") or {}).get("terminated") or {}
+    return (
+        container.get("name") == SERVER_CONTAINER
+        and "running" in (container.get("state") or {})
+        and container.get("started") is False
+        and int(container.get("restartCount") or 0) >= MAX_FAILED_STARTS
+        and bool(last.get("exitCode"))
     )
 
 
@@ -384,26 +409,49 @@ def _find_problem(status: Object, conditions: Mapping[Any, Any], containers: Seq
             "PodUnschedulable" if reason == "Unschedulable" else reason, _one_line(scheduled.get("message"))
         )
     for container in containers:
-        state, name = container.get("state") or {}, str(container.get("name") or "")
-        last = (container.get("lastState") or {}).get("terminated")
-        waiting = state.get("waiting")
-        if waiting and waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
-            message = _one_line(waiting.get("message"))
-            if not last:
-                return _PodProblem(str(waiting["reason"]), message, name)
-            out_of_memory = last.get("reason") == OUT_OF_MEMORY
-            return _PodProblem(
-                str(waiting["reason"]), f"{message}; {_describe_exit(last)}", name, out_of_memory=out_of_memory
-            )
-        terminated = state.get("terminated")
-        if terminated and int(terminated.get("exitCode") or 0) != 0:
-            reason = str(terminated.get("reason") or "Error")
-            return _PodProblem(reason, _describe_exit(terminated), name, out_of_memory=reason == OUT_OF_MEMORY)
+        if problem := _failed_start(container) or _container_problem(container):
+            return problem
     if status.get("phase") == "Failed":
         return _PodProblem(str(status.get("reason") or "Failed"), _one_line(status.get("message")))
     return next(
         (_PodProblem(container=name, killed=description) for name, description in _recent_oom_kills(containers)),
         _PodProblem(),
+    )
+
+
+def _container_problem(container: Object) -> _PodProblem | None:
+    """Return the kubelet's reason why a container is not running, unless it is only starting or has succeeded."""
+    state, name = container.get("state") or {}, str(container.get("name") or "")
+    last = (container.get("lastState") or {}).get("terminated")
+    waiting = state.get("waiting")
+    if waiting and waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
+        message = _one_line(waiting.get("message"))
+        if not last:
+            return _PodProblem(str(waiting["reason"]), message, name)
+        out_of_memory = last.get("reason") == OUT_OF_MEMORY
+        return _PodProblem(
+            str(waiting["reason"]), f"{message}; {_describe_exit(last)}", name, out_of_memory=out_of_memory
+        )
+    terminated = state.get("terminated")
+    if terminated and int(terminated.get("exitCode") or 0) != 0:
+        reason = str(terminated.get("reason") or "Error")
+        return _PodProblem(reason, _describe_exit(terminated), name, out_of_memory=reason == OUT_OF_MEMORY)
+    return None
+
+
+def _failed_start(container: Object) -> _PodProblem | None:
+    """Return the problem of a server container that is down because of damaged data, or whose start is held."""
+    state, held = container.get("state") or {}, _is_start_held(container)
+    last: Object = state.get("terminated") or (container.get("lastState") or {}).get("terminated") or {}
+    if container.get("name") != SERVER_CONTAINER or ("running" in state and not held):
+        return None
+    if error := next(filter(_LOAD_ERROR.search, str(last.get("message") or "").splitlines()), ""):
+        # The server's own advice is cut off, because `valkey-check-aof` 9.1 fails on the manifest.
+        message = _LOG_PREFIX.sub("", error).partition(": make a backup")[0]
+        return _PodProblem(DATA_DAMAGED, _one_line(message), SERVER_CONTAINER)
+    out_of_memory = last.get("reason") == OUT_OF_MEMORY
+    return (
+        _PodProblem(START_HELD, _describe_exit(last), SERVER_CONTAINER, out_of_memory=out_of_memory) if held else None
     )
 
 

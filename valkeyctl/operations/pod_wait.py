@@ -17,16 +17,26 @@ from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterS
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.steps import CompletedStep
+from valkeyctl.dataplane.view import Absent, Unreachable
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.discovery import MemberDiscovery, is_ready
 from valkeyctl.kube.errors import ApiForbiddenError, ApiNotFoundError, KubeError
 from valkeyctl.kube.labels import AGENT_CONTAINER, WorkloadKind
-from valkeyctl.kube.pod_diagnosis import Rejection, describe_pod_problems, rejection_of, suggest_fixes
+from valkeyctl.kube.pod_diagnosis import (
+    Rejection,
+    as_remedy,
+    describe_pod_problems,
+    overload_advice,
+    rejection_of,
+    suggest_fixes,
+)
 from valkeyctl.kube.pods import (
+    DATA_DAMAGED,
     NO_CAPACITY_REASONS,
     NO_WORKLOAD_REASONS,
     NOT_SELECTED,
     SCALED_DOWN,
+    START_HELD,
     PodState,
     read_pod_states,
 )
@@ -52,6 +62,9 @@ STUCK_POD_TIMEOUT_S: dict[str, float] = {
     "CreateContainerError": 20.0,
     "RunContainerError": 20.0,
     "CrashLoopBackOff": 25.0,
+    # Long enough for another member to take over after `MAX_FAILED_STARTS`, and for `repair.sh` to become usable.
+    DATA_DAMAGED: 100.0,
+    START_HELD: 60.0,
     "FailedCreate": 120.0,
 }
 #: Registry messages for an image that does not exist. Retrying such a pull does not help.
@@ -113,9 +126,8 @@ def _stuck_error(pods: Sequence[PodState]) -> BlockedError:
     """Return the error for Pods that cannot start, with a remedy."""
     names = ", ".join(pod.pod for pod in pods[:4])
     more = f" and {len(pods) - 4} more" if len(pods) > 4 else ""
-    actions = "; ".join(suggest_fixes(pods)) or "check the Pods with `kubectl describe pod`"
-    remedy = f"{actions[0].upper()}{actions[1:]}."
-    if any(pod.reason not in (*NO_WORKLOAD_REASONS, SCALED_DOWN, NOT_SELECTED) for pod in pods):
+    remedy = as_remedy(suggest_fixes(pods) or ["check the Pods with `kubectl describe pod`"])
+    if any(pod.reason not in (*NO_WORKLOAD_REASONS, SCALED_DOWN, NOT_SELECTED, DATA_DAMAGED) for pod in pods):
         remedy += " Then run `pulumi up` again, which replaces these Pods."
     # Pods that only lack their selector labels are running, but discovery cannot find them.
     summary = (
@@ -237,6 +249,21 @@ class PodWatch:
             return read_pod_states(self.discovery, members)
         except KubeError:
             return []
+
+
+#: Seconds for which a server may reply BUSY or reject connections before the update fails. Its agent needs less to
+#: restart it, or to apply a higher `maxclients`.
+OVERLOAD_TIMEOUT_S = 45.0
+
+
+def check_overloaded(namespace: str, missing: Iterable[Unreachable | Absent]) -> None:
+    """Raise BlockedError if a server has been blocked by a script, or at `maxclients`, for `OVERLOAD_TIMEOUT_S`."""
+    for outcome in missing:
+        advice = overload_advice(namespace, [outcome]) if outcome.for_s >= OVERLOAD_TIMEOUT_S else []
+        if advice and isinstance(outcome, Unreachable):
+            raise BlockedError(
+                f"cannot query {outcome.endpoint.pod}", cause=outcome.cause or outcome.detail, remedy=as_remedy(advice)
+            )
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -25,7 +25,7 @@ from valkeyctl.dataplane.view import Condition, Phase, View
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.desired_state import DesiredState
 from valkeyctl.kube.errors import KubeError, LeaseHeldError
-from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes
+from valkeyctl.kube.pod_diagnosis import as_remedy, describe_pod_problems, suggest_fixes
 from valkeyctl.kube.pods import PodState
 from valkeyctl.kube.status import EventRecorder, FailureDetails, InstanceStatus, write_status
 from valkeyctl.operations.props import InstanceRef
@@ -412,9 +412,8 @@ class ProgressReporter:
         )
 
     def _default_remedy(self, error: ValkeyctlError, pods: Sequence[PodState]) -> str:
-        actions = "; ".join(suggest_fixes(pods))
-        if actions:
-            return f"{actions[0].upper()}{actions[1:]}. Then run {_RESUME}"
+        if fixes := as_remedy(suggest_fixes(pods)):
+            return f"{fixes} Then run {_RESUME}"
         # Suggest a longer timeout only if the overall deadline passed: per-step timeouts are not configurable.
         if isinstance(error, DeadlineExceededError) and time.monotonic() >= self.deadline.at:
             syncing = WaitReason.REPLICA_SYNC in error.wait_reasons

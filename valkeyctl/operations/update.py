@@ -11,13 +11,20 @@ from typing import Any
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile import Deadline
-from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status
+from valkeyctl.dataplane.replication.model import ReplicationView
+from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status, View
 from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.desired_state import DesiredState, write_desired_state
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.ownership import prune_stale_managed_fields
-from valkeyctl.kube.pod_diagnosis import describe_pod_problems, paused_condition
+from valkeyctl.kube.pod_diagnosis import (
+    as_remedy,
+    describe_pod_problems,
+    overload_advice,
+    paused_condition,
+    repair_advice,
+)
 from valkeyctl.kube.pods import TERMINATING, read_pod_states
 from valkeyctl.kube.status import EventRecorder, FailureDetails, InstanceStatus, read_status, write_status
 from valkeyctl.operations.config_check import verify_config, verify_modules
@@ -150,6 +157,10 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
 def _report_failure(error: ValkeyctlError, updater: Updater, reporter: ProgressReporter) -> ValkeyctlError:
     """Record the failure in the status, and return the error to show to the user."""
     pods = updater.watch.read_pods(updater.session.spec.all_members)
+    if isinstance(view := getattr(error, "view", None), View | ReplicationView):
+        # The planner knows only that these members are missing, and its remedy may discard their data.
+        fixes = [*repair_advice(pods), *overload_advice(updater.session.ref.namespace, view.missing.values())]
+        error.remedy = " Alternatively: ".join(filter(None, (as_remedy(fixes), error.remedy)))
     try:
         health, risk = updater.diagnose(error)
     except ValkeyctlError:

@@ -13,6 +13,7 @@ from tests.dataplane.servers import BUS_PORT, PORT, Fleet, Server
 from tests.desired_states import cluster_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
+from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import ServerPhase, ServerState
@@ -115,6 +116,7 @@ class Agent:
             server=StubMonitor(env.fleet, member),
             peers=self.peers,
             password=PASSWORD.encode,
+            connect=lambda: connect_authenticated(*self.environment.local_server, (PASSWORD.encode(),), 2.0),
             beat=self.beats.append,
         )
         api = connect(env.fake.kubeconfig, None)

@@ -26,23 +26,24 @@ from tests.unit.agent.fakes import (
     promoted_status,
     replica_status,
 )
-from valkeyctl.agent.config.render import PID_FILE
-from valkeyctl.agent.datadir import NODE_TABLE, NodeTableError
-from valkeyctl.agent.env import Log
+from valkeyctl.agent.config.files import replace_file
+from valkeyctl.agent.datadir import AOF_DIRECTORY, NODE_TABLE, NodeTableError
+from valkeyctl.agent.env import SOCKET, Log
 from valkeyctl.agent.failover.cluster_startup import Timeouts
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.agent.monitor import ServerPhase
+from valkeyctl.agent.recovery import failed_starts
+from valkeyctl.agent.recovery.failed_starts import RETRY, SET_ASIDE, SET_ASIDE_AFTER
 from valkeyctl.agent.startup_gate import (
     GUARANTEE_FILE,
     GUARANTEE_S,
-    MAX_FAILED_STARTS,
-    SET_ASIDE,
     STATUS_MAX_AGE_S,
     ClusterStartPolicy,
     StartupGate,
 )
 from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.labels import MAX_FAILED_STARTS
 
 
 class Harness:
@@ -281,7 +282,7 @@ def test_former_member_files_are_set_aside(tmp_path: Path) -> None:
         eventually(lambda: harness.permit == "t1")
         folder = (harness.environment.run / SET_ASIDE).read_text().strip()
         assert folder.startswith("set-aside-")
-        assert f"WARNING gate: moving nodes.conf and the data files to {folder}" in harness.log.getvalue()
+        assert f"WARNING gate: moving the data files to {folder}" in harness.log.getvalue()
         harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.SERVING))
         harness.reporter.status = MemberStatus(REMOVED, node_id=OTHER_ID)
         harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
@@ -418,13 +419,14 @@ def test_newer_slot_owner_reported_by_peer_is_queried(tmp_path: Path) -> None:
 
 
 def fail_starts(harness: Harness, times: int, *, config_accepted: bool = True) -> None:
-    """Simulate `times` exits before serving. The server writes its PID file only if `config_accepted`."""
+    """Simulate `times` exits before serving. The server creates its socket only if `config_accepted`."""
+    (harness.environment.data / AOF_DIRECTORY).mkdir(exist_ok=True)
     for number in range(times):
         token = f"{len(harness.tables)}-{number}"
         harness.request(token)
         eventually(lambda token=token: harness.permit == token)  # type: ignore[misc]
         if config_accepted:
-            (harness.environment.run / PID_FILE).write_text("1\n")
+            replace_file(harness.environment.run / SOCKET, b"")
 
 
 def test_replica_with_unloadable_data_starts_empty_once(tmp_path: Path) -> None:
@@ -433,13 +435,15 @@ def test_replica_with_unloadable_data_starts_empty_once(tmp_path: Path) -> None:
     (harness.environment.data / NODE_TABLE).write_text("its table")
     aside, table = harness.environment.run / SET_ASIDE, harness.environment.run / NODE_TABLE
     with harness.running():
-        fail_starts(harness, MAX_FAILED_STARTS)
+        fail_starts(harness, SET_ASIDE_AFTER)
         assert not aside.exists()
         fail_starts(harness, 1)
         assert aside.read_text().startswith("set-aside-")
         assert table.read_text() == "its table", "it keeps its node ID"
-        assert f"exited {MAX_FAILED_STARTS} times before serving" in harness.log.getvalue()
-        fail_starts(harness, MAX_FAILED_STARTS + 1)
+        assert f"exited {SET_ASIDE_AFTER} times while loading" in harness.log.getvalue()
+        harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.SERVING))
+        harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
+        fail_starts(harness, SET_ASIDE_AFTER + 1)
         assert not aside.exists(), "files are set aside only once"
         assert not table.exists()
 
@@ -459,7 +463,7 @@ def test_successful_start_resets_failure_count(tmp_path: Path) -> None:
     on_disk = replica_status(server=ProcessState.DOWN, held=True, data=DataState(DataKind.AOF, written_at=1.0))
     harness = Harness(tmp_path, on_disk, {ONE: primary_status(server=ProcessState.UP, held=False)})
     with harness.running():
-        fail_starts(harness, MAX_FAILED_STARTS)
+        fail_starts(harness, SET_ASIDE_AFTER)
         harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.SERVING))
         harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
         fail_starts(harness, 1)
@@ -491,10 +495,23 @@ def test_primary_with_unloadable_data_waits_for_any_replica(tmp_path: Path) -> N
         assert "0-16383" not in (harness.environment.run / NODE_TABLE).read_text()
 
 
-def test_only_copy_of_data_is_never_set_aside(tmp_path: Path) -> None:
+@pytest.mark.parametrize("ended_by", ["repair", "timeout"])
+def test_only_copy_of_data_is_held_for_a_repair_and_never_set_aside(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ended_by: str
+) -> None:
     harness = Harness(
         tmp_path, primary_status(data=DataState(DataKind.COMPLETE_AOF, written_at=2.0), shard_replicas=())
     )
+    retry = harness.environment.run / RETRY
     with harness.running():
-        fail_starts(harness, 2 * MAX_FAILED_STARTS)
+        fail_starts(harness, MAX_FAILED_STARTS)
+        harness.request("held")
+        eventually(lambda: "repair.sh" in harness.gate.hold_reason)
+        assert harness.gate.held
+        if ended_by == "repair":
+            retry.touch()
+        else:
+            monkeypatch.setattr(failed_starts, "REPAIR_HOLD_S", 0.0)
+        eventually(lambda: harness.permit == "held")
+    assert not retry.exists(), "a repair permits one start"
     assert not (harness.environment.run / SET_ASIDE).exists()

@@ -53,8 +53,8 @@ NOT_COMMANDS = {
     "node",
     "takeover",
 }
-#: Commands that no tuple names: `MIGRATE` sends two to its target, and `probe.sh` sends `PING`.
-SENT_ELSEWHERE = {"restore-asking", "select", "ping"}
+#: Commands that no tuple names: `MIGRATE` sends two to its target.
+SENT_ELSEWHERE = {"restore-asking", "select"}
 
 
 def commands_in_source() -> Iterator[str]:

@@ -143,21 +143,10 @@ CONFIRM_TIMEOUT_S = 1.0
 class PasswordSync:
     """The part of `ConfigSync` that applies the passwords in the Secrets to the local server. Not thread-safe."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        connect_local: Callable[[], ServerConnection],
-        is_removed: Callable[[Member], bool],
-        timeouts: RotationTimeouts,
-    ) -> None:
-        """Store the dependencies.
-
-        Args:
-            connect_local: Returns an authenticated connection, or raises OSError or MalformedReplyError.
-            is_removed: Returns whether a member's Pod is gone, in which case a rotation does not wait for it.
-        """
+    def __init__(self, runtime: Runtime, is_removed: Callable[[Member], bool], timeouts: RotationTimeouts) -> None:
+        """Store the dependencies. A rotation does not wait for a member if `is_removed` reports its Pod as gone."""
         self._runtime, self._environment = runtime, runtime.environment
-        self._connect_local, self._is_removed, self._timeouts = connect_local, is_removed, timeouts
+        self._is_removed, self._timeouts = is_removed, timeouts
         self._applied = AppliedConfig(self._environment.run)
         self._rotations: dict[str, Rotation] = {}
         self._listed: dict[tuple[Member, str], frozenset[tuple[str, str]]] = {}  # By member and address.
@@ -205,7 +194,7 @@ class PasswordSync:
     def _apply(self, user: str, passwords: Passwords) -> bool:
         """Apply a user's passwords, and return whether the server accepted them. Otherwise roll the files back."""
         before = self._applied.passwords(user)
-        with self._connect_local() as link:
+        with self._runtime.connect() as link:
             refusal = self._load(link, user, passwords)
             if refusal is None:
                 return True

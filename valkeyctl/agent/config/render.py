@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, replace_file
 from valkeyctl.agent.datadir import loads_aof, persistence
-from valkeyctl.agent.env import Environment
+from valkeyctl.agent.env import SOCKET, Environment
 from valkeyctl.dataplane.model import Address, Endpoint, ExternalAddress, client_announcement
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
@@ -23,11 +23,6 @@ ANNOUNCE_FILE = "announce"
 """The file with the directives that announce the server's external address at its next start, if it has one."""
 START_DIR = "start"
 """The IPC directory of the startup gate."""
-PID_FILE = f"{START_DIR}/server.pid"
-"""The PID file, which a cluster node writes once its configuration is accepted (see `startup_gate.FailedStarts`).
-
-The agent deletes it. The volume's root directory is sticky, which would prevent that if the server has another UID.
-"""
 NO_PRIMARY = Address("127.0.0.1", 1)
 """An address at which nothing listens. A replica of it rejects writes and cannot serve a full sync."""
 
@@ -109,14 +104,13 @@ def _appendonly_override(environment: Environment, applied: AppliedConfig) -> st
 
 
 def _topology_lines(environment: Environment) -> tuple[str, ...]:
-    """Return the topology-specific directives: the announced address, and the PID file or the replication source."""
+    """Return the topology-specific directives: the announced address, and the replication source outside a cluster."""
     if environment.architecture == CLUSTER:
         return (
             f"cluster-port {environment.bus_port}",
             f'cluster-announce-ip "{environment.address}"',
             f'cluster-announce-hostname "{environment.host}"',
             f'cluster-announce-human-nodename "{environment.pod}"',
-            f'pidfile "{environment.run / PID_FILE}"',
         )
     try:
         replicaof = read_shared(environment.run / REPLICAOF_FILE).decode()
@@ -137,6 +131,8 @@ def _pod_lines(environment: Environment, replication_auth: Mapping[str, bytes]) 
         "",
         "# Settings specific to this Pod.",
         f'aclfile "{environment.run / acl.ACL_FILE}"',
+        # Also without TLS, because the socket shows how far a failed start got (see `FailedStarts`).
+        f'unixsocket "{environment.run / SOCKET}"',
         f'primaryuser "{replication_auth["primaryuser"].decode()}"',
         f'primaryauth "{escaped}"',
         *_topology_lines(environment),

@@ -15,13 +15,7 @@ from collections.abc import Callable, Collection, Mapping
 from http import HTTPStatus
 from typing import Any
 
-from valkeyctl.agent.client import (
-    MalformedReplyError,
-    RawErrorReply,
-    ServerConnection,
-    connect_authenticated,
-    info_fields,
-)
+from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, AppliedConfig
 from valkeyctl.agent.config.live import (
@@ -40,7 +34,6 @@ from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
 from valkeyctl.agent.config.user_sync import UserSync
 from valkeyctl.agent.metrics import counters
 from valkeyctl.agent.runtime import Runtime
-from valkeyctl.dataplane.acl import OPERATOR
 from valkeyctl.dataplane.info import changed_settings
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.system_secret import SystemSecret, decode_data
@@ -88,7 +81,6 @@ RETRY_S = 60.0
 """Seconds before rejected directives are retried. Whether they are valid may depend on other changes."""
 EVENT_INTERVAL_S = 60.0
 """Seconds before the same Event is recorded again, in case a program keeps repeating a manual change."""
-REPLY_TIMEOUT_S = 2.0
 RECONNECT_S = 30.0
 DEFAULT_TIMEOUTS = RotationTimeouts()
 API_TIMEOUT_S = 1.0
@@ -121,7 +113,7 @@ class ConfigSync:
         self._config_map: dict[str, str] | None = None  # The ConfigMap's data.
         self._password = b""
         self._system_secret: SystemSecret | None = None
-        self._passwords = PasswordSync(runtime, self._link, self._is_removed, timeouts)
+        self._passwords = PasswordSync(runtime, self._is_removed, timeouts)
         self._users = UserSync(self._environment, runtime.log, self._warn, self._changed.set)
         self._certificates = CertificateReloader()
         self._tried: dict[str, str] | None = None
@@ -219,7 +211,7 @@ class ConfigSync:
             refused = bool(self._last_logged.get(LIVE)) and now - self._tried_at >= RETRY_S
             retry = self._config_map == self._tried and (refused or 0 < self._awaited_replicas <= in_sync)
             if spec_changed or retry or check_due or started:
-                with self._link() as link:
+                with self._runtime.connect() as link:
                     if started:
                         self._revert_drift(link, started=True)
                         self._run_id = run_id
@@ -234,7 +226,7 @@ class ConfigSync:
                         self._report_drift(self._passwords.revert_replication_auth(link))
                         self._reload_certificates(link)
             if check_due or self._users.has_changes:
-                with self._link() as link:
+                with self._runtime.connect() as link:
                     self._users.sync(link, self._api, periodic=check_due)
         except (OSError, MalformedReplyError) as error:
             # The server has exited or is busy. The monitor reports which, and the next pass retries.
@@ -245,11 +237,6 @@ class ConfigSync:
         else:
             for topic in ("server", "file"):
                 self._last_logged.pop(topic, None)
-
-    def _link(self) -> ServerConnection:
-        return connect_authenticated(
-            *self._environment.local_server, self._applied.passwords(OPERATOR).accepted, REPLY_TIMEOUT_S
-        )
 
     def _apply_directives(self, link: ServerConnection, in_sync: float) -> None:
         """Apply all directives of the ConfigMap that this Pod supports, or none if the server rejects one."""

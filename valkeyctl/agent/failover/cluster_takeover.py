@@ -9,7 +9,6 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -436,7 +435,6 @@ class UpstreamVerifier:
         self._monitor = monitor
         self._connect = connect
         self._connect_local = connect_local
-        self._own: ServerConnection | None = None
         self._log = log
 
     def check_before_start(self, nodes_conf: str) -> None:
@@ -455,9 +453,6 @@ class UpstreamVerifier:
     def check(self) -> None:
         """Block replication once the primary is lost, and allow it again when the expected node answers."""
         state, blocked = self._monitor.state, self._config.is_isolated
-        if state.serving and state.is_replica:
-            with suppress(OSError, MalformedReplyError):
-                self._own_link()
         if not state.serving or not (blocked or state.primary_unreachable):
             return
         expected = self._upstream_is_expected(state)
@@ -495,28 +490,12 @@ class UpstreamVerifier:
     def _set_blocked(self, *, isolated: bool) -> None:
         self._config.set_isolated(isolated=isolated)
         try:
-            self._own_link().execute(self._config.replication_auth_command)
+            with self._connect_local() as link:
+                link.execute(self._config.replication_auth_command)
         except (OSError, MalformedReplyError) as error:
-            self._disconnect()
             self._config.set_isolated(isolated=not isolated)
             self._log.warning("upstream", f"cannot set primaryauth on the local server: {error}")
             return
         self._log.info(
             "upstream", BLOCKED_MESSAGE if isolated else "allowing replication: the primary's node ID is verified"
         )
-
-    def _own_link(self) -> ServerConnection:
-        """Return a persistent connection to the local server.
-
-        It is opened in advance: a replica that loses its primary receives that primary's clients, which may exhaust
-        `maxclients`.
-        """
-        if self._own is None or self._own.is_closed():
-            self._disconnect()
-            self._own = self._connect_local()
-        return self._own
-
-    def _disconnect(self) -> None:
-        if self._own is not None:
-            self._own.close()
-            self._own = None

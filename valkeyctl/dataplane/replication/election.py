@@ -27,7 +27,7 @@ NEEDS_INTERVENTION = frozenset({UnreachableReason.AUTH_FAILED, UnreachableReason
 """Failures that need manual intervention: rejected authentication and missing ACL permissions."""
 RESTART_MARGIN_S = 10
 """A replica whose link broke at most this many seconds before its primary restarted replicated it to the end."""
-ALIVE = NEEDS_INTERVENTION | {UnreachableReason.ERROR_REPLY}
+ALIVE = NEEDS_INTERVENTION | {UnreachableReason.ERROR_REPLY, UnreachableReason.BUSY, UnreachableReason.TOO_MANY_CLIENTS}
 """Failures that prove that the server is running, so it may be the primary."""
 
 
@@ -102,7 +102,12 @@ class ReplicationState:
     @cached_property
     def known_alive(self) -> frozenset[Member]:
         """The unresponsive members that are known to be alive: a replica is linked to them, or they sent an error."""
-        return self.linked_to | {m for m, outcome in self.view.missing.items() if _responds_with_error(outcome)}
+        return self.linked_to | self.rejecting
+
+    @cached_property
+    def rejecting(self) -> frozenset[Member]:
+        """The members whose servers are running, but replied with an error."""
+        return frozenset(member for member, outcome in self.view.missing.items() if _responds_with_error(outcome))
 
     @cached_property
     def may_hold_data(self) -> Sequence[Member]:

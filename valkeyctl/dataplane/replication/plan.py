@@ -187,7 +187,8 @@ def plan_promotion(state: ReplicationState, choice: PrimaryChoice, builder: Plan
     if choice.problem is not None:
         builder.problems.append(choice.problem)
     candidate = choice.candidate
-    if candidate is None or choice.problem is not None:
+    # A primary that rejects the query is not lost, so no election is pending.
+    if candidate is None or choice.problem is not None or state.last_primary in state.rejecting:
         return
     if state.spec.external_election and state.spec.formed:
         builder.wait(candidate.member, "a primary is elected", WaitReason.PRIMARY_UNDECIDED)

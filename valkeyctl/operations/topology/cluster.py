@@ -31,7 +31,7 @@ from valkeyctl.kube.pod_diagnosis import pod_conditions
 from valkeyctl.kube.pods import PodState, read_pod_states
 from valkeyctl.kube.status import InstanceStatus
 from valkeyctl.kube.workloads import kind_of, name_of
-from valkeyctl.operations.pod_wait import drained_workloads, scale_down_drained_shards
+from valkeyctl.operations.pod_wait import check_overloaded, drained_workloads, scale_down_drained_shards
 from valkeyctl.operations.primary_placement import with_placed_primaries
 from valkeyctl.operations.progress import Engine, Health
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef, endpoint_outputs
@@ -229,6 +229,7 @@ class ClusterUpdater:
             spec = self.session.spec
             missing = (entry.for_s for entry in view.missing.values())
             state = ClusterState(spec, view)
+            check_overloaded(self.session.ref.namespace, state.awaited.values())
             if self.watch.check(missing, spec.all_members, lambda: state.awaited, spec.leaving):
                 self._pods_lack_capacity = True
                 self._reporter.record_steps(scale_down_drained_shards(self.session.discovery, state))

@@ -36,6 +36,7 @@ from valkeyctl.kube.replication import (
     sentinel_access_of,
 )
 from valkeyctl.kube.status import InstanceStatus, recorded_primary, write_status
+from valkeyctl.operations.pod_wait import check_overloaded
 from valkeyctl.operations.progress import Engine, Health
 from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
 from valkeyctl.operations.rollout import GroupRollout
@@ -313,6 +314,7 @@ class ReplicationUpdater:
         if (view := self._last_view) is not None:
             missing = {member: entry.for_s for member, entry in view.missing.items()}
             spec = self.session.spec
+            check_overloaded(self._ref.namespace, view.missing.values())
             self.watch.check(missing.values(), spec.all_members, lambda: missing, spec.leaving)
 
     def finish(self) -> UpdateResult:

@@ -41,12 +41,6 @@ class Server:
         assert command == ("CLUSTER", "MYID")
         return [self._node_id.encode()]
 
-    def is_closed(self) -> bool:
-        return False
-
-    def close(self) -> None:
-        return None
-
     def __enter__(self) -> Self:
         return self
 
@@ -117,14 +111,7 @@ def test_running_replica_is_isolated_when_primary_is_lost(
     info = f"role:slave\r\nmaster_host:10.0.0.2\r\nmaster_port:6379\r\nmaster_link_status:{link}\r\n"
     nodes = AS_REPLICA.replace("two master", f"two {flags}")
     watch = FakeMonitor(ServerState(1, ServerPhase.SERVING, 0.0, 0.0, nodes=nodes.encode(), info=info.encode()))
-    connections = iter([own])  # only one connection is free; clients use the rest
-
-    def own_server() -> Server:
-        for one in connections:
-            return one
-        raise PermissionError("max number of clients reached")
-
-    upstream = UpstreamVerifier(config, watch, connect, own_server, Log(to=io.StringIO()))  # type: ignore[arg-type]
+    upstream = UpstreamVerifier(config, watch, connect, lambda: own, Log(to=io.StringIO()))  # type: ignore[arg-type]
     upstream.check()
     assert config.is_isolated == isolated
     assert (own.primary_auth == PASSWORD) is not isolated

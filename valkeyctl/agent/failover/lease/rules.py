@@ -30,6 +30,7 @@ from valkeyctl.agent.failover.lease.state import (
     upstream_address,
 )
 from valkeyctl.agent.member_status import PING_S, LeaseSection
+from valkeyctl.agent.monitor import ServerPhase
 from valkeyctl.dataplane.candidates import Candidate, best_first
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -290,7 +291,8 @@ MAX_MISSED_S = 60.0
 def as_holder(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> Action:
     """Return the next action for a member that holds the Lease while its server is not a primary.
 
-    The Lease is renewed only as a step toward promotion. A holder that cannot become the primary lets it expire.
+    The Lease is renewed only as a step toward promotion, or to protect the only copy of the data. Any other holder that
+    cannot become the primary lets it expire.
     """
     if state.lease_write_in_flight or (state.shutting_down and state.own.is_settled_replica):
         return Idle("not promoting: the local server is shutting down" if state.shutting_down else "")
@@ -302,11 +304,29 @@ def as_holder(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> 
         return QueryPeers()
     if state.own.is_settled_replica:
         return _promote_or_transfer(state, spec, state.peers)
-    may_transfer = state.own.held and not state.rolled_back
+    return _without_serving(state, lease, spec, state.peers)
+
+
+def _without_serving(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec, peers: PeerStatuses) -> Action:
+    """Decide for a holder whose server is neither a primary nor a settled replica, as when it is down or blocked."""
+    if _is_blocked_only_copy(state, peers):
+        renewal_due = state.is_due(RETRY_S if state.tried_at > state.renewed_at else state.timing.renew_s)
+        return HoldLease() if renewal_due else Idle("keeping the Lease: the unresponsive server has the only copy")
+    if state.own.held and not state.rolled_back:
+        return _transfer_after_exit(state, lease, spec, peers)
+    return Idle(f"not promoting: the local server is {state.own.phase}")
+
+
+def _is_blocked_only_copy(state: LeaseState, peers: PeerStatuses) -> bool:
+    """Return whether the local primary does not respond, as during a long script, and no peer could replace it.
+
+    Without renewals, watchdog.sh would kill the server and with it the only current copy of the data.
+    """
     return (
-        _transfer_after_exit(state, lease, spec, state.peers)
-        if may_transfer
-        else Idle(f"not promoting: the local server is {state.own.phase}")
+        state.own.phase == ServerPhase.UNRESPONSIVE
+        and state.writable_until is not None
+        and not state.rolled_back
+        and not any(status.has_current_data or status.is_primary for status in peers.values())
     )
 
 

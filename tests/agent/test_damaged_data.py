@@ -1,0 +1,148 @@
+"""Recovery of a server whose AOF or RDB file is damaged."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+
+import pytest
+
+from tests.agent import cluster
+from tests.agent.group_pods import FIRST, SECOND, THIRD, GroupPods
+from tests.agent.pods import Pod, Pods, eventually
+from tests.agent.test_full_restart import AOF, PRIMARY, REPLICA, SPEC, aof_rewrite_done
+from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
+from tests.core import core_on
+from valkeyctl.dataplane.model import Member
+
+GARBAGE = b"this is no log\n"
+RDB = {"save": "3600 1"}
+
+
+@pytest.mark.parametrize(
+    ("corrupted", "stopped"),
+    [(PRIMARY, (PRIMARY, REPLICA)), (REPLICA, (REPLICA,))],
+    ids=["primary, with replica restarted", "replica"],
+)
+def test_node_with_corrupt_aof_sets_it_aside_and_resyncs(
+    version: str, corrupted: Member, stopped: tuple[Member, ...]
+) -> None:
+    with Pods(replace(SPEC, formed=False), version, AOF) as pods:
+        cluster.form(pods)
+        keys = cluster.fill(pods, 0)
+        time.sleep(1.2)  # a full sync triggers an AOF rewrite
+        eventually(lambda: all(aof_rewrite_done(pods, member) for member in stopped), pods)
+        for member in stopped:
+            pods.pods[member].stop()
+        corrupt_aof(pods, corrupted)
+        for member in stopped:
+            pods.pods[member].start()
+        eventually(lambda: cluster.ready(pods), pods)
+        serving = next(member for member in (PRIMARY, REPLICA) if member != corrupted)
+        assert cluster.is_primary(pods, serving)
+        assert cluster.has_keys(pods, serving, keys)
+        (aside,) = (pods.pods[corrupted].folder / "data").glob("set-aside-*")
+        assert any(part.read_bytes() == GARBAGE for part in aside.glob("appendonlydir/*.incr.aof"))
+
+
+@core_on("9.1")
+def test_corrupt_aof_stays_in_place_when_it_is_the_only_copy(version: str) -> None:
+    """The data must stay in place, so that repairing the file or adding memory brings it back."""
+    with Pods(replace(SPEC, formed=False), version, AOF) as pods:
+        cluster.form(pods)
+        keys = cluster.fill(pods, 0)
+        pods.pods[REPLICA].stop()
+        pods.pods[PRIMARY].stop()
+        append_zeros(pods.pods[PRIMARY])
+        pods.pods[PRIMARY].start()
+        eventually(lambda: is_held_for_repair(pods.pods[PRIMARY]), pods)
+        assert not set_aside(pods.pods[PRIMARY])
+        assert pods.pods[PRIMARY].repair("truncate").returncode == 0
+        eventually(lambda: cluster.has_keys(pods, PRIMARY, keys), pods)
+
+
+@core_on("9.1")
+@pytest.mark.parametrize(("topology", "settings"), [(LEASE, AOF), (SENTINEL, RDB), (MANUAL, AOF)])
+def test_group_replica_sets_damaged_files_aside_and_resyncs(
+    version: str, topology: str, settings: dict[str, str]
+) -> None:
+    with formed_group(version, topology, **settings) as (pods, keys):
+        damaged = stop_and_damage(pods, THIRD)
+        pods.start_pod(THIRD)
+        eventually(lambda: pods.settled(FIRST) and pods.has_keys(THIRD, keys), pods)
+        assert damaged in set_aside(pods.pods[THIRD])
+
+
+def test_sentinels_replace_a_primary_with_damaged_files_after_a_full_restart(version: str) -> None:
+    with formed_group(version, SENTINEL, **AOF) as (pods, keys):
+        eventually(lambda: all(aof_rewrite_done(pods, member) for member in pods.pods), pods)
+        for member in (SECOND, THIRD):
+            pods.kill_pod(member)
+        damaged = stop_and_damage(pods, FIRST)
+        pods.restart_all()
+        eventually(lambda: pods.settled() and pods.has_keys(FIRST, keys), pods, 120)
+        assert damaged in set_aside(pods.pods[FIRST])
+
+
+@pytest.mark.parametrize("topology", [LEASE, SENTINEL])
+def test_only_copy_of_a_group_is_kept_until_it_is_repaired(version: str, topology: str) -> None:
+    """The replicas come back empty, so they must not replace the primary."""
+    with formed_group(version, topology, **AOF) as (pods, keys):
+        assert "the server is running" in pods.pods[FIRST].repair("discard").stderr
+        for member in (SECOND, THIRD):
+            pods.kill_pod(member)
+        damaged = stop_and_damage(pods, FIRST)
+        pods.restart_all(empty=(SECOND, THIRD))
+        eventually(lambda: is_held_for_repair(pods.pods[FIRST]), pods)
+        assert not set_aside(pods.pods[FIRST])
+        assert pods.pods[FIRST].repair("truncate").returncode == 0
+        eventually(lambda: pods.settled(FIRST) and pods.has_keys(THIRD, keys), pods)
+        assert set_aside(pods.pods[FIRST]) == [damaged]
+
+
+def test_damaged_rdb_of_the_only_copy_can_only_be_discarded(version: str) -> None:
+    with formed_group(version, MANUAL, replicas=0, **RDB) as (pods, _):
+        damaged = stop_and_damage(pods, FIRST)
+        pods.start_pod(FIRST)
+        pod = pods.pods[FIRST]
+        eventually(lambda: is_held_for_repair(pod), pods)
+        assert "restore a backup" in pod.repair("truncate").stderr
+        assert not set_aside(pod)
+        assert pod.repair("discard").returncode == 0
+        eventually(lambda: pods.execute(FIRST, "DBSIZE") == 0, pods)
+        assert set_aside(pod) == [damaged]
+
+
+def is_held_for_repair(pod: Pod) -> bool:
+    """Return whether the agent holds the start, and refers to `repair.sh`."""
+    return "repair.sh" in pod.probe("/started")[1]
+
+
+def set_aside(pod: Pod) -> list[bytes]:
+    """Return the contents of the files that were set aside."""
+    return [file.read_bytes() for file in (pod.folder / "data").glob("set-aside-*/**/*") if file.is_file()]
+
+
+def append_zeros(pod: Pod) -> bytes:
+    """Append zero bytes to the AOF, as a file system can after a power loss, and return the file's contents."""
+    part = max((pod.folder / "data").glob("appendonlydir/*.incr.aof"))
+    part.write_bytes(part.read_bytes() + bytes(64))
+    return part.read_bytes()
+
+
+def stop_and_damage(pods: GroupPods, member: Member) -> bytes:
+    """Kill a Pod, damage its AOF or else its RDB file, and return the contents of the damaged file."""
+    has_aof = pods.settings.get("appendonly") == "yes"
+    eventually(lambda: aof_rewrite_done(pods, member) if has_aof else pods.execute(member, "SAVE"), pods)
+    pods.kill_pod(member)
+    if has_aof:
+        return append_zeros(pods.pods[member])
+    rdb = pods.pods[member].folder / "data" / "dump.rdb"
+    rdb.write_bytes(rdb.read_bytes()[:-100])
+    return rdb.read_bytes()
+
+
+def corrupt_aof(pods: Pods, member: Member) -> None:
+    """Overwrite a member's incremental AOF files, so that loading fails."""
+    for part in (pods.pods[member].folder / "data").glob("appendonlydir/*.incr.aof"):
+        part.write_bytes(GARBAGE)

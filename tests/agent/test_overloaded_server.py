@@ -1,0 +1,106 @@
+"""Recovery of a server that is stuck in a script, or whose clients have used up `maxclients`."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+
+import pytest
+
+from tests.agent import cluster
+from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD
+from tests.agent.pods import NAMESPACE, PASSWORD, Pod, Pods, eventually
+from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
+from tests.core import core_on
+from tests.dataplane.servers import PORT
+from valkeyctl.agent.client import connect_authenticated
+from valkeyctl.agent.config.files import LIVE
+from valkeyctl.dataplane.acl import DEFAULT
+from valkeyctl.dataplane.replication.observe import observe
+from valkeyctl.dataplane.view import Unreachable, UnreachableReason
+from valkeyctl.kube.labels import config_name
+
+WRITE_FOREVER = "redis.call('set', KEYS[1], 'partial') while true do end"
+READ_FOREVER = "while true do end"
+
+
+def run_script(pod: Pod, script: str, key: str) -> None:
+    """Start a script without waiting for its reply. The server runs at low priority, because it will spin."""
+    with pod.client() as client:
+        client.config_set("busy-reply-threshold", 500)
+        os.setpriority(os.PRIO_PROCESS, int(client.info("server")["process_id"]), 19)
+    with connect_authenticated(pod.address, PORT, (PASSWORD,), 5.0, user=DEFAULT) as link:
+        link.send(("EVAL", script, 1, key))
+
+
+@contextmanager
+def all_connections_used(pod: Pod) -> Generator[None]:
+    """Lower `maxclients` to 100, and hold 150 connections."""
+    with pod.client() as client:
+        client.config_set("maxclients", 100)
+    with ExitStack() as held:
+        for _ in range(150):
+            held.enter_context(socket.create_connection((pod.address, PORT)))
+        yield
+
+
+def test_busy_cluster_primary_is_replaced_and_rejoins(version: str) -> None:
+    """The node keeps responding on the cluster bus, so the cluster itself never fails it over."""
+    with Pods(replace(cluster.SPEC, formed=False), version) as pods:
+        cluster.form(pods)
+        keys = cluster.fill(pods, 0)
+        run_script(pods.pods[FIRST], WRITE_FOREVER, next(iter(keys)))
+        eventually(lambda: cluster.is_primary(pods, SECOND) and cluster.ready(pods), pods)
+        assert cluster.has_keys(pods, SECOND, keys)
+
+
+@pytest.mark.parametrize("topology", [SENTINEL, LEASE])
+def test_busy_group_primary_is_restarted_after_the_failover(version: str, topology: str) -> None:
+    with formed_group(version, topology) as (pods, keys):
+        run_script(pods.pods[FIRST], WRITE_FOREVER, next(iter(keys)))
+        eventually(lambda: pods.pods[FIRST].log().count("starting the server") > 1, pods)
+        eventually(lambda: pods.settled() and pods.has_keys(FIRST, keys), pods)
+        assert pods.primaries() != [FIRST]
+
+
+def test_read_only_script_on_a_replica_is_killed_without_a_restart(version: str) -> None:
+    with formed_group(version, MANUAL) as (pods, _):
+        before = cluster.run_id(pods, THIRD)
+        run_script(pods.pods[THIRD], READ_FOREVER, "unused")
+        eventually(lambda: "killed a read-only script" in pods.pods[THIRD].log() and pods.settled(FIRST), pods)
+        assert cluster.run_id(pods, THIRD) == before
+
+
+def test_busy_only_copy_outlives_its_lease_duration(version: str) -> None:
+    with formed_group(version, LEASE, replicas=1) as (pods, keys):
+        pods.kill_pod(SECOND)
+        run_script(pods.pods[FIRST], READ_FOREVER, "unused")
+        pods.start_pod(SECOND, empty=True)
+        eventually(lambda: "not stopping the busy server" in pods.pods[FIRST].log(), pods)
+        outcome = observe(pods.data_spec, pods.directory(), pods.dialer).outcomes[FIRST]
+        assert isinstance(outcome, Unreachable)
+        assert outcome.reason is UnreachableReason.BUSY
+        pods.execute(FIRST, "SCRIPT", "KILL")
+        eventually(lambda: pods.settled(FIRST) and pods.has_keys(SECOND, keys), pods)
+
+
+@core_on("9.1")
+def test_maxclients_is_raised_on_a_full_server(version: str) -> None:
+    with formed_group(version, LEASE, replicas=1) as (pods, keys), all_connections_used(pods.pods[FIRST]):
+        outcome = observe(pods.data_spec, pods.directory(), pods.dialer).outcomes[FIRST]
+        assert isinstance(outcome, Unreachable)
+        assert outcome.reason is UnreachableReason.TOO_MANY_CLIENTS
+        name = config_name(INSTANCE)
+        config_map = {"metadata": {"name": name}, "data": {LIVE: 'maxclients "10000"\n'}}
+        pods.fake.put(f"/api/v1/namespaces/{NAMESPACE}/configmaps/{name}", config_map)
+        eventually(lambda: pods.has_keys(FIRST, keys), pods)
+        assert pods.execute(FIRST, "CONFIG", "GET", "maxclients") == ["maxclients", "10000"]
+
+
+def test_full_replica_is_promoted(version: str) -> None:
+    with formed_group(version, LEASE, replicas=1) as (pods, _), all_connections_used(pods.pods[SECOND]):
+        pods.kill_pod(FIRST)
+        eventually(lambda: pods.rw() == (pods.pods[SECOND].name,), pods)

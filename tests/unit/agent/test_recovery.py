@@ -1,0 +1,135 @@
+"""Tests of when the agent stops a busy server, and of the connection that it reserves for a full one."""
+
+from __future__ import annotations
+
+import io
+import socket
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, Self
+
+import pytest
+
+from tests.unit.agent.fakes import ONE, OTHER, FakeMonitor, primary_status, promoted_status, replica_status
+from valkeyctl.agent.client import Command, RawErrorReply, Reply, ServerConnection
+from valkeyctl.agent.env import Log
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.agent.monitor import ServerPhase, ServerState
+from valkeyctl.agent.recovery.busy import BUSY_LIMIT_S, BusyServerGuard, cluster_copy, has_group_copy
+from valkeyctl.agent.recovery.reserve import ReservedConnection
+from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.slots import EMPTY
+from valkeyctl.dataplane.view import Role
+
+BUSY = RawErrorReply("BUSY Valkey is busy running a script")
+
+
+@pytest.mark.parametrize(
+    ("peer", "has_copy"),
+    [
+        (replica_status(), True),
+        (promoted_status(), True),
+        (replica_status(synced=False), False),
+        (replica_status(synced=None, data=DataState(DataKind.AOF)), False),
+        (replica_status(server=ProcessState.DOWN), False),
+        (replica_status(primary_id="3" * 40), False),
+        (replace(promoted_status(), slots=EMPTY), False),
+    ],
+    ids=["in sync", "promoted", "out of sync", "restarted", "down", "another node's replica", "new node"],
+)
+def test_cluster_copy_needs_a_serving_member_with_current_data(peer: MemberStatus, *, has_copy: bool) -> None:
+    assert cluster_copy(primary_status(), {OTHER: peer}) == (OTHER if has_copy else None)
+
+
+def test_successor_in_a_group_must_continue_the_history() -> None:
+    me = MemberStatus(ONE, data=DataState(DataKind.IN_MEMORY, "old", 9))
+    was_empty = MemberStatus(OTHER, ProcessState.UP, data=DataState(DataKind.IN_MEMORY, "new", 9))
+    assert has_group_copy(me, replace(was_empty, second_id="old"), was_replica=False)
+    assert not has_group_copy(me, was_empty, was_replica=False)
+    assert not has_group_copy(MemberStatus(ONE), was_empty, was_replica=False)
+    assert has_group_copy(me, was_empty, was_replica=True)
+    assert not has_group_copy(me, replace(was_empty, role=Role.REPLICA), was_replica=True)
+
+
+class ScriptedServer:
+    """A connection that records the commands, and replies BUSY to those that are not in `replies`."""
+
+    def __init__(self, replies: dict[str, Reply]) -> None:
+        self.replies = replies
+        self.received: list[str] = []
+
+    def execute(self, *commands: Command) -> list[Reply]:
+        names = [str(command[0]) for command in commands]
+        self.received += names
+        return [self.replies.get(name, BUSY) for name in names]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        return None
+
+
+@pytest.mark.parametrize(
+    ("blocked_s", "copy", "replies", "last_command"),
+    [
+        (BUSY_LIMIT_S, OTHER, {}, ["SHUTDOWN"]),
+        (BUSY_LIMIT_S, OTHER, {"FUNCTION": b"OK"}, ["FUNCTION"]),
+        (BUSY_LIMIT_S, OTHER, {"PING": b"PONG"}, ["PING"]),
+        (BUSY_LIMIT_S, None, {}, ["PING"]),
+        (0.0, OTHER, {}, []),
+    ],
+    ids=["has written", "read-only", "just finished", "only copy", "within the limit"],
+)
+def test_busy_server_is_shut_down_only_as_a_last_resort(
+    blocked_s: float, copy: Member | None, replies: dict[str, Reply], last_command: list[str]
+) -> None:
+    now = time.monotonic()
+    monitor: Any = FakeMonitor(ServerState(1, ServerPhase.UNRESPONSIVE, now, now - blocked_s))
+    server: Any = ScriptedServer(replies)
+    BusyServerGuard(monitor, lambda: server, lambda: copy, Log(to=io.StringIO())).check()
+    assert server.received[-1:] == last_command
+
+
+class FullServer:
+    """A listener that accepts one connection, and rejects all others as a server at `maxclients` does."""
+
+    def __init__(self, listener: socket.socket) -> None:
+        self._listener = listener
+        self.accepted: socket.socket | None = None
+
+    def connect(self) -> ServerConnection:
+        if self.accepted is not None:
+            raise PermissionError("ERR max number of clients reached")
+        link = ServerConnection(*self._listener.getsockname(), 5.0)
+        self.accepted = self._listener.accept()[0]
+        return link
+
+
+@pytest.fixture
+def full() -> Iterator[FullServer]:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        server = FullServer(listener)
+        yield server
+        if server.accepted is not None:
+            server.accepted.close()
+
+
+def test_reserved_connection_is_lent_to_one_user_at_a_time_while_it_is_open(full: FullServer) -> None:
+    monitor: Any = FakeMonitor()
+    reserve = ReservedConnection(monitor, full.connect)
+    reserve.refresh()
+    assert full.accepted is not None
+    for _ in range(2):
+        with reserve.connect() as link:
+            full.accepted.sendall(b"+PONG\r\n")
+            assert link.execute(("PING",)) == [b"PONG"]
+    with reserve.connect() as link, pytest.raises(PermissionError):
+        reserve.connect()
+    full.accepted.close()
+    with pytest.raises(ConnectionResetError):
+        link.execute(("PING",))
+    with pytest.raises(PermissionError):
+        reserve.connect()
