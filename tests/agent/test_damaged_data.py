@@ -8,12 +8,13 @@ from dataclasses import replace
 import pytest
 
 from tests.agent import cluster
-from tests.agent.group_pods import FIRST, SECOND, THIRD, GroupPods
-from tests.agent.pods import Pod, Pods, eventually
+from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD, GroupPods
+from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
 from tests.agent.test_full_restart import AOF, PRIMARY, REPLICA, SPEC, aof_rewrite_done
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
 from tests.core import core_on
 from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.primary_lease import record_data_loss_consent
 
 GARBAGE = b"this is no log\n"
 RDB = {"save": "3600 1"}
@@ -73,13 +74,18 @@ def test_group_replica_sets_damaged_files_aside_and_resyncs(
         assert damaged in set_aside(pods.pods[THIRD])
 
 
-def test_sentinels_replace_a_primary_with_damaged_files_after_a_full_restart(version: str) -> None:
-    with formed_group(version, SENTINEL, **AOF) as (pods, keys):
+@pytest.mark.parametrize("topology", [SENTINEL, LEASE])
+def test_replica_replaces_a_primary_with_damaged_files_after_a_full_restart(version: str, topology: str) -> None:
+    """The replicas' data is of unknown age, so Lease failover needs `allowDataLoss`."""
+    with formed_group(version, topology, **AOF) as (pods, keys):
         eventually(lambda: all(aof_rewrite_done(pods, member) for member in pods.pods), pods)
         for member in (SECOND, THIRD):
             pods.kill_pod(member)
         damaged = stop_and_damage(pods, FIRST)
         pods.restart_all()
+        if topology == LEASE:
+            eventually(lambda: is_held_for_repair(pods.pods[FIRST]), pods)
+            record_data_loss_consent(pods.api, NAMESPACE, INSTANCE, FIRST)
         eventually(lambda: pods.settled() and pods.has_keys(FIRST, keys), pods, 120)
         assert damaged in set_aside(pods.pods[FIRST])
 

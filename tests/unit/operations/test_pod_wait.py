@@ -11,7 +11,15 @@ from tests.unit.dataplane.cluster.views import S00, S01, absent, formed
 from tests.unit.kube.pod_builders import pod, workload
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.kube.pod_diagnosis import describe_pod_problems
-from valkeyctl.kube.pods import NO_WORKLOAD_REASONS, NOT_SELECTED, SCALED_DOWN, STUCK_REASONS, PodState, pod_state_of
+from valkeyctl.kube.pods import (
+    DATA_DAMAGED,
+    NO_WORKLOAD_REASONS,
+    NOT_SELECTED,
+    SCALED_DOWN,
+    STUCK_REASONS,
+    PodState,
+    pod_state_of,
+)
 from valkeyctl.operations import pod_wait
 from valkeyctl.operations.pod_wait import (
     STUCK_POD_TIMEOUT_S,
@@ -57,7 +65,7 @@ def test_stuck_pod_fails_only_after_its_timeout(clock: list[float], reason: str)
         deadline.check([stuck(reason)])
     # The next update restores a deleted or scaled-down StatefulSet, so the user has nothing to fix.
     fixed_by_refresh = reason in (*NO_WORKLOAD_REASONS, SCALED_DOWN)
-    replaced = not fixed_by_refresh and reason != NOT_SELECTED
+    replaced = not fixed_by_refresh and reason not in (NOT_SELECTED, DATA_DAMAGED)
     assert ("which replaces these Pods" in str(raised.value)) is replaced
     assert ("`pulumi up --refresh`" in str(raised.value)) is fixed_by_refresh
 
