@@ -67,7 +67,7 @@ def test_corrupt_aof_stays_in_place_when_it_is_the_only_copy(version: str) -> No
 def test_group_replica_sets_damaged_files_aside_and_resyncs(
     version: str, topology: str, settings: dict[str, str]
 ) -> None:
-    with formed_group(version, topology, **settings) as (pods, keys):
+    with formed_group(version, topology, replicas=2, **settings) as (pods, keys):
         damaged = stop_and_damage(pods, THIRD)
         pods.start_pod(THIRD)
         eventually(lambda: pods.settled(FIRST) and pods.has_keys(THIRD, keys), pods)
@@ -77,7 +77,7 @@ def test_group_replica_sets_damaged_files_aside_and_resyncs(
 @pytest.mark.parametrize("topology", [SENTINEL, LEASE])
 def test_replica_replaces_a_primary_with_damaged_files_after_a_full_restart(version: str, topology: str) -> None:
     """The replicas' data is of unknown age, so Lease failover needs `allowDataLoss`."""
-    with formed_group(version, topology, **AOF) as (pods, keys):
+    with formed_group(version, topology, replicas=2, **AOF) as (pods, keys):
         eventually(lambda: all(aof_rewrite_done(pods, member) for member in pods.pods), pods)
         for member in (SECOND, THIRD):
             pods.kill_pod(member)
@@ -93,7 +93,7 @@ def test_replica_replaces_a_primary_with_damaged_files_after_a_full_restart(vers
 @pytest.mark.parametrize("topology", [LEASE, SENTINEL])
 def test_only_copy_of_a_group_is_kept_until_it_is_repaired(version: str, topology: str) -> None:
     """The replicas come back empty, so they must not replace the primary."""
-    with formed_group(version, topology, **AOF) as (pods, keys):
+    with formed_group(version, topology, replicas=2, **AOF) as (pods, keys):
         assert "the server is running" in pods.pods[FIRST].repair("discard").stderr
         for member in (SECOND, THIRD):
             pods.kill_pod(member)

@@ -7,6 +7,7 @@ import socket
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from typing import cast
 
 import pytest
 
@@ -31,7 +32,7 @@ def run_script(pod: Pod, script: str, key: str) -> None:
     """Start a script without waiting for its reply. The server runs at low priority, because it will spin."""
     with pod.client() as client:
         client.config_set("busy-reply-threshold", 500)
-        os.setpriority(os.PRIO_PROCESS, int(client.info("server")["process_id"]), 19)
+        os.setpriority(os.PRIO_PROCESS, int(cast("dict[str, str]", client.info("server"))["process_id"]), 19)
     with connect_authenticated(pod.address, PORT, (PASSWORD,), 5.0, user=DEFAULT) as link:
         link.send(("EVAL", script, 1, key))
 

@@ -103,7 +103,7 @@ class FullServer:
     def connect(self) -> ServerConnection:
         if self.accepted is not None:
             raise PermissionError("ERR max number of clients reached")
-        link = ServerConnection(*self._listener.getsockname(), 5.0)
+        link = ServerConnection("127.0.0.1", self._listener.getsockname()[1], 5.0)
         self.accepted = self._listener.accept()[0]
         return link
 

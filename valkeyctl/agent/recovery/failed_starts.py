@@ -87,7 +87,7 @@ class FailedStarts:
 
     @property
     def data_unloadable(self) -> bool:
-        """Return whether so many starts have failed that the data on disk counts as unloadable."""
+        """Return whether `MAX_FAILED_STARTS` consecutive starts have failed."""
         return self._failed >= MAX_FAILED_STARTS
 
     def without_unloadable_data(self, me: MemberStatus) -> MemberStatus:
