@@ -147,7 +147,8 @@ def test_older_server_applies_only_the_settings_it_supports(fake: FakeApi, tmp_p
         eventually(lambda: pod.config_get(POLICY) == "noeviction", lambda: env.logs)
         assert pod.config_get("log-format") == "legacy"
         assert env.events() == []
-        assert "WARNING" not in env.logs
+        # The restart may interrupt a pass of the sync loop.
+        assert "WARNING" not in env.logs.replace("WARNING config: cannot query the server", "")
         # A value that no version accepts still causes the whole change to be rejected.
         env.write_config_map({POLICY: "allkeys-lru"}, raw={"slowlog-max-len": "many"}, image=newest)
         eventually(env.events, lambda: env.logs)

@@ -30,8 +30,9 @@ data:
   memory-limit: '268435456'
   newer.json: '{"8.0": ""}'
   prestop.sh: <sha256:b0a2dba649ddc53b>
-  probe.sh: <sha256:e1b2ed0550a3fd2c>
-  start.sh: <sha256:1f4239b776455c11>
+  probe.sh: <sha256:91d9564154ab107d>
+  repair.sh: <sha256:ffb2a8aeda724577>
+  start.sh: <sha256:e5cbdad3d96ff944>
   users.json: |-
     [
      {
@@ -383,8 +384,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: 7d813040a1dd7b6b
+        valkeyctl/config: 36b4d0b8e3ad29a2
+        valkeyctl/revision: 526ad8f340a37f77
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive

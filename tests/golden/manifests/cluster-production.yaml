@@ -35,8 +35,9 @@ data:
   memory-limit: '4294967296'
   newer.json: '{"8.0": "cluster-config-save-behavior io-threads shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "8.1": "cluster-config-save-behavior io-threads shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "9.0": "cluster-config-save-behavior"}'
   prestop.sh: <sha256:b0a2dba649ddc53b>
-  probe.sh: <sha256:e1b2ed0550a3fd2c>
-  start.sh: <sha256:1f4239b776455c11>
+  probe.sh: <sha256:91d9564154ab107d>
+  repair.sh: <sha256:ffb2a8aeda724577>
+  start.sh: <sha256:e5cbdad3d96ff944>
   users.json: |-
     [
      {
@@ -1087,8 +1088,8 @@ spec:
         example.com/owner: payments
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: b1975702f9708248
-        valkeyctl/revision: a23e7a2177cbefb8
+        valkeyctl/config: 2ba278924fa29160
+        valkeyctl/revision: 6523f6ad2010a9ce
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog

@@ -32,8 +32,9 @@ data:
   memory-limit: '268435456'
   newer.json: '{"8.0": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "8.1": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "9.0": "cluster-config-save-behavior"}'
   prestop.sh: <sha256:b0a2dba649ddc53b>
-  probe.sh: <sha256:e1b2ed0550a3fd2c>
-  start.sh: <sha256:1f4239b776455c11>
+  probe.sh: <sha256:91d9564154ab107d>
+  repair.sh: <sha256:ffb2a8aeda724577>
+  start.sh: <sha256:e5cbdad3d96ff944>
   users.json: |-
     [
      {
@@ -343,8 +344,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: bff83b47fe4c7aa3
+        valkeyctl/config: 36b4d0b8e3ad29a2
+        valkeyctl/revision: 478e1bbf47b4c480
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -724,8 +725,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: bff83b47fe4c7aa3
+        valkeyctl/config: 36b4d0b8e3ad29a2
+        valkeyctl/revision: 478e1bbf47b4c480
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1105,8 +1106,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 6fe7857e64de020e
-        valkeyctl/revision: bff83b47fe4c7aa3
+        valkeyctl/config: 36b4d0b8e3ad29a2
+        valkeyctl/revision: 478e1bbf47b4c480
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions

@@ -80,8 +80,9 @@ data:
   memory-limit: '268435456'
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
   prestop.sh: <sha256:b0a2dba649ddc53b>
-  probe.sh: <sha256:e1b2ed0550a3fd2c>
-  start.sh: <sha256:1f4239b776455c11>
+  probe.sh: <sha256:91d9564154ab107d>
+  repair.sh: <sha256:ffb2a8aeda724577>
+  start.sh: <sha256:e5cbdad3d96ff944>
   users.json: |-
     [
      {
@@ -1084,8 +1085,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: b9c764cc0994069f
-        valkeyctl/revision: 52eb464715ac876f
+        valkeyctl/config: 3ba67882e2e734e3
+        valkeyctl/revision: 6ae4dfb10a68dfeb
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue

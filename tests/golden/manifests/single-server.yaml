@@ -27,8 +27,9 @@ data:
   memory-limit: '268435456'
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
   prestop.sh: <sha256:b0a2dba649ddc53b>
-  probe.sh: <sha256:e1b2ed0550a3fd2c>
-  start.sh: <sha256:1f4239b776455c11>
+  probe.sh: <sha256:91d9564154ab107d>
+  repair.sh: <sha256:ffb2a8aeda724577>
+  start.sh: <sha256:e5cbdad3d96ff944>
   users.json: |-
     [
      {
@@ -424,8 +425,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 7ee80c1d65cc8465
-        valkeyctl/revision: 587da9fd571ef3cb
+        valkeyctl/config: aa2ac032b0a541a4
+        valkeyctl/revision: 1ae51736892dc353
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
