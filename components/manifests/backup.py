@@ -11,7 +11,6 @@ from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Any, cast
 
 from valkeyctl.backup import scratch
-from valkeyctl.backup.job import SCRATCH_DIR
 from valkeyctl.backup.report import EXIT_PERMANENT
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, S3_SCHEME, URL_VARIABLE
 from valkeyctl.dataplane.acl import BACKUP
@@ -311,7 +310,7 @@ def _pvc_part(pod: JobPod, pvc: Pvc) -> _Part:
 
 def _scratch_part(pod: JobPod) -> _Part:
     """Return the scratch server as a native sidecar, with the image, resources and modules of the servers."""
-    spec, mount = pod.spec, {"name": "job-scratch", "mountPath": SCRATCH_DIR}
+    spec, mount = pod.spec, {"name": "job-scratch", "mountPath": scratch.DIRECTORY}
     config = {name: str(value) for name, value in spec.config.items()}
     modules = [(module.path, *(module.args or ())) for module in spec.modules or ()]
     sources, arguments = _module_sources(spec), scratch.server_arguments(config, modules)

@@ -13,8 +13,9 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from hashlib import sha256
 
+from valkeyctl.backup.dataset import volatile_hash_count
 from valkeyctl.backup.manifest import Manifest, ShardFile, new_name, write_manifest
-from valkeyctl.backup.report import PermanentError, Reporter, timestamp
+from valkeyctl.backup.report import PermanentError, Reporter, Throttle, timestamp
 from valkeyctl.backup.retention import delete_backup
 from valkeyctl.backup.snapshot import open_snapshot, rdb_version
 from valkeyctl.backup.sources import Servers, ServerState, Shard, plan_shards
@@ -29,7 +30,6 @@ WAIT_S = 300.0
 CATCH_UP_S = 10.0
 _FIRST_RETRY_S, _MAX_RETRY_S = 0.5, 15.0
 _POLL_S = 0.05
-_PROGRESS_INTERVAL_S = 2.0
 
 
 @dataclass
@@ -124,6 +124,7 @@ class BackupRun:
             rdb_version=format_version,
             keys=keys,
             keys_exact=_write_counters(source) == _write_counters(forked),
+            volatile_hashes=volatile_hash_count(source.info),
             databases={int(name.removeprefix("db")): count for name, count in databases.items()},
             memory_bytes=memory.data if memory else 0,
         )
@@ -145,16 +146,15 @@ class BackupRun:
 
     def _upload(self, file: str, chunks: Iterator[bytes]) -> tuple[int, str, int]:
         """Write a file of the backup, and return its size in bytes, its SHA-256 checksum and its RDB version."""
-        digest, size, version, reported_at = sha256(), 0, 0, time.monotonic()
+        digest, size, version, throttle = sha256(), 0, 0, Throttle()
         with self.storage.open_write(f"{self.name}/{file}") as target:
             for chunk in chunks:
                 version = version if size else rdb_version(chunk)
                 target.write(chunk)
                 digest.update(chunk)
                 size += len(chunk)
-                if time.monotonic() - reported_at >= _PROGRESS_INTERVAL_S:
+                if throttle.is_due():
                     self.report.progress(f"storing {file}: {format_bytes(size)}", bytes=size)
-                    reported_at = time.monotonic()
         return size, digest.hexdigest(), version
 
     def _manifest(self, files: list[ShardFile]) -> Manifest:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 
+from valkeyctl.backup import scratch
 from valkeyctl.backup.report import PermanentError, Reporter
 from valkeyctl.backup.storage import Storage, storage_from
 from valkeyctl.dataplane.client import Client, Credentials, DirectDialer
@@ -18,8 +19,6 @@ from valkeyctl.kube.desired_state import DesiredState, read_desired_state
 from valkeyctl.kube.discovery import NamedMemberDiscovery
 from valkeyctl.kube.labels import WorkloadKind, desired_state_name
 
-#: The directory that the Job's container shares with the scratch server.
-SCRATCH_DIR = "/scratch"
 #: Seconds for which a read from the API server is retried. A new Pod's NetworkPolicy may take a moment to apply.
 API_RETRY_S = 30.0
 
@@ -54,7 +53,7 @@ class Job:
     @property
     def scratch(self) -> Path:
         """The data directory of the scratch server."""
-        return Path(self.variables.get("SCRATCH_DIR", SCRATCH_DIR))
+        return Path(self.variables.get("SCRATCH_DIR", scratch.DIRECTORY))
 
     def required(self, name: str) -> str:
         """Return the value of an environment variable that must be set."""

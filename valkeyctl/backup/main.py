@@ -14,10 +14,13 @@ from typing import NoReturn
 
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.job import Job
-from valkeyctl.backup.manifest import list_backups
+from valkeyctl.backup.manifest import LATEST, find_backup, list_backups
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter
+from valkeyctl.backup.restore import command as restore_command
 from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
+from valkeyctl.backup.scratch import Scratch
 from valkeyctl.backup.sources import Servers
+from valkeyctl.backup.verify import verify_backup
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.status import LastBackup, write_last_backup
 
@@ -61,6 +64,10 @@ def _parser() -> argparse.ArgumentParser:
     create.add_argument("--timeout", type=int, default=86400, help="seconds after which Kubernetes stops such a Job")
     create.set_defaults(handler=_create)
     commands.add_parser("list", help="list the complete backups").set_defaults(handler=_list)
+    verify = commands.add_parser("verify", help="load the files of a backup into the scratch server")
+    verify.add_argument("name", nargs="?", default=LATEST)
+    verify.set_defaults(handler=_verify)
+    restore_command.add_subcommands(commands.add_parser)
     return parser
 
 
@@ -93,3 +100,8 @@ def _list(job: Job, _args: argparse.Namespace) -> Result:
     storage = job.storage()
     backups = list_backups(storage, job.report.warning)
     return {"location": storage.location, "backups": [manifest.summary() for manifest in backups]}
+
+
+def _verify(job: Job, args: argparse.Namespace) -> Result:
+    storage = job.storage()
+    return verify_backup(storage, find_backup(storage, args.name), Scratch(job.scratch, job.report), job.report)

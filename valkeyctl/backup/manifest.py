@@ -14,11 +14,10 @@ import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from hashlib import sha256
 from pathlib import Path
 
 from valkeyctl.backup.report import PermanentError
-from valkeyctl.backup.storage import NotFoundError, Storage, StorageError
+from valkeyctl.backup.storage import CHUNK_BYTES, NotFoundError, Storage, copy_to_file
 from valkeyctl.kube.serialization import decode, encode
 
 MANIFEST_FILE = "manifest.json"
@@ -28,7 +27,6 @@ FORMAT = 1
 LATEST = "latest"
 NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
 SHARD_FILE_PATTERN = r"shard-\d+\.rdb"
-CHUNK_BYTES = 1 << 20
 _TIME_FORMAT = "%Y%m%d-%H%M%S"
 _MAX_LISTED_NAMES = 5
 
@@ -49,6 +47,7 @@ class ShardFile:
         rdb_version: The version in the file's header.
         keys: The number of keys just before the snapshot, including expired ones that were not deleted yet.
         keys_exact: No write happened between that count and the snapshot, so the file has exactly `keys` keys.
+        volatile_hashes: How many of `keys` are hashes with expiring fields, which vanish with their last field.
         databases: `keys` by database number.
         memory_bytes: The memory that the keys took on the source.
     """
@@ -63,6 +62,7 @@ class ShardFile:
     rdb_version: int = 0
     keys: int
     keys_exact: bool = False
+    volatile_hashes: int = 0
     databases: Mapping[int, int] = field(default_factory=dict[int, int], hash=False)
     memory_bytes: int = 0
 
@@ -224,23 +224,13 @@ def download(
 
     Raises PermanentError if the size or the checksum differs from the manifest.
     """
-    path, digest, size = manifest.path_of(shard), sha256(), 0
-    try:
-        with storage.open_read(path) as source, target.open("wb") as file:
-            while chunk := source.read(CHUNK_BYTES):
-                file.write(chunk)
-                digest.update(chunk)
-                size += len(chunk)
-                if on_progress is not None:
-                    on_progress(size)
-    except OSError as error:
-        remedy = f"Provide {shard.size_bytes:,} bytes of ephemeral storage on the Job's Kubernetes node."
-        raise StorageError(f"cannot write {target}", cause=error.strerror or str(error), remedy=remedy) from error
+    path = manifest.path_of(shard)
+    size, checksum = copy_to_file(storage, path, target, on_progress)
     if size != shard.size_bytes:
         state = "truncated" if size < shard.size_bytes else "too long"
         cause = f"it is {state}: it has {size:,} bytes, and the manifest records {shard.size_bytes:,}"
-    elif digest.hexdigest() != shard.sha256:
-        cause = f"its SHA-256 checksum is {digest.hexdigest()}, and the manifest records {shard.sha256}"
+    elif checksum != shard.sha256:
+        cause = f"its SHA-256 checksum is {checksum}, and the manifest records {shard.sha256}"
     else:
         return
     raise PermanentError(f"{storage.location}/{path} is damaged", cause=cause, remedy="Use another backup.")

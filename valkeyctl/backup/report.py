@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import sys
 import threading
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -28,6 +29,8 @@ EXIT_FAILED = 1
 EXIT_PERMANENT = 2
 #: The kubelet truncates a longer termination message, which would leave invalid JSON.
 MAX_TERMINATION_BYTES = 4096
+#: The minimum interval between the progress records of one activity.
+PROGRESS_INTERVAL_S = 2.0
 _ERROR_FIELDS = ("what", "where", "cause", "remedy")
 
 
@@ -80,6 +83,20 @@ def parse_record(line: str | bytes) -> Record | None:
 def timestamp(moment: datetime | None = None) -> str:
     """Return `moment`, by default now, in RFC 3339 format in UTC with milliseconds. These strings sort by time."""
     return (moment or datetime.now(UTC)).astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+class Throttle:
+    """The rate limit for the progress records of one activity."""
+
+    def __init__(self) -> None:
+        self._due_at = time.monotonic() + PROGRESS_INTERVAL_S
+
+    def is_due(self) -> bool:
+        """Return True at most once per `PROGRESS_INTERVAL_S`."""
+        if (now := time.monotonic()) < self._due_at:
+            return False
+        self._due_at = now + PROGRESS_INTERVAL_S
+        return True
 
 
 class Reporter:

@@ -15,6 +15,7 @@ import tempfile
 from collections.abc import Callable, Generator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
+from hashlib import sha256
 from pathlib import Path
 from typing import IO, Protocol, cast
 
@@ -28,6 +29,7 @@ RCLONE_VARIABLE = "STORAGE_RCLONE"
 #: The environment variable with the path of the CA bundle that verifies the S3 endpoint.
 CA_FILE_VARIABLE = "STORAGE_CA_FILE"
 S3_SCHEME = "s3://"
+CHUNK_BYTES = 1 << 20
 
 
 class StorageError(ValkeyctlError):
@@ -86,6 +88,28 @@ class Storage(Protocol):
     def delete(self, path: str) -> None:
         """Delete a file. Idempotent."""
         ...
+
+
+def copy_to_file(
+    storage: Storage, path: str, target: Path, on_progress: Callable[[int], None] | None = None
+) -> tuple[int, str]:
+    """Copy a file to the local file `target`, and return its size and its SHA-256 checksum in hexadecimal.
+
+    `on_progress` receives the number of bytes so far. Raises StorageError.
+    """
+    digest, size = sha256(), 0
+    try:
+        with storage.open_read(path) as source, target.open("wb") as file:
+            while chunk := source.read(CHUNK_BYTES):
+                file.write(chunk)
+                digest.update(chunk)
+                size += len(chunk)
+                if on_progress is not None:
+                    on_progress(size)
+    except OSError as error:
+        remedy = f"Provide enough ephemeral storage for {path} on the Job's Kubernetes node."
+        raise StorageError(f"cannot write {target}", cause=error.strerror or str(error), remedy=remedy) from error
+    return size, digest.hexdigest()
 
 
 def storage_from(variables: Mapping[str, str]) -> Storage:

@@ -27,10 +27,12 @@ EXPORTER = "_exporter"
 """The user of the metrics exporter."""
 BACKUP = "_backup"
 """The user of the backup Job. It exists even without `backup`, so that adding that key replaces no Pod."""
+RESTORE = "_restore"
+"""The user of the Job that fills a new instance. It can write keys, but not read them."""
 ADMIN = "_admin"
 """The unrestricted user of `cli.sh`. It is meant for people, and no program depends on it."""
 
-INSTANCE_USERS = (OPERATOR, REPLICATION, EXPORTER, BACKUP, ADMIN)
+INSTANCE_USERS = (OPERATOR, REPLICATION, EXPORTER, BACKUP, RESTORE, ADMIN)
 """The users with a password in an instance's system Secret."""
 SENTINEL_SET_USERS = (OPERATOR, SENTINEL)
 """The users whose passwords are rotated in a Sentinel set's system Secret. This `OPERATOR` is valid only on Sentinels.
@@ -146,6 +148,22 @@ AGENT_COMMANDS = (
 )
 """The additional commands of the agents, the liveness probe, password rotation and the check of the modules."""
 
+RESTORE_COMMANDS = (
+    "cluster|nodes",
+    "flushall",
+    "function|flush",
+    "function|restore",
+    "info",
+    "restore",
+    "select",
+    "wait",
+)
+"""The commands of `RESTORE`."""
+SOURCE_COMMANDS = ("cluster|slots", "dump", "function|dump", "info", "pexpiretime", "pttl", "scan", "select")
+"""The commands that a restore runs on a running source, as a user that the spec names. None of them writes."""
+SCRATCH_COMMANDS = ("debug",)
+"""The additional commands that a Job runs on its own scratch server, which has no users."""
+
 _CLUSTER_ADMIN_COMMANDS_IN_8 = tuple(
     f"cluster|{name}"
     for name in (
@@ -259,6 +277,8 @@ def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
         REPLICATION: (*_SLOT_IMPORT_RULES, *_REPLICA_RULES) if cluster else _REPLICA_RULES,
         EXPORTER: EXPORTER_RULES,
         BACKUP: _allow(*BACKUP_COMMANDS, *(BACKUP_COMMANDS_IN_CLUSTER if cluster else ())),
+        # `%W~*` would not match the key with the empty name. None of the commands reads a key.
+        RESTORE: ("~*", *_allow(*RESTORE_COMMANDS)),
         ADMIN: ("~*", "&*", "+@all"),
     }
 

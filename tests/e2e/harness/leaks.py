@@ -10,7 +10,7 @@ from tests.e2e.harness.program import Stack
 
 _PROCESSES = "for f in /proc/[0-9]*/cmdline /proc/[0-9]*/environ; do tr '\\0' ' ' < $f; echo; done 2>/dev/null"
 
-SYSTEM_USERS = ("_operator", "_replication", "_exporter", "_backup", "_admin")
+SYSTEM_USERS = ("_operator", "_replication", "_exporter", "_backup", "_restore", "_admin")
 SENTINEL_USERS = ("_operator", "_sentinel", "_exporter")
 
 

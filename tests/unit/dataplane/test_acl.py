@@ -21,6 +21,9 @@ GRANTED = {
     *acl.AGENT_COMMANDS,
     *acl.BACKUP_COMMANDS,
     *acl.BACKUP_COMMANDS_IN_CLUSTER,
+    *acl.RESTORE_COMMANDS,
+    *acl.SOURCE_COMMANDS,
+    *acl.SCRATCH_COMMANDS,
     *acl.SENTINEL_COMMANDS,
     *acl.SENTINEL_ROTATION_COMMANDS,
 }
@@ -55,6 +58,8 @@ NOT_COMMANDS = {
 }
 #: Commands that no tuple names: `MIGRATE` sends two to its target.
 SENT_ELSEWHERE = {"restore-asking", "select"}
+#: Commands that a restore sends for each key, from encoded templates.
+SENT_ELSEWHERE |= {"dump", "pexpiretime", "pttl", "restore"}
 
 
 def commands_in_source() -> Iterator[str]:

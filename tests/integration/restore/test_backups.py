@@ -1,0 +1,250 @@
+"""`verify`, `inspect` and `restore` of backups and RDB files."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests import example_module
+from tests.dataplane.servers import NEWEST, REDIS
+from tests.integration.restore.harness import (
+    BACKUP,
+    FAR_FUTURE_MS,
+    FILLED,
+    JobPod,
+    ScratchServer,
+    Servers,
+    contents_of,
+    fill,
+    running,
+    save,
+    scratch_server,
+    store_backup,
+    wait_until,
+)
+from valkeyctl.backup import scratch as scratch_module
+from valkeyctl.backup.dataset import Dataset
+from valkeyctl.backup.manifest import write_manifest
+from valkeyctl.backup.report import EXIT_PERMANENT, Reporter
+from valkeyctl.backup.scratch import Scratch
+from valkeyctl.backup.storage import DirectoryStorage
+from valkeyctl.dataplane.errors import ValkeyctlError
+
+
+@pytest.mark.core
+def test_backup_of_a_cluster_is_restored_into_more_shards_and_into_a_replication_group(
+    pod: JobPod, scratch: ScratchServer
+) -> None:
+    with running("8.1", shards=3) as cluster:
+        fill(cluster)
+        store_backup(cluster, pod.storage)
+        expected = cluster.contents()
+    assert len(expected) == FILLED
+    with running(NEWEST, shards=5) as larger:
+        result = pod.run("restore", "--backup", "latest", into=larger, scratch=scratch).result
+        assert (result["backup"], result["shards"], result["copiedKeys"]) == (BACKUP, 3, FILLED)
+        assert (result["functions"], result["warnings"]) == (1, [])
+        assert larger.contents() == expected
+        assert larger.on_all(("FCALL", "hello", 0)) == [b"hello"] * 5
+        assert larger.on_all(("ACL", "LOG")) == [[]] * 5
+    with running(NEWEST, replicas=1) as group:
+        assert pod.run("restore", "--backup", BACKUP, into=group, scratch=scratch).result["copiedKeys"] == FILLED
+        assert contents_of(group.replicas[0]) == group.contents() == expected
+
+
+def test_named_backup_is_restored_instead_of_the_latest(
+    pod: JobPod, scratch: ScratchServer, origin: Servers, target: Servers
+) -> None:
+    store_backup(origin, pod.storage)
+    origin.on_all(("FLUSHALL",))
+    newer = store_backup(origin, pod.storage, "20261201-030000-0000")
+    latest = pod.run("restore", "--backup", "latest", into=target, scratch=scratch).result
+    assert (latest["backup"], latest["warnings"]) == (newer.name, ["the origin has no keys"])
+    named = pod.run("restore", "--backup", BACKUP, "--existing", "overwrite", into=target, scratch=scratch).result
+    assert named["copiedKeys"] == FILLED
+
+
+def test_databases_and_field_expiration_times_arrive_in_a_cluster_that_supports_them(
+    pod: JobPod, scratch: ScratchServer, origin: Servers
+) -> None:
+    origin.write(("SET", "key:1", "in database 3"), database=3)
+    origin.write(("HPEXPIREAT", "small hash", FAR_FUTURE_MS, "FIELDS", 1, "field"))
+    store_backup(origin, pod.storage)
+    with running(NEWEST, shards=1, **{"cluster-databases": "4"}) as cluster:
+        result = pod.run("restore", "--backup", "latest", into=cluster, scratch=scratch).result
+        assert result["databases"] == {"0": FILLED, "3": 1}
+        assert cluster.contents() == origin.contents()
+        assert cluster.on_all(("HPEXPIRETIME", "small hash", "FIELDS", 1, "field")) == [[FAR_FUTURE_MS]]
+
+
+@pytest.mark.parametrize(("version", "shards"), [("8.1", 1), (NEWEST, 0)])
+def test_nothing_is_written_if_the_instance_lacks_a_database(
+    pod: JobPod, scratch: ScratchServer, version: str, shards: int
+) -> None:
+    with running("8.1", databases="32") as origin, running(version, shards) as target:
+        fill(origin)
+        origin.write(("SET", "key", "value"), database=20)
+        save(origin.first, pod.storage / "dump.rdb")
+        error = pod.run("restore", "--rdb", "dump.rdb", into=target, scratch=scratch).error
+        assert "database 20" in error.what
+        assert "at least 21" in error.remedy
+        assert target.contents() == {}
+
+
+def test_verify_counts_keys_that_expired_after_the_backup(
+    pod: JobPod, scratch: ScratchServer, origin: Servers, target: Servers
+) -> None:
+    origin.on_all(("DEBUG", "SET-ACTIVE-EXPIRE", 0))
+    origin.write(("SET", "expired", "value", "PX", 1), ("HSETEX", "expired fields", "PX", 1, "FIELDS", 1, "a", "b"))
+    store_backup(origin, pod.storage)
+    result = pod.run("verify", scratch=scratch).result
+    assert result == {
+        "backup": BACKUP,
+        "keys": FILLED,
+        "shards": [{"file": "shard-0.rdb", "keys": FILLED, "expired": 1, "expected": FILLED + 2}],
+    }
+    assert list(scratch.directory.glob("*.rdb")) == []
+    assert pod.run("restore", "--backup", BACKUP, into=target, scratch=scratch).result["copiedKeys"] == FILLED
+
+
+def test_verify_compares_the_key_count_only_if_it_is_exact(
+    pod: JobPod, scratch: ScratchServer, origin: Servers
+) -> None:
+    manifest = store_backup(origin, pod.storage)
+    miscounted = replace(manifest.shards[0], keys=FILLED + 1)
+    write_manifest(DirectoryStorage(pod.storage), replace(manifest, shards=(miscounted,)))
+    assert "3,010 keys, and the manifest records 3,011" in pod.run("verify", scratch=scratch).error.cause
+    write_manifest(DirectoryStorage(pod.storage), replace(manifest, shards=(replace(miscounted, keys_exact=False),)))
+    assert pod.run("verify", BACKUP, scratch=scratch).result["keys"] == FILLED
+
+
+def truncate(file: Path) -> None:
+    file.write_bytes(file.read_bytes()[:-100])
+
+
+def change_a_value(file: Path) -> None:
+    file.write_bytes(file.read_bytes().replace(b"value 1234", b"value 4321"))
+
+
+def raise_the_version(file: Path) -> None:
+    file.write_bytes(b"REDIS0012" + file.read_bytes()[9:])
+
+
+def replace_with_text(file: Path) -> None:
+    file.write_text("<html>Not an RDB file</html>")
+
+
+@pytest.mark.parametrize(
+    ("damage", "reason"), [(truncate, "truncated"), (change_a_value, "SHA-256"), (Path.unlink, "shard-0.rdb")]
+)
+def test_damaged_backup_fails_verify_and_restore(
+    pod: JobPod,
+    scratch: ScratchServer,
+    origin: Servers,
+    target: Servers,
+    *,
+    damage: Callable[[Path], None],
+    reason: str,
+) -> None:
+    store_backup(origin, pod.storage)
+    damage(pod.storage / BACKUP / "shard-0.rdb")
+    for command in (["verify"], ["restore", "--backup", "latest"]):
+        outcome = pod.run(*command, into=target, scratch=scratch)
+        assert (outcome.code, reason in outcome.records[-1].error.problem) == (EXIT_PERMANENT, True), outcome.log
+    assert target.contents() == {}
+
+
+@pytest.mark.parametrize("version", [NEWEST, "8.1"])
+@pytest.mark.parametrize(
+    ("damage", "reason"),
+    [
+        (truncate, "is truncated: Short read"),
+        (change_a_value, "Wrong RDB checksum"),
+        (raise_the_version, "RDB format version 12"),
+        (replace_with_text, "Wrong signature"),
+    ],
+)
+def test_damaged_rdb_file_is_reported_with_the_reason_of_the_server(
+    pod: JobPod, version: str, damage: Callable[[Path], None], reason: str
+) -> None:
+    with running(version) as origin, running(version) as target, scratch_server(version) as scratch:
+        fill(origin)
+        damage(save(origin.first, pod.storage / "dump.rdb"))
+        outcome = pod.run("restore", "--rdb", "dump.rdb", into=target, scratch=scratch)
+        assert outcome.code == EXIT_PERMANENT
+        assert outcome.error.what.startswith(f"{pod.storage}/dump.rdb ")
+        assert reason in outcome.error.problem
+        assert target.contents() == {}
+
+
+def test_backup_of_a_newer_version_needs_a_relaxed_version_check(pod: JobPod, origin: Servers) -> None:
+    store_backup(origin, pod.storage)
+    with scratch_server("8.1") as scratch:
+        assert "rdb-version-check" in pod.run("verify", scratch=scratch).error.remedy
+    relaxed = {"rdb-version-check": "relaxed"}
+    with scratch_server("8.1", relaxed) as scratch, running("8.1") as older:
+        assert pod.run("restore", "--backup", "latest", into=older, scratch=scratch).result["copiedKeys"] == FILLED
+        assert older.contents() == origin.contents()
+
+
+def test_rdb_file_of_redis_is_inspected_and_restored(pod: JobPod, scratch: ScratchServer, target: Servers) -> None:
+    with running(REDIS) as redis:
+        fill(redis)
+        redis.write(("SET", "key", "value"), database=5)
+        checksum = hashlib.sha256(save(redis.first, pod.storage / "old" / "dump.rdb").read_bytes()).hexdigest()
+        expected = redis.contents()
+    file = ("--rdb", "old/dump.rdb")
+    dataset = Dataset.from_json(pod.run("inspect", *file, scratch=scratch).result)
+    assert dataset.databases == {0: FILLED, 5: 1}
+    assert 3e6 < dataset.memory_bytes < 6e6
+    error = pod.run("restore", *file, "--sha256", "0" * 64, into=target, scratch=scratch).error
+    assert checksum in error.cause
+    assert pod.run("restore", *file, "--sha256", checksum.upper(), into=target, scratch=scratch).code == 0
+    assert target.contents() == expected
+
+
+def test_inspect_of_a_backup_needs_no_scratch_server(pod: JobPod, origin: Servers) -> None:
+    manifest = store_backup(origin, pod.storage)
+    assert Dataset.from_json(pod.run("inspect", "--backup", "latest").result) == Dataset.from_manifest(manifest)
+
+
+def test_scratch_server_loads_the_modules_and_has_no_port(tmp_path: Path, origin: Servers) -> None:
+    module = (str(example_module.compile_module(tmp_path)), "two words")
+    with (
+        scratch_server(modules=[module]) as server,
+        Scratch(server.directory, Reporter()).loaded("file", lambda path, _: save(origin.first, path)) as connection,
+    ):
+        assert connection.call((example_module.COMMAND,)) == b"two words"
+        assert connection.info()["tcp_port"] == "0"
+
+
+def test_scratch_server_that_is_killed_while_loading_suggests_more_memory(
+    scratch: ScratchServer, origin: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scratch_module, "PROGRESS_INTERVAL_S", 0.01)
+    monkeypatch.setattr(Reporter, "progress", lambda _, message: "loading" in message and scratch.process.kill())
+    save(origin.first, file := origin.first.directory / "saved.rdb")
+    loader = Scratch(scratch.directory, Reporter())
+    with loader.loaded("file", lambda path, _: path.write_bytes(file.read_bytes())) as connection:
+        connection.call(("CONFIG", "SET", "key-load-delay", 10_000, "loading-process-events-interval-bytes", 1024))
+    with (
+        pytest.raises(ValkeyctlError, match=r"stopped while it loaded file.*memory"),
+        loader.loaded("file", lambda path, _: path.write_bytes(file.read_bytes())),
+    ):
+        pass
+
+
+def test_scratch_server_that_cannot_start_is_reported_with_its_log(
+    pod: JobPod, origin: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scratch_module, "START_TIMEOUT_S", 0)
+    store_backup(origin, pod.storage)
+    with scratch_server(modules=[["/missing.so"]]) as scratch:
+        wait_until(lambda: scratch.process.poll() is not None)
+        error = pod.run("verify", scratch=scratch).error
+    assert error.what == "the scratch server did not start"
+    assert "/missing.so" in error.cause

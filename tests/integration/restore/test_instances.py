@@ -1,0 +1,168 @@
+"""`restore` into an instance that has data, is full or fails over, and after a kill."""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import signal
+from functools import partial
+
+import pytest
+
+from tests.dataplane.servers import NEWEST, PORT
+from tests.integration.restore.conftest import DuringCopy
+from tests.integration.restore.harness import (
+    FILLED,
+    LIBRARY,
+    JobPod,
+    ScratchServer,
+    Servers,
+    execute,
+    running,
+    source,
+    store_backup,
+)
+from tests.timeouts import TIMEOUT_S
+from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, RecordType
+from valkeyctl.dataplane import acl
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("from_backup", [True, False])
+def test_killed_restore_is_resumed(
+    pod: JobPod, scratch: ScratchServer, origin: Servers, target: Servers, during_copy: DuringCopy, *, from_backup: bool
+) -> None:
+    store_backup(origin, pod.storage)
+    arguments = ("--backup", "latest") if from_backup else source(origin)
+    restore = partial(pod.run, "restore", *arguments, into=target, scratch=scratch)
+    test_process = os.getpid()
+    during_copy(lambda: os.getpid() == test_process or os.kill(os.getpid(), signal.SIGKILL))
+    job = multiprocessing.get_context("fork").Process(target=restore)
+    job.start()
+    job.join(TIMEOUT_S)
+    assert job.exitcode == -signal.SIGKILL
+    assert 0 < len(target.contents()) < FILLED
+    assert restore().error.what == "the instance already has data"
+    assert restore("--existing", "overwrite").result["copiedKeys"] == FILLED
+    assert target.contents() == origin.contents()
+
+
+@pytest.mark.parametrize(
+    ("command", "cause"), [(("SET", "a", 1), "1 key"), (("FUNCTION", "LOAD", LIBRARY), "functions")]
+)
+def test_instance_with_data_is_refused(
+    pod: JobPod, origin: Servers, target: Servers, command: tuple[str | int, ...], cause: str
+) -> None:
+    execute(target.first, command, database=7)
+    before = target.contents()
+    outcome = pod.run("restore", *source(origin), into=target)
+    assert (outcome.code, outcome.error.cause) == (EXIT_PERMANENT, f"it has {cause}")
+    assert target.contents() == before
+
+
+def test_foreign_keys_are_reported_and_deleted_only_on_request(pod: JobPod, origin: Servers, target: Servers) -> None:
+    target.on_all(
+        ("SET", "of a client", 1), ("FUNCTION", "LOAD", LIBRARY.replace("greetings", "x").replace("hello", "y"))
+    )
+    error = pod.run("restore", *source(origin), "--existing", "overwrite", into=target).error
+    assert "1 key that the origin does not have" in error.what
+    assert target.on_all(("GET", "of a client")) == [b"1"]
+    assert pod.run("restore", *source(origin), "--existing", "discard", into=target).result["functions"] == 1
+    assert target.contents() == origin.contents()
+
+
+def test_nothing_is_discarded_if_the_origin_is_unusable(pod: JobPod, scratch: ScratchServer, origin: Servers) -> None:
+    (pod.storage / "dump.rdb").write_text("not an RDB file")
+    assert pod.run("restore", "--rdb", "dump.rdb", "--existing", "discard", into=origin, scratch=scratch).code != 0
+    assert len(origin.contents()) == FILLED
+
+
+def test_copy_starts_over_after_a_failover_that_loses_keys(
+    pod: JobPod, origin: Servers, during_copy: DuringCopy
+) -> None:
+    with running(NEWEST, replicas=1) as group:
+        (replica,) = group.replicas
+        during_copy(lambda: (group.first.kill(), execute(replica, ("REPLICAOF", "NO", "ONE"), ("FLUSHALL",))))
+        outcome = pod.run("restore", *source(origin), into=group)
+        assert outcome.result["copiedKeys"] == FILLED
+        assert "attempt 1 failed" in outcome.log
+        assert Servers([replica]).contents() == origin.contents()
+
+
+def test_copy_starts_over_after_a_switchover(pod: JobPod, origin: Servers, during_copy: DuringCopy) -> None:
+    with running(NEWEST, replicas=1) as group:
+        (replica,) = group.replicas
+        promote, demote = ("REPLICAOF", "NO", "ONE"), ("REPLICAOF", replica.address, PORT)
+        during_copy(lambda: (execute(replica, promote), execute(group.first, demote)))
+        outcome = pod.run("restore", *source(origin), into=group)
+        assert outcome.result["copiedKeys"] == FILLED
+        assert "READONLY" in outcome.log
+        assert Servers([replica]).contents() == origin.contents()
+
+
+def test_nothing_is_written_while_two_members_are_primaries(pod: JobPod, origin: Servers, target: Servers) -> None:
+    with running(NEWEST) as stale:
+        outcome = pod.run("restore", *source(origin), into=Servers([stale.first, target.first]))
+        assert (outcome.code, outcome.error.cause) == (EXIT_FAILED, "the primaries are: target-0, target-1")
+        assert stale.contents() == target.contents() == {}
+
+
+def test_keys_that_the_instance_loses_are_detected(
+    pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
+) -> None:
+    during_copy(lambda: target.on_all(("FLUSHALL",)))
+    outcome = pod.run("restore", *source(origin), into=target)
+    assert outcome.code == EXIT_FAILED
+    assert "of the 3,010 keys that were copied" in outcome.error.what
+
+
+def populate(servers: Servers, megabytes: int) -> None:
+    servers.on_all(("DEBUG", "POPULATE", megabytes * 1000, "key", 800))
+
+
+def test_data_that_cannot_fit_is_refused_before_the_first_write(pod: JobPod, target: Servers) -> None:
+    with running(NEWEST, maxmemory="4mb") as small:
+        populate(target, 20)
+        assert "does not fit" in pod.run("restore", *source(target), into=small).error.what
+        assert small.contents() == {}
+
+
+def test_instance_that_fills_up_is_reported(pod: JobPod, target: Servers) -> None:
+    with running(NEWEST, maxmemory="8mb") as small:
+        populate(target, 10)
+        outcome = pod.run("restore", *source(target), into=small)
+        assert (outcome.code, outcome.error.what, outcome.error.cause[:3]) == (
+            EXIT_PERMANENT,
+            "target-0 is full",
+            "OOM",
+        )
+        assert [record.type for record in outcome.records if "may not fit" in record.message] == [RecordType.WARNING]
+
+
+def test_eviction_gives_a_warning(pod: JobPod, target: Servers) -> None:
+    with running(NEWEST, maxmemory="8mb", **{"maxmemory-policy": "allkeys-lru"}) as cache:
+        populate(target, 20)
+        (warning,) = pod.run("restore", *source(target), into=cache).result["warnings"]
+        assert "evicted" in warning
+
+
+def test_value_above_the_protocol_limit_names_the_directive(pod: JobPod, origin: Servers) -> None:
+    origin.write(("SET", "large", os.urandom(20 << 20)))
+    with running(NEWEST, **{"proto-max-bulk-len": "1mb"}) as limited:
+        error = pod.run("restore", *source(origin), into=limited).error
+    assert "invalid bulk length" in error.cause
+    assert "proto-max-bulk-len" in error.remedy
+
+
+def test_older_instance_needs_a_relaxed_version_check(pod: JobPod, origin: Servers) -> None:
+    with running("8.1") as older:
+        assert "rdb-version-check" in pod.run("restore", *source(origin), into=older).error.remedy
+        assert older.contents() == {}
+        older.on_all(("CONFIG", "SET", "rdb-version-check", "relaxed"))
+        assert pod.run("restore", *source(origin), into=older).code == 0
+        assert older.contents() == origin.contents()
+
+
+def test_restore_user_cannot_read_or_administer(target: Servers) -> None:
+    for command in ("GET k", "DUMP k", "SCAN 0", "SET k v", "CONFIG GET *", "SYNC", "FUNCTION DUMP", "EVAL s 0"):
+        assert execute(target.first, ("ACL", "DRYRUN", acl.RESTORE, *command.split())) != [b"OK"], command

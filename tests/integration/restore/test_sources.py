@@ -1,0 +1,192 @@
+"""`inspect` and `restore` of a running Redis or Valkey."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.certificates import Authority
+from tests.dataplane.servers import NEWEST, PORT, REDIS, Server, binary, new_address
+from tests.integration.restore.conftest import DuringCopy
+from tests.integration.restore.harness import (
+    FAR_FUTURE_MS,
+    FILLED,
+    PASSWORD,
+    JobPod,
+    Servers,
+    execute,
+    fill,
+    info,
+    running,
+    source,
+    wait_until,
+)
+from valkeyctl.backup.dataset import Dataset
+from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT
+from valkeyctl.backup.restore.reader import BATCH_BYTES, payload_bytes, read_database
+from valkeyctl.backup.restore.source import Source
+from valkeyctl.dataplane import acl
+from valkeyctl.dataplane.model import Address
+
+TLS_PORT = PORT + 1
+READER = ("--source-user", "reader")
+
+
+def add_reader(servers: Servers, *rules: str) -> None:
+    """Add a user with only the documented permissions."""
+    commands = (f"+{command}" for command in acl.SOURCE_COMMANDS)
+    servers.on_all(("ACL", "SETUSER", "reader", "on", f">{PASSWORD}", "~*", *commands, *rules))
+
+
+@pytest.mark.parametrize(("source_shards", "target_shards", "version"), [(0, 2, NEWEST), (3, 0, "8.1")])
+def test_redis_is_imported_without_being_modified(
+    pod: JobPod, source_shards: int, target_shards: int, version: str
+) -> None:
+    with running(REDIS, source_shards) as redis, running(version, target_shards) as target:
+        fill(redis)
+        add_reader(redis, "-@write")
+        changes = [info(server)["rdb_changes_since_last_save"] for server in redis.primaries]
+        dataset = Dataset.from_json(pod.run("inspect", *source(redis), *READER).result)
+        assert (dataset.server[:9], dataset.shards, dataset.keys) == ("Redis 7.0", source_shards or 1, FILLED)
+        result = pod.run("restore", *source(redis), *READER, into=target).result
+        assert (result["copiedKeys"], result["warnings"]) == (FILLED, [])
+        assert [info(server)["rdb_changes_since_last_save"] for server in redis.primaries] == changes
+        assert not any(redis.on_all(("ACL", "LOG")))
+        assert target.contents() == redis.contents()
+        assert set(target.on_all(("FCALL", "hello", 0))) == {b"hello"}
+
+
+@pytest.mark.core
+def test_databases_are_copied_from_a_replica(pod: JobPod, target: Servers) -> None:
+    with running("8.1", replicas=1) as group:
+        fill(group)
+        execute(group.first, ("SET", "key:1", "in database 15"), ("WAIT", 1, 0), database=15)
+        replica = Servers(group.replicas)
+        assert pod.run("restore", *source(replica), into=target).result["databases"] == {"0": FILLED, "15": 1}
+        assert target.contents() == group.contents()
+        group.first.kill()
+        wait_until(lambda: info(replica.first)["master_link_status"] == "down")
+        assert "not in sync" in pod.run("inspect", *source(replica)).error.what
+
+
+def tls_options(authority: Authority, name: str) -> dict[str, str]:
+    certificate, key = authority.pair(name)
+    files = {"tls-cert-file": certificate, "tls-key-file": key, "tls-ca-cert-file": authority.ca}
+    return {"tls-port": str(TLS_PORT), **{directive: str(path) for directive, path in files.items()}}
+
+
+def test_mutual_tls_to_the_source_and_the_instance(pod: JobPod, tmp_path: Path) -> None:
+    """Redis also stands in for the instance, because the Valkey binaries of the tests have no TLS."""
+    old, new = Authority(tmp_path / "old"), Authority(tmp_path / "new")
+    with (
+        running(REDIS, 2, **tls_options(old, "redis.old"), **{"tls-cluster": "yes"}) as redis,
+        running(REDIS, **tls_options(new, "servers.test")) as target,
+    ):
+        fill(redis)
+        arguments = (*source(redis, TLS_PORT), "--source-tls", "--source-server-name", "redis.old")
+        assert "`tls`" in pod.run("inspect", *source(redis, TLS_PORT)).error.remedy
+        assert "is not trusted" in pod.run("inspect", *arguments).error.what
+        shutil.copy(old.ca, pod.source_secrets / "ca.crt")
+        assert "`tls`" in pod.run("inspect", *arguments).error.remedy, "the source requires a client certificate"
+        for name, text in old.secret("client").items():
+            (pod.source_secrets / name).write_text(text)
+        assert "mismatch" in pod.run("inspect", *arguments[:-1], "other.old").error.cause
+        (mounted := tmp_path / "tls").mkdir()
+        for name, text in new.secret("servers.test").items():
+            (mounted / name).write_text(text)
+        pod.variables["VALKEY_TLS"] = str(mounted)
+        assert pod.run("restore", *arguments, into=target, port=TLS_PORT).result["copiedKeys"] == FILLED
+        assert target.contents() == redis.contents()
+        (pod.source_secrets / "tls.key").write_text("not a key")
+        assert "TLS files" in pod.run("inspect", *arguments).error.what
+
+
+def test_bad_credentials_fail_at_once(pod: JobPod, origin: Servers, target: Servers) -> None:
+    add_reader(origin, "-dump")
+    denied = pod.run("restore", *source(origin), *READER, into=target)
+    assert (denied.code, "dump" in denied.error.cause, "+dump" in denied.error.remedy) == (EXIT_PERMANENT, True, True)
+    (pod.source_secrets / "password").write_text("wrong")
+    wrong = pod.run("inspect", *source(origin))
+    assert (wrong.code, wrong.error.cause[:9], len(wrong.records)) == (EXIT_PERMANENT, "WRONGPASS", 1)
+    (pod.source_secrets / "password").unlink()
+    assert "requires a password" in pod.run("inspect", *source(origin)).error.what
+
+
+def test_unreachable_source_is_retried_and_reported(pod: JobPod, target: Servers) -> None:
+    outcome = pod.run("restore", "--source", address := new_address(), "--source-port", str(PORT), into=target)
+    assert (outcome.code, len(outcome.records)) == (EXIT_FAILED, 3)
+    assert outcome.error.problem == f"cannot connect to the source {address}:{PORT}: Connection refused"
+
+
+def test_cluster_without_all_slots_is_refused(pod: JobPod) -> None:
+    with running(NEWEST, shards=1) as cluster:
+        cluster.on_all(("CLUSTER", "DELSLOTSRANGE", 100, 199))
+        assert "slots 100-199" in pod.run("inspect", *source(cluster)).error.cause
+
+
+def test_sentinel_is_refused(pod: JobPod, tmp_path: Path) -> None:
+    sentinel = Server(NEWEST, "", new_address(), tmp_path, {"requirepass": PASSWORD})
+    (config := tmp_path / "sentinel.conf").write_text(
+        f'port {PORT}\nbind {sentinel.address}\nrequirepass "two words\\n"'
+    )
+    with subprocess.Popen([binary(NEWEST), config, "--sentinel"], stdout=subprocess.DEVNULL) as process:
+        try:
+            sentinel.await_ping()
+            assert "is a Sentinel" in pod.run("inspect", *source(Servers([sentinel]))).error.what
+        finally:
+            process.kill()
+
+
+def test_source_that_is_being_written_gives_a_warning(
+    pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
+) -> None:
+    deletions = [("DEL", f"key:{number}") for number in range(2000)]
+    during_copy(lambda: origin.write(*deletions, *(("SET", f"new:{number}", 1) for number in range(50))))
+    (warning,) = pod.run("restore", *source(origin), into=target).result["warnings"]
+    assert "was written" in warning
+    untouched = {name: value for name, value in origin.contents().items() if not name[1].startswith(b"new:")}
+    assert untouched.items() <= target.contents().items()
+
+
+def test_keys_that_expire_during_the_copy_are_not_missing(
+    pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
+) -> None:
+    origin.write(*(("SET", f"brief:{number}", 1, "PX", 2000) for number in range(2000)))
+    during_copy(lambda: wait_until(lambda: origin.on_all(("KEYS", "brief:*")) == [[]]))
+    assert pod.run("restore", *source(origin), into=target).result["warnings"] == []
+    assert target.contents() == origin.contents()
+
+
+def test_copy_starts_over_if_slots_of_the_source_move(pod: JobPod, target: Servers, during_copy: DuringCopy) -> None:
+    with running(NEWEST, shards=2) as cluster:
+        fill(cluster)
+        slot = next(slot for slot in range(100) if not execute(cluster.first, ("CLUSTER", "COUNTKEYSINSLOT", slot))[0])
+        (new_owner,) = execute(cluster.primaries[1], ("CLUSTER", "MYID"))
+        move = ("CLUSTER", "SETSLOT", slot, "NODE", new_owner)
+        during_copy(
+            lambda: (execute(cluster.primaries[1], move, ("CLUSTER", "BUMPEPOCH")), execute(cluster.first, move))
+        )
+        outcome = pod.run("restore", *source(cluster), into=target)
+        assert outcome.result["copiedKeys"] == FILLED
+        assert "moved during the copy" in outcome.log
+
+
+def test_expiration_times_are_computed_for_a_source_without_pexpiretime(origin: Servers) -> None:
+    login = Source(address=Address(origin.first.address, PORT), password=PASSWORD.encode())
+    with login.connect(login.address) as server:
+        expiry = {key: at for batch in read_database(server, has_pexpiretime=False) for key, at, _ in batch}
+    assert "cmdstat_pexpiretime" not in info(origin.first, "commandstats")
+    assert (len(expiry), expiry[b"key:1"]) == (FILLED, 0)
+    assert abs(expiry[b"list"] - FAR_FUTURE_MS) < 30_000
+
+
+def test_batches_of_large_values_have_few_keys(target: Servers) -> None:
+    target.on_all(("CONFIG", "SET", "rdbcompression", "no"), ("DEBUG", "POPULATE", 200, "key", BATCH_BYTES // 4))
+    login = Source(address=Address(target.first.address, PORT), password=PASSWORD.encode())
+    with login.connect(login.address) as server:
+        sizes = [payload_bytes(batch) for batch in read_database(server, has_pexpiretime=True)]
+    assert sum(sizes) > 50 * BATCH_BYTES
+    assert max(sizes) < 8 * BATCH_BYTES

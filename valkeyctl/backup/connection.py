@@ -1,0 +1,197 @@
+"""The connection over which keys are copied, and the errors of a copy.
+
+The Job's bundle can contain only pure Python, in which valkey-py needs several times longer to encode and parse the
+commands of a key than the servers need to run them. This connection therefore reads RESP2 itself, and accepts commands
+that are already encoded. Protocol: https://valkey.io/topics/protocol/.
+"""
+
+from __future__ import annotations
+
+import select
+import socket
+import ssl
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from typing import Any, Self
+
+from valkeyctl.backup.report import PermanentError
+from valkeyctl.dataplane.client import Command, open_tcp
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import parse_info
+from valkeyctl.dataplane.model import one_line
+
+CONNECT_TIMEOUT_S = 10.0
+REPLY_TIMEOUT_S = 120.0
+"""Seconds to wait for a reply. `DUMP` and `RESTORE` of a key with millions of elements take many seconds."""
+
+_OK = b"+OK\r\n"
+_BUFFER_BYTES = 1 << 18
+_BULK, _INTEGER, _ARRAY, _SIMPLE, _ERROR = b"$:*+-"
+#: The error codes of a failover, a slot migration, a restart or a long script.
+_TRANSIENT_CODES = {
+    "ASK",
+    "BUSY",
+    "CLUSTERDOWN",
+    "LOADING",
+    "MASTERDOWN",
+    "MOVED",
+    "NOREPLICAS",
+    "READONLY",
+    "TRYAGAIN",
+}
+
+
+class UnavailableError(ValkeyctlError):
+    """A server is unreachable, or its role or slots have changed. Another attempt may succeed."""
+
+
+class RejectedError(PermanentError):
+    """A server returned an error that another attempt would get too.
+
+    Attributes:
+        server: The `name` of the connection.
+        code: The first word of the reply, such as `OOM`.
+    """
+
+    def __init__(self, server: str, reply: str) -> None:
+        super().__init__(f"{server} rejected a command", cause=reply)
+        self.server = server
+        self.code = reply.partition(" ")[0]
+
+
+class Connection:
+    """One connection to one server, for one thread. It never reconnects, and is unusable after any error.
+
+    All methods raise `UnavailableError` or `RejectedError`.
+
+    Attributes:
+        name: How messages refer to the server, such as "the source redis:6379".
+    """
+
+    def __init__(self, name: str, connected: socket.socket, *, remedy: str) -> None:
+        """Take ownership of a connected socket. `remedy` is the fix to suggest if the connection fails."""
+        self.name = name
+        self._remedy = remedy
+        self._socket = connected
+        connected.settimeout(REPLY_TIMEOUT_S)
+        self._reader = connected.makefile("rb", _BUFFER_BYTES)
+
+    @classmethod
+    def open(
+        cls, name: str, address: str, port: int, *, tls: ssl.SSLContext | None, server_name: str, remedy: str
+    ) -> Self:
+        """Connect over TCP. With `tls`, raises PermanentError unless the certificate is valid for `server_name`."""
+        try:
+            connected = open_tcp(address, port, CONNECT_TIMEOUT_S)
+            if tls is not None:
+                connected = tls.wrap_socket(connected, server_hostname=server_name)
+        except ssl.SSLCertVerificationError as error:
+            raise PermanentError(
+                f"the TLS certificate of {name} is not trusted",
+                cause=error.verify_message,
+                remedy=f"Provide the CA that signed the certificate, and check that it is valid for {server_name}.",
+            ) from error
+        except OSError as error:
+            raise UnavailableError(f"cannot connect to {name}", cause=_describe(error), remedy=remedy) from error
+        return cls(name, connected, remedy=remedy)
+
+    def call(self, command: Command) -> Any:
+        """Send one command and return its reply."""
+        self.send(encode(command))
+        return self.read()
+
+    def info(self) -> dict[str, str]:
+        """Return the fields of the default `INFO` sections."""
+        return parse_info(self.call(("INFO",)))
+
+    def send(self, commands: bytes) -> None:
+        """Send encoded commands without reading their replies."""
+        # A server closes the connection after a protocol error. The next read returns that error, which is more useful.
+        with self._translating_errors(), suppress(BrokenPipeError, ConnectionResetError):
+            self._socket.sendall(commands)
+
+    def read(self) -> Any:
+        """Return the next reply: bytes, an integer, None or a list of those."""
+        return self.read_many(1)[0]
+
+    def read_many(self, count: int) -> list[Any]:
+        """Return the next `count` replies."""
+        replies: list[Any] = []
+        readline, read = self._reader.readline, self._reader.read
+        with self._translating_errors():
+            for _ in range(count):
+                line = readline()
+                kind = line[0] if line else None
+                if kind == _BULK:
+                    size = int(line[1:])
+                    replies.append(read(size) if size >= 0 else None)
+                    if size >= 0 and read(2) != b"\r\n":
+                        raise EOFError
+                elif kind == _INTEGER:
+                    replies.append(int(line[1:]))
+                elif kind == _ARRAY:
+                    replies.append(self.read_many(int(line[1:])))
+                elif kind == _SIMPLE:
+                    replies.append(line[1:-2])
+                else:
+                    raise self._error_of(line)
+        return replies
+
+    def expect_ok(self, count: int) -> None:
+        """Read `count` replies that must all be `OK`. Much faster than `read_many`."""
+        with self._translating_errors():
+            # No reply is shorter than `OK`, so this cannot wait for more than the server sends.
+            replies = self._reader.read(count * len(_OK))
+            if replies != _OK * count:
+                line = next((line for line in replies.splitlines(keepends=True) if line != _OK), b"")
+                raise self._error_of(line if line.endswith(b"\n") else line + self._reader.readline())
+
+    def has_reply(self, timeout_s: float) -> bool:
+        """Wait until the reply to the only outstanding command starts to arrive, and return whether it has."""
+        return bool(select.select([self._socket], [], [], timeout_s)[0])
+
+    def close(self) -> None:
+        """Close the connection. Idempotent."""
+        self._reader.close()
+        self._socket.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _error_of(self, line: bytes) -> Exception:
+        if not line.endswith(b"\n"):
+            return EOFError()
+        if line[0] != _ERROR:
+            return ValueError()
+        reply = one_line(line[1:].decode(errors="replace"))
+        if reply.partition(" ")[0] in _TRANSIENT_CODES:
+            return UnavailableError(
+                f"{self.name} is not available",
+                cause=reply,
+                remedy="Try again when no failover, restart or slot migration is in progress.",
+            )
+        return RejectedError(self.name, reply)
+
+    @contextmanager
+    def _translating_errors(self) -> Generator[None]:
+        try:
+            yield
+        except (OSError, EOFError) as error:
+            raise UnavailableError(
+                f"the connection to {self.name} failed", cause=_describe(error), remedy=self._remedy
+            ) from error
+        except ValueError as error:
+            raise PermanentError(f"{self.name} does not use the Valkey protocol", remedy=self._remedy) from error
+
+
+def encode(command: Command) -> bytes:
+    """Return a command in the wire format."""
+    words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+
+
+def _describe(error: OSError | EOFError) -> str:
+    return "closed by the server" if isinstance(error, EOFError) else error.strerror or str(error)

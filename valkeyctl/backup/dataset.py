@@ -1,0 +1,157 @@
+"""The size of the data to restore, and whether it fits into an instance. Pure, so that previews can use it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Self
+
+from valkeyctl.backup.manifest import Manifest
+from valkeyctl.backup.report import PermanentError
+from valkeyctl.dataplane.info import is_database, keys_by_database, parse_memory, parse_subfields, server_version
+from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.progress import format_bytes
+
+MORE_MEMORY = "Increase `resources.limits.memory` or `config.maxmemory`, or add shards."
+TIGHT_RATIO = 0.9
+"""The fraction of `maxmemory` above which the data may not fit, because shards are uneven and buffers count too."""
+OVERFULL_RATIO = 1.5
+"""The multiple of `maxmemory` above which the data cannot fit, although newer versions store it more compactly."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Dataset:
+    """The contents of a backup, an RDB file or a running source.
+
+    Attributes:
+        server: The product and version that wrote the data, such as "Redis 7.0.15", or "" if it is unknown.
+        databases: The key count of each non-empty database.
+        memory_bytes: The memory that the keys and values use, in all shards together.
+        backup: The name of the backup, or None for another origin.
+    """
+
+    server: str
+    shards: int
+    databases: Mapping[int, int]
+    memory_bytes: int
+    backup: str | None = None
+
+    @classmethod
+    def from_info(cls, primaries: Sequence[Mapping[str, str]]) -> Self:
+        """Return the dataset of servers from the `INFO` fields of each. Raises KeyError or ValueError."""
+        product = "Valkey" if "valkey_version" in primaries[0] else "Redis"
+        return cls(
+            server=f"{product} {server_version(primaries[0])}",
+            shards=len(primaries),
+            databases=_total(map(keys_by_database, primaries)),
+            memory_bytes=sum(memory.data for memory in map(parse_memory, primaries) if memory),
+        )
+
+    @classmethod
+    def from_manifest(cls, manifest: Manifest) -> Self:
+        """Return the dataset of a backup."""
+        return cls(
+            server=f"Valkey {manifest.version}",
+            shards=len(manifest.shards),
+            databases=_total(shard.databases for shard in manifest.shards),
+            memory_bytes=manifest.memory_bytes,
+            backup=manifest.name,
+        )
+
+    @classmethod
+    def from_json(cls, fields: Mapping[str, Any]) -> Self:
+        """Parse the result of `to_json`, ignoring other fields."""
+        return cls(
+            server=fields["server"],
+            shards=fields["shards"],
+            databases=_total([fields["databases"]]),
+            memory_bytes=fields["memoryBytes"],
+            backup=fields["backup"],
+        )
+
+    @property
+    def keys(self) -> int:
+        """Return the number of keys in all databases."""
+        return sum(self.databases.values())
+
+    def to_json(self) -> dict[str, object]:
+        """Return the fields for a Job's result."""
+        return {
+            "server": self.server,
+            "shards": self.shards,
+            "keys": self.keys,
+            "databases": {str(database): keys for database, keys in self.databases.items()},
+            "memoryBytes": self.memory_bytes,
+            "backup": self.backup,
+        }
+
+    def describe(self) -> str:
+        """Return a summary, such as "Redis 7.0.15, 3 shards, 1,000 keys, about 20 MB"."""
+        parts = (self.server, pluralize(self.shards, "shard"), format_keys(self.keys), format_bytes(self.memory_bytes))
+        return ", ".join(filter(None, parts))
+
+
+@dataclass(frozen=True, kw_only=True)
+class Capacity:
+    """The limits of the instance to restore into.
+
+    Attributes:
+        maxmemory: The limit of each shard in bytes; 0 means none.
+        policy: `maxmemory-policy`.
+        databases: The number of databases, or None to skip that check.
+    """
+
+    shards: int
+    maxmemory: int
+    policy: str
+    databases: int | None = None
+
+
+def check_fit(dataset: Dataset, capacity: Capacity) -> str:
+    """Return a warning if the data may not fit or keys will be evicted, otherwise "".
+
+    Raises PermanentError if the instance lacks a database that has keys, or if it would certainly reject writes.
+    """
+    highest = max(dataset.databases, default=0)
+    if capacity.databases is not None and highest >= capacity.databases:
+        raise missing_database(highest, f"it has {pluralize(capacity.databases, 'database')}")
+    limit = capacity.shards * capacity.maxmemory
+    if not limit or dataset.memory_bytes <= TIGHT_RATIO * limit:
+        return ""
+    usage = f"it needs {format_bytes(dataset.memory_bytes)}, and `maxmemory` allows {format_bytes(limit)} in total"
+    if capacity.policy != "noeviction":
+        return f"the data may not fit, and `{capacity.policy}` would evict keys: {usage}"
+    if dataset.memory_bytes > OVERFULL_RATIO * limit:
+        raise PermanentError("the data does not fit into the instance", cause=usage, remedy=MORE_MEMORY)
+    return f"the data may not fit: {usage}"
+
+
+def missing_database(database: int, cause: str) -> PermanentError:
+    """Return the error for keys in a database that the instance does not have."""
+    return PermanentError(
+        f"the data has keys in database {database}, which the instance does not have",
+        cause=cause,
+        remedy=f"Set `config.databases` to at least {database + 1}. A cluster needs Valkey 9.0 or later and "
+        "`config.cluster-databases` instead.",
+    )
+
+
+def volatile_hash_count(info: Mapping[str, str]) -> int:
+    """Return the number of hashes with expiring fields from `INFO` fields. Such a key vanishes with its last field."""
+    databases = (parse_subfields(value) for name, value in info.items() if is_database(name))
+    # The second name is that of Redis 7.4.
+    return sum(int(counts.get("keys_with_volatile_items") or counts.get("subexpiry") or 0) for counts in databases)
+
+
+def format_keys(count: int) -> str:
+    """Format a key count: "1 key", "20,000 keys"."""
+    return f"{count:,} key{'' if count == 1 else 's'}"
+
+
+def _total(counts: Iterable[Mapping[Any, int]]) -> dict[int, int]:
+    """Add up key counts by database. A database is given as its number, or as in `INFO`: "db0"."""
+    total = Counter[int]()
+    for by_database in counts:
+        total.update({int(str(database).removeprefix("db")): keys for database, keys in by_database.items()})
+    return dict(sorted((+total).items()))

@@ -1,0 +1,149 @@
+"""The verification of key counts after a copy. Pure.
+
+Equal totals would be the wrong test: keys expire during the copy, the instance may evict some, and clients may write to
+the source. Keys without an expiration time are therefore counted exactly, and the others against a lower bound.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from valkeyctl.backup.dataset import MORE_MEMORY, format_keys, volatile_hash_count
+from valkeyctl.backup.report import PermanentError
+from valkeyctl.backup.restore.reader import Entry, payload_bytes
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import is_database, parse_subfields
+
+Info = Mapping[str, str]
+
+_BUCKET_MS = 10_000
+_HORIZON_MS = 7 * 86_400_000
+"""Later expiration times share one bucket, so that memory use does not grow with the dataset."""
+_CHANGE_FIELDS = ("rdb_changes_since_last_save", "rdb_last_save_time", "evicted_keys")
+"""The `INFO` fields of which at least one changes with every write. Expiration changes none of them."""
+
+
+@dataclass
+class Keyspace:
+    """Key counts by database, of one or more servers.
+
+    Attributes:
+        persistent: The keys without an expiration time.
+        expiring: The keys with one, including expired ones that are not deleted yet.
+        volatile_hashes: The number of hashes whose fields expire. Such a key disappears with its last field.
+    """
+
+    persistent: Counter[int] = field(default_factory=Counter[int])
+    expiring: Counter[int] = field(default_factory=Counter[int])
+    volatile_hashes: int = 0
+
+    @classmethod
+    def of(cls, *servers: Info) -> Keyspace:
+        """Add up the `keyspace` sections of servers."""
+        keyspace = cls(volatile_hashes=sum(map(volatile_hash_count, servers)))
+        for name, value in (item for info in servers for item in info.items() if is_database(item[0])):
+            database, counts = int(name.removeprefix("db")), parse_subfields(value)
+            keyspace.persistent[database] += int(counts["keys"]) - int(counts["expires"])
+            keyspace.expiring[database] += int(counts["expires"])
+        return keyspace
+
+    @property
+    def databases(self) -> list[int]:
+        """Return the numbers of the databases that have keys."""
+        return sorted(self.persistent + self.expiring)
+
+
+class Tally:
+    """The keys that one attempt has copied.
+
+    Attributes:
+        keys: Their number.
+        size_bytes: The size of their `DUMP` payloads.
+        changed_sources: The names of the servers that may have been written while they were read.
+    """
+
+    def __init__(self, now_ms: int) -> None:
+        self.keys = 0
+        self.size_bytes = 0
+        self.changed_sources: list[str] = []
+        self._horizon_ms = now_ms + _HORIZON_MS
+        self._persistent = Counter[int]()
+        self._persistent_of_finished_sources = 0
+        self._expiry_buckets = defaultdict[int, Counter[int]](Counter)
+        self._volatile_hashes = 0
+
+    def add(self, database: int, batch: list[Entry]) -> None:
+        """Count a batch of copied keys."""
+        horizon = self._horizon_ms
+        buckets = [min(expires_at, horizon) // _BUCKET_MS for _, expires_at, _ in batch if expires_at]
+        self._expiry_buckets[database].update(buckets)
+        self._persistent[database] += len(batch) - len(buckets)
+        self.keys += len(batch)
+        self.size_bytes += payload_bytes(batch)
+
+    def finish_source(self, name: str, before: Info, after: Info) -> None:
+        """Compare the keys that were added since the last call with their server's `INFO` before and after the copy.
+
+        Raises ValkeyctlError if keys of an unchanged server were missed.
+        """
+        copied = self._persistent.total() - self._persistent_of_finished_sources
+        self._persistent_of_finished_sources += copied
+        keyspace = Keyspace.of(before)
+        self._volatile_hashes += max(keyspace.volatile_hashes, Keyspace.of(after).volatile_hashes)
+        if any(before.get(change) != after.get(change) for change in _CHANGE_FIELDS):
+            self.changed_sources.append(name)
+        elif copied < keyspace.persistent.total() - keyspace.volatile_hashes:
+            raise ValkeyctlError(
+                f"not all keys of {name} were read",
+                cause=f"it has {format_keys(keyspace.persistent.total())} without a TTL, and SCAN returned {copied:,}",
+                remedy="Connect directly to the server instead of a proxy, as a user that can read all keys.",
+            )
+
+    def verify(self, before: Sequence[Info], after: Sequence[Info]) -> list[str]:
+        """Compare the copied keys with the `INFO` of the instance's primaries, and return warnings.
+
+        Raises ValkeyctlError if the instance has lost keys, and PermanentError if it has keys that were not copied.
+        """
+        found = Keyspace.of(*after)
+        now_ms = max(int(info["server_time_usec"]) for info in after) // 1000
+        evicted = max(0, _evicted(after) - _evicted(before))
+        missing = (self._persistent - found.persistent).total() + (self._unexpired(now_ms) - found.expiring).total()
+        if missing > evicted + self._volatile_hashes:
+            raise ValkeyctlError(
+                f"the instance lacks {missing:,} of the {format_keys(self.keys)} that were copied",
+                cause="a server restarted or failed over, or a client deleted keys",
+                remedy="Run `pulumi up` again.",
+            )
+        extra = (found.persistent - self._persistent).total()
+        if extra and not self.changed_sources:
+            raise PermanentError(
+                f"the instance has {format_keys(extra)} that the origin does not have",
+                cause="a client wrote to the instance, or the origin has changed since an earlier attempt",
+                remedy="Stop the clients, run FLUSHALL on each primary of the instance, and run `pulumi up` again.",
+            )
+        warnings: list[str] = []
+        if self.changed_sources:
+            warnings.append(
+                f"{self.changed_sources[0]} was written or saved during the copy, so the instance may lack writes from "
+                "that time, including deletions"
+            )
+        if not self.keys:
+            warnings.append("the origin has no keys")
+        if evicted:
+            warnings.append(f"the instance reached `maxmemory` and evicted {format_keys(evicted)}. {MORE_MEMORY}")
+        return warnings
+
+    def _unexpired(self, now_ms: int) -> Counter[int]:
+        """Return for each database how many of the copied keys certainly expire after `now_ms`."""
+        return Counter(
+            {
+                database: sum(keys for bucket, keys in buckets.items() if bucket * _BUCKET_MS > now_ms)
+                for database, buckets in self._expiry_buckets.items()
+            }
+        )
+
+
+def _evicted(servers: Sequence[Info]) -> int:
+    return sum(int(info["evicted_keys"]) for info in servers)

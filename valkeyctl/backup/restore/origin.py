@@ -1,0 +1,130 @@
+"""The three origins of a restore. Each provides its data as a sequence of servers to read keys from."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Protocol
+
+from valkeyctl.backup.connection import Connection, UnavailableError
+from valkeyctl.backup.dataset import Dataset
+from valkeyctl.backup.manifest import Manifest
+from valkeyctl.backup.report import PermanentError
+from valkeyctl.backup.restore.source import Source
+from valkeyctl.backup.scratch import Scratch
+from valkeyctl.backup.storage import Storage, copy_to_file
+from valkeyctl.backup.verify import loaded_shard
+from valkeyctl.dataplane.model import Address
+
+
+@dataclass(frozen=True)
+class Contents:
+    """An opened origin.
+
+    Attributes:
+        shards: For each shard, a function that connects to a server with its keys. Only one may be in use at a time.
+    """
+
+    dataset: Dataset
+    shards: Sequence[Callable[[], AbstractContextManager[Connection]]]
+
+
+class Origin(Protocol):
+    """The data to restore. `str` names it in messages."""
+
+    def open(self) -> AbstractContextManager[Contents]:
+        """Provide the contents. Never modifies the origin. Raises UnavailableError, StorageError or PermanentError."""
+        ...
+
+
+@dataclass(frozen=True)
+class BackupOrigin:
+    """A backup. Its files are downloaded one at a time, when their keys are needed."""
+
+    storage: Storage
+    manifest: Manifest
+    scratch: Scratch
+
+    def __str__(self) -> str:
+        return f"backup {self.manifest.name}"
+
+    def open(self) -> AbstractContextManager[Contents]:
+        """Check that all files exist and have their size. See `Origin.open`."""
+        sizes = self.storage.files(self.manifest.name)
+        for shard in self.manifest.shards:
+            if (size := sizes.get(shard.file)) != shard.size_bytes:
+                state = "missing" if size is None else "truncated" if size < shard.size_bytes else "too long"
+                raise PermanentError(
+                    f"{self.storage.location}/{self.manifest.path_of(shard)} is {state}",
+                    cause=f"it has {size or 0:,} bytes, and the manifest records {shard.size_bytes:,}",
+                    remedy="Use another backup.",
+                )
+        load = partial(loaded_shard, self.storage, self.manifest, scratch=self.scratch)
+        shards = [partial(load, shard) for shard in self.manifest.shards]
+        return nullcontext(Contents(Dataset.from_manifest(self.manifest), shards))
+
+
+@dataclass(frozen=True)
+class RdbOrigin:
+    """An RDB file in `storage`. `sha256` is its expected checksum in hexadecimal, or "" to rely on the file's own."""
+
+    storage: Storage
+    path: str
+    sha256: str
+    scratch: Scratch
+
+    def __str__(self) -> str:
+        return f"{self.storage.location}/{self.path}"
+
+    @contextmanager
+    def open(self) -> Generator[Contents]:
+        """Load the file, which is the only way to learn what it contains. See `Origin.open`."""
+        with self.scratch.loaded(str(self), self._download) as server:
+            yield Contents(replace(Dataset.from_info([server.info()]), server=""), [lambda: nullcontext(server)])
+
+    def _download(self, target: Path, on_progress: Callable[[int], None]) -> None:
+        _, checksum = copy_to_file(self.storage, self.path, target, on_progress)
+        if self.sha256 and checksum != self.sha256.lower():
+            raise PermanentError(
+                f"{self} has the wrong checksum",
+                cause=f"its SHA-256 checksum is {checksum}, and {self.sha256} is expected",
+                remedy="Upload the file again, or correct `bootstrap.rdb.sha256`.",
+            )
+
+
+@dataclass(frozen=True)
+class SourceOrigin:
+    """A running server or cluster."""
+
+    source: Source
+
+    def __str__(self) -> str:
+        return str(self.source.address)
+
+    @contextmanager
+    def open(self) -> Generator[Contents]:
+        """Query each primary. On exit, raises UnavailableError if slots have moved. See `Origin.open`."""
+        primaries = self.source.discover()
+        dataset = Dataset.from_info([self._info(address) for address in primaries])
+        # A server may close a connection that is idle while the other shards are copied, so each is opened on demand.
+        yield Contents(dataset, [partial(self.source.connect, address) for address in primaries])
+        if self.source.discover() != primaries:
+            raise UnavailableError(
+                f"the slots of the source {self} moved during the copy, so keys may have been missed",
+                remedy="Try again when no failover or slot migration is in progress.",
+            )
+
+    def _info(self, address: Address) -> dict[str, str]:
+        with self.source.connect(address) as server:
+            info = server.info()
+        if info.get("loading", "0") != "0":
+            raise UnavailableError(f"{server.name} is still loading its dataset", remedy="Try again when it is ready.")
+        if info.get("master_link_status", "up") != "up":
+            raise UnavailableError(
+                f"{server.name} is a replica that is not in sync with its primary",
+                remedy="Set `bootstrap.source` to the primary.",
+            )
+        return info

@@ -1,0 +1,152 @@
+"""A running Redis or Valkey as the origin of a restore: its credentials, and the discovery of its primaries."""
+
+from __future__ import annotations
+
+import ipaddress
+import ssl
+from collections.abc import Generator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Self
+
+from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
+from valkeyctl.backup.report import PermanentError
+from valkeyctl.dataplane.acl import DEFAULT, SOURCE_COMMANDS
+from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.slots import SlotSet, union
+from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE
+
+SECRETS_DIRECTORY = "/source"
+"""Where the Job's Pod has the source's `PASSWORD_FILE` and TLS files. Each of them is optional."""
+PASSWORD_FILE = "password"  # noqa: S105 - a file name
+
+_CONNECT_REMEDY = (
+    "Check `host`, `port` and `tls` in `bootstrap.source`, and that firewalls and NetworkPolicies let the Job connect "
+    "to the source. In a cluster, it connects to each primary at the address that `CLUSTER SLOTS` returns."
+)
+_AUTH_REMEDY = "Check `username` and `passwordSecret` in `bootstrap.source`. A trailing newline is part of a password."
+
+
+@dataclass(frozen=True, kw_only=True)
+class Source:
+    """The address and credentials of a standalone server, or of any node of a cluster.
+
+    Attributes:
+        user: The ACL user, or "" for the default user.
+        server_name: The name for which the certificates must be valid, or "" to derive it from the addresses.
+    """
+
+    address: Address
+    user: str = ""
+    password: bytes | None = field(default=None, repr=False)
+    tls: ssl.SSLContext | None = field(default=None, repr=False)
+    server_name: str = ""
+
+    @classmethod
+    def with_secrets(cls, secrets: Path, address: Address, *, user: str, tls: bool, server_name: str) -> Self:
+        """Return a source with the password and TLS files in `secrets`. Raises PermanentError if they are invalid."""
+        password_file = secrets / PASSWORD_FILE
+        return cls(
+            address=address,
+            user=user,
+            password=password_file.read_bytes() if password_file.exists() else None,
+            tls=_tls_context(secrets) if tls else None,
+            server_name=server_name,
+        )
+
+    def discover(self) -> dict[Address, SlotSet]:
+        """Return the servers that together have all keys, and the slots of each.
+
+        Raises UnavailableError if the data is incomplete at the moment, and PermanentError.
+        """
+        with self.connect(self.address) as seed:
+            info = seed.info()
+            if "sentinel" in (info.get("redis_mode"), info.get("server_mode")):
+                raise PermanentError(
+                    f"{seed.name} is a Sentinel", remedy="Set `bootstrap.source` to the primary that it monitors."
+                )
+            if info.get("cluster_enabled") != "1":
+                return {self.address: SlotSet.all()}
+            primaries: dict[Address, SlotSet] = {}
+            for first, last, (host, port, *_), *_ in seed.call(("CLUSTER", "SLOTS")):
+                # A node that does not know its own address returns none.
+                primary = Address(host.decode() if host else self.address.host, port)
+                primaries[primary] = primaries.get(primary, SlotSet()) | SlotSet.span(first, last)
+            if missing := SlotSet.all() - union(primaries.values()):
+                raise UnavailableError(
+                    f"{seed.name} is an incomplete cluster",
+                    cause=f"no primary serves the slots {missing}",
+                    remedy="Repair the source cluster first.",
+                )
+            return primaries
+
+    @contextmanager
+    def connect(self, address: Address) -> Generator[Connection]:
+        """Yield an authenticated connection to a server of the source.
+
+        Raises UnavailableError or PermanentError, also for a command of the caller that the source denies.
+        """
+        name = f"the source {address}"
+        # Cluster nodes usually announce IP addresses, while their certificates have the name of the Service.
+        server_name = self.server_name or next(
+            (host for host in (address.host, self.address.host) if not _is_ip_address(host)), address.host
+        )
+        with Connection.open(
+            name, address.host, address.port, tls=self.tls, server_name=server_name, remedy=_CONNECT_REMEDY
+        ) as connection:
+            self._authenticate(connection)
+            try:
+                yield connection
+            except RejectedError as error:
+                if error.server != name or error.code not in {"NOAUTH", "NOPERM"}:
+                    raise
+                if error.code == "NOAUTH":
+                    raise PermanentError(
+                        f"{name} requires a password", cause=error.cause, remedy=_AUTH_REMEDY
+                    ) from error
+                rules = " ".join(("~*", *(f"+{command}" for command in SOURCE_COMMANDS)))
+                raise PermanentError(
+                    f"{name} denied a command",
+                    cause=error.cause,
+                    remedy=f"Give the user `{self.user or DEFAULT}` the ACL rules `{rules}`.",
+                ) from error
+
+    def _authenticate(self, connection: Connection) -> None:
+        if self.password is None and not self.user:
+            return
+        try:
+            # Servers before Redis 6.0 accept no user name.
+            connection.call(("AUTH", self.user, self.password or b"") if self.user else ("AUTH", self.password or b""))
+        except RejectedError as error:
+            # Other replies may quote the password, as that of a server without `AUTH` does.
+            cause = error.cause if error.code == "WRONGPASS" else "it has another password, or none"
+            raise PermanentError(f"{connection.name} rejected the password", cause=cause, remedy=_AUTH_REMEDY) from None
+
+
+def _tls_context(secrets: Path) -> ssl.SSLContext:
+    ca_file, certificate = secrets / CA_FILE, secrets / CERT_FILE
+    # Unlike `create_default_context`, this accepts the CAs without key usage that many Helm charts generate.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        if ca_file.exists():
+            context.load_verify_locations(ca_file)
+        else:
+            context.load_default_certs()
+        if certificate.exists():
+            context.load_cert_chain(certificate, secrets / KEY_FILE, password="")
+    except OSError as error:
+        raise PermanentError(
+            "the TLS files of the source are invalid",
+            cause=str(error),
+            remedy="Check that the Secrets in `bootstrap.source.tls` contain PEM certificates and an unencrypted key.",
+        ) from error
+    return context
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
