@@ -14,6 +14,7 @@ from rich.filesize import decimal
 from rich.table import Table
 from rich.text import Text
 
+from valkeyctl.backup.dataset import format_keys
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.errors import KubeError
@@ -152,8 +153,8 @@ def print_verified(result: Mapping[str, Any]) -> None:
     for shard in result["shards"]:
         table.add_row(Text(shard["file"]), f"{shard['keys']:,}", f"{shard['expired']:,}")
     console.print(table)
-    files = pluralize(len(result["shards"]), "file")
-    console.print(Text(f"Backup {result['backup']} is intact: loaded {result['keys']:,} keys from {files}."))
+    keys, files = format_keys(result["keys"]), pluralize(len(result["shards"]), "file")
+    console.print(Text(f"Backup {result['backup']} is intact: loaded {keys} from {files}."))
 
 
 def _table(text_columns: list[str], number_columns: list[str]) -> Table:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from valkeyctl.backup.dataset import format_keys
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.progress import format_bytes
 from valkeyctl.kube.client import Api, Object
@@ -66,4 +67,4 @@ def require_template(api: Api, namespace: str, instance: str, cron_job: str) -> 
 
 def describe_contents(keys: int, size_bytes: int) -> str:
     """Format the contents of a backup: `203,114 keys, about 240 MB`."""
-    return f"{keys:,} {'key' if keys == 1 else 'keys'}, {format_bytes(size_bytes)}"
+    return f"{format_keys(keys)}, {format_bytes(size_bytes)}"

@@ -13,7 +13,7 @@ from valkeyctl.kube.labels import OWNER_ANNOTATION
 
 #: On a Job: a hash of the manifest from which it was created. The API server adds defaults, so specs do not compare.
 DIGEST_ANNOTATION = "valkeyctl/job-digest"
-#: Seconds after which Kubernetes deletes a finished Job that nobody has deleted.
+#: Seconds after which Kubernetes deletes a finished Job.
 FINISHED_TTL_S = 3600
 #: The labels that the Job controller puts on its Pods.
 _JOB_NAME_LABEL, _JOB_UID_LABEL = "batch.kubernetes.io/job-name", "batch.kubernetes.io/controller-uid"
