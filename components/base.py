@@ -42,7 +42,7 @@ from .args.modules import bundle_warning
 from .args.replication import FailoverArgs, ReplicaArgs
 from .args.users import user_specs
 from .args.validation import SecretKey, render_path
-from .backup import backup_objects, create_backup, create_job_resources, job_objects
+from .backup import backup_objects, create_backup, create_cron_job, create_job_resources, job_objects
 from .certificate import certificate_objects, create_certificate
 from .config.render import (
     config_data,
@@ -58,6 +58,7 @@ from .config.versions import is_9_or_newer, version_label
 from .inputs import Inputs
 from .manifests import admission, rbac, statefulset, tls
 from .manifests.access import access_input, service_annotations
+from .manifests.bootstrap import bootstrap_cron_job_spec, bootstrap_input
 from .manifests.deployment import deployment_spec, member_template
 from .manifests.exporter import with_exporter
 from .manifests.metadata import NO_WAIT, Identity, selector, template_labels
@@ -292,6 +293,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             "version": derive(lambda: version_label(args.server_image)),
             "paused": args.paused,
             "access": derive(lambda: access_input(args.networking.access, args.exposed_services)),
+            "bootstrap": derive(lambda: encode(bootstrap_input(self._instance, args))),
         }
 
     def _tls_input(self) -> dict[str, Any] | None:
@@ -343,6 +345,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             *monitoring_objects(names, args),
             *(job_objects(names, args) if self._job_settings() else []),
             *backup_objects(names, args),
+            *([("batch/v1", "CronJob", names.bootstrap)] if args.bootstrap_job else []),
         ]
         objects += [("v1", "Service", name) for name in self._exposed_names()]
         if args.auth.password_secret is None:
@@ -430,7 +433,7 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     def _job_settings(self) -> list[JobSettings]:
         """Return the parts of the spec that run Jobs."""
-        return [settings for settings in (self._spec.backup,) if settings is not None]
+        return [settings for settings in (self._spec.backup, self._spec.bootstrap_job) if settings is not None]
 
     def _create_jobs(self, preflight: Preflight, secrets: Sequence[pulumi.Resource]) -> list[pulumi.Resource]:
         """Create the Jobs' shared objects and the CronJobs. `secrets` provide the Secrets that the Jobs mount."""
@@ -449,7 +452,11 @@ class ValkeyInstance(pulumi.ComponentResource):
             preflight=preflight,
         )
         opts = self._child_options(*shared, *secrets, provider=access.objects)
-        return [*shared, *create_backup(args, identity, self._derive, opts)]
+        cron_jobs = create_backup(args, identity, self._derive, opts)
+        if bootstrap := args.bootstrap_job:
+            spec = self._derive(lambda: bootstrap_cron_job_spec(identity, args, bootstrap))
+            cron_jobs.append(create_cron_job(self._names.bootstrap, identity, spec, opts))
+        return [*shared, *cron_jobs]
 
     def _create_network_policy(self, preflight: Preflight) -> list[pulumi.Resource]:
         name, policy = self._names.service, self._spec.networking.policy

@@ -10,6 +10,7 @@ from valkeyctl.providers import Connection
 from .args import (
     access,
     backup,
+    bootstrap,
     cluster,
     instance,
     modules,
@@ -42,6 +43,12 @@ __all__ = [
     "AutomaticFailoverDict",
     "Backup",
     "BackupDict",
+    "Bootstrap",
+    "BootstrapBackup",
+    "BootstrapBackupDict",
+    "BootstrapDict",
+    "BootstrapRdb",
+    "BootstrapRdbDict",
     "CaSecret",
     "CaSecretDict",
     "Certificate",
@@ -111,6 +118,10 @@ __all__ = [
     "SentinelReferenceDict",
     "SentinelResources",
     "SentinelResourcesDict",
+    "Source",
+    "SourceDict",
+    "SourceTls",
+    "SourceTlsDict",
     "Spread",
     "SpreadDict",
     "SpreadRule",
@@ -208,6 +219,35 @@ class BackupDict(TypedDict, total=False):
 class Backup(backup.Backup):
     def __init__(self, **args: Unpack[BackupDict]) -> None: ...
 
+class BootstrapDict(TypedDict, total=False):
+    resources: Input[backup.JobResources | JobResourcesDict]
+    rclone_image: Input[str]
+    service_account_annotations: Input[Mapping[str, Input[str]] | None]
+    backup: Input[bootstrap.BootstrapBackup | BootstrapBackupDict | None]
+    rdb: Input[bootstrap.BootstrapRdb | BootstrapRdbDict | None]
+    source: bootstrap.Source | SourceDict | None
+    scratch_resources: Input[resources.Resources | ResourcesDict | None]
+
+class Bootstrap(bootstrap.Bootstrap):
+    def __init__(self, **args: Unpack[BootstrapDict]) -> None: ...
+
+class BootstrapBackupDict(TypedDict, total=False):
+    s3: Input[backup.S3 | S3Dict | None]
+    pvc: Input[backup.Pvc | PvcDict | None]
+    name: Input[str]
+
+class BootstrapBackup(bootstrap.BootstrapBackup):
+    def __init__(self, **args: Unpack[BootstrapBackupDict]) -> None: ...
+
+class BootstrapRdbDict(TypedDict, total=False):
+    s3: Input[backup.S3 | S3Dict | None]
+    pvc: Input[backup.Pvc | PvcDict | None]
+    file: Required[Input[str]]
+    sha256: Input[str | None]
+
+class BootstrapRdb(bootstrap.BootstrapRdb):
+    def __init__(self, **args: Unpack[BootstrapRdbDict]) -> None: ...
+
 class CaSecretDict(TypedDict, total=False):
     name: Required[Input[str]]
     key: Input[str]
@@ -250,6 +290,7 @@ class ClusterArgsDict(TypedDict, total=False):
     exporter: instance.Exporter | ExporterDict
     monitoring: monitoring.Monitoring | MonitoringDict
     backup: backup.Backup | BackupDict | None
+    bootstrap: bootstrap.Bootstrap | BootstrapDict | None
     timeout_s: Input[int]
     restart: Input[str | None]
     paused: bool
@@ -318,6 +359,7 @@ class FailoverArgsDict(TypedDict, total=False):
     exporter: instance.Exporter | ExporterDict
     monitoring: monitoring.Monitoring | MonitoringDict
     backup: backup.Backup | BackupDict | None
+    bootstrap: bootstrap.Bootstrap | BootstrapDict | None
     timeout_s: Input[int]
     restart: Input[str | None]
     paused: bool
@@ -475,6 +517,7 @@ class ReplicaArgsDict(TypedDict, total=False):
     exporter: instance.Exporter | ExporterDict
     monitoring: monitoring.Monitoring | MonitoringDict
     backup: backup.Backup | BackupDict | None
+    bootstrap: bootstrap.Bootstrap | BootstrapDict | None
     timeout_s: Input[int]
     restart: Input[str | None]
     paused: bool
@@ -621,6 +664,25 @@ class SentinelResourcesDict(TypedDict, total=False):
 
 class SentinelResources(sentinel.SentinelResources):
     def __init__(self, **args: Unpack[SentinelResourcesDict]) -> None: ...
+
+class SourceDict(TypedDict, total=False):
+    host: Required[Input[str]]
+    port: Input[int]
+    username: Input[str | None]
+    password_secret: Input[validation.SecretKey | SecretKeyDict | None]
+    tls: Input[bootstrap.SourceTls | SourceTlsDict | None]
+    follow: bool
+
+class Source(bootstrap.Source):
+    def __init__(self, **args: Unpack[SourceDict]) -> None: ...
+
+class SourceTlsDict(TypedDict, total=False):
+    ca_secret: Input[backup.CaSecret | CaSecretDict | None]
+    certificate_secret: Input[str | None]
+    server_name: Input[str | None]
+
+class SourceTls(bootstrap.SourceTls):
+    def __init__(self, **args: Unpack[SourceTlsDict]) -> None: ...
 
 class SpreadDict(TypedDict, total=False):
     shard: Input[scheduling.SpreadRule | SpreadRuleDict | None]

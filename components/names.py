@@ -11,6 +11,7 @@ from valkeyctl.dataplane.model import MAX_SHARDS
 from valkeyctl.kube.labels import (
     CLUSTER,
     backup_name,
+    bootstrap_name,
     config_name,
     desired_state_name,
     primary_lease_name,
@@ -109,6 +110,11 @@ class Names:
         """The suspended CronJob that is the template for verifying a backup."""
         return verify_name(self.instance)
 
+    @property
+    def bootstrap(self) -> str:
+        """The Job that fills a new instance, and the suspended CronJob that is its template."""
+        return bootstrap_name(self.instance)
+
     def workload(self, shard: int) -> str:
         """Return the name of a shard's StatefulSet."""
         return workload_name(self.instance, shard)
@@ -145,6 +151,7 @@ class Names:
             self.dashboard,
             self.backup,
             self.verify,
+            self.bootstrap,
         )
         if architecture == CLUSTER:
             yield from (self.workload(shard) for shard in range(MAX_SHARDS))

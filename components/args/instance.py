@@ -31,6 +31,7 @@ from ..config.versions import (
 )
 from ..names import Names, SentinelNames, cron_job_name_problem, namespace_problem
 from .backup import Backup
+from .bootstrap import Bootstrap, Source, bootstrap_problems
 from .deferred import Plain
 from .modules import Modules, is_module_setting, module_setting_problems
 from .monitoring import Monitoring
@@ -239,6 +240,8 @@ class InstanceSettings(PodSettings):
 
     #: Whether the servers run in cluster mode.
     cluster_mode: ClassVar[bool] = False
+    #: Whether the topology supports `bootstrap.source.follow`.
+    can_follow: ClassVar[bool] = False
 
     image: Image | None = Field(
         default=None, description="Server image, with a tag or digest. Mutually exclusive with `version`."
@@ -290,10 +293,15 @@ class InstanceSettings(PodSettings):
         default=None,
         description="Scheduled and on-demand backups to a bucket or a PVC. Adding or changing it replaces no Pod.",
     )
+    bootstrap: Plain[Bootstrap | None] = Field(
+        default=None,
+        description="Fills a new instance once, before it is reported Ready: from a backup, an RDB file or a running "
+        "server. An instance that has data is refused. Afterward, keeping or removing the key changes nothing.",
+    )
     timeout_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
         default=600,
         description="Time limit in seconds for one `pulumi up` of the instance. The timer restarts after each "
-        "migrated slot, so a migration times out only if it stalls.",
+        "migrated slot, so a migration times out only if it stalls. The same holds for `bootstrap`.",
     )
     restart: ShortString | None = Field(
         default=None,
@@ -317,6 +325,17 @@ class InstanceSettings(PodSettings):
     def tls(self) -> Tls | None:
         """Shorthand for `networking.tls`."""
         return self.networking.tls
+
+    @property
+    def followed_source(self) -> Source | None:
+        """The source from which the instance keeps replicating, if any."""
+        source = self.bootstrap.source if self.bootstrap else None
+        return source if source is not None and source.follow else None
+
+    @property
+    def bootstrap_job(self) -> Bootstrap | None:
+        """`bootstrap`, if a Job copies the data. A followed source needs no Job."""
+        return self.bootstrap if self.followed_source is None else None
 
     @property
     def server_image(self) -> str:
@@ -383,6 +402,8 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
     has_aof = args.persistence is not None and str(args.config.get("appendonly", "yes")).lower() == "yes"
     if has_aof and not is_9_1_or_newer(args.server_image):
         yield from aof_replay_problems(args.users)
+    if args.bootstrap is not None:
+        yield from bootstrap_problems(args.bootstrap, has_backup=args.backup is not None, can_follow=args.can_follow)
     yield from _config_problems(args, replicas)
 
 
@@ -412,6 +433,8 @@ def name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
     yield from _secret_name_problems(instance, args)
     if args.backup is not None and (reason := cron_job_name_problem(Names(instance).backup)):
         yield Problem(("backup",), args.backup, reason)
+    if args.bootstrap_job is not None and (reason := cron_job_name_problem(Names(instance).bootstrap)):
+        yield Problem(("bootstrap",), args.bootstrap, reason)
 
 
 def _secret_name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Annotated, Self, TypeVar
+from typing import Annotated, ClassVar, Self, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, Field, PlainValidator, model_validator
 
@@ -144,6 +144,8 @@ class ReplicationGroupSettings(InstanceSettings):
 
 class ReplicaSettings(ReplicationGroupSettings):
     """Spec of the `replica` topology, a replication group without Sentinels."""
+
+    can_follow: ClassVar[bool] = True
 
     replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")]] = Field(
         default=1, description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}."

@@ -26,6 +26,7 @@ from valkeyctl.kube.labels import (
     SYSTEM_VOLUME,
     job_selector,
 )
+from valkeyctl.operations.bootstrap.spec import NAMESPACE_REFERENCE
 from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE
 
 from ..args.backup import S3, Backup, Destination, JobSettings, Pvc
@@ -264,29 +265,40 @@ def _servers_part(pod: JobPod, user: str) -> _Part:
     )
 
 
-def _path_in(root: str, path: str | None, instance: str) -> str:
-    # The kubelet expands the variable, so the template does not depend on a namespace that may be an Output.
-    return f"{root}/{f'$(POD_NAMESPACE)/{instance}' if path is None else path}".rstrip("/")
+def storage_path(root: str, path: str | None, instance: str) -> str:
+    """Return the location of `path` below `root`. None selects the default path."""
+    return f"{root}/{f'{NAMESPACE_REFERENCE}/{instance}' if path is None else path}".rstrip("/")
+
+
+def s3_variables(s3: S3) -> dict[str, str]:
+    """Return the environment variables that select the S3 server for rclone."""
+    values = {
+        "RCLONE_S3_PROVIDER": s3.provider or ("Other" if s3.endpoint else "AWS"),
+        "RCLONE_S3_ENDPOINT": s3.endpoint,
+        "RCLONE_S3_REGION": s3.region,
+    }
+    return {name: value for name, value in values.items() if value}
+
+
+def s3_credentials(s3: S3) -> dict[str, dict[str, str]]:
+    """Return the `secretKeyRef` of each environment variable with a part of the access key."""
+    if (secret := s3.credentials_secret) is None:
+        return {}
+    keys = {"AWS_ACCESS_KEY_ID": secret.access_key_id_key, "AWS_SECRET_ACCESS_KEY": secret.secret_access_key_key}
+    return {name: {"name": secret.name, "key": key} for name, key in keys.items()}
 
 
 def _s3_part(pod: JobPod, s3: S3) -> _Part:
     """Return rclone's settings, and an init container that copies rclone out of its image."""
     settings = {
-        URL_VARIABLE: _path_in(f"{S3_SCHEME}{s3.bucket}", s3.path, pod.identity.instance),
+        URL_VARIABLE: storage_path(f"{S3_SCHEME}{s3.bucket}", s3.path, pod.identity.instance),
         RCLONE_VARIABLE: f"{_RCLONE_DIR}/rclone",
         CA_FILE_VARIABLE: f"{_CA_DIR}/{CA_FILE}" if s3.ca_secret else None,
-        "RCLONE_S3_PROVIDER": s3.provider or ("Other" if s3.endpoint else "AWS"),
-        "RCLONE_S3_ENDPOINT": s3.endpoint,
-        "RCLONE_S3_REGION": s3.region,
+        **s3_variables(s3),
     }
     env, mounts = _variables(settings), [_read_only("job-rclone", _RCLONE_DIR)]
     volumes: list[Object] = [{"name": "job-rclone", "emptyDir": {}}]
-    if secret := s3.credentials_secret:
-        keys = {"AWS_ACCESS_KEY_ID": secret.access_key_id_key, "AWS_SECRET_ACCESS_KEY": secret.secret_access_key_key}
-        env += [
-            {"name": name, "valueFrom": {"secretKeyRef": {"name": secret.name, "key": key}}}
-            for name, key in keys.items()
-        ]
+    env += [{"name": name, "valueFrom": {"secretKeyRef": key}} for name, key in s3_credentials(s3).items()]
     if ca := s3.ca_secret:
         mounts.append(_read_only("job-storage-ca", _CA_DIR))
         volumes.append(_secret_volume("job-storage-ca", ca.name, ca.key, CA_FILE))
@@ -302,7 +314,7 @@ def _s3_part(pod: JobPod, s3: S3) -> _Part:
 def _pvc_part(pod: JobPod, pvc: Pvc) -> _Part:
     access = {"readOnly": True} if pod.read_only else {}
     return _Part(
-        env=_variables({URL_VARIABLE: _path_in(_PVC_DIR, pvc.path, pod.identity.instance)}),
+        env=_variables({URL_VARIABLE: storage_path(_PVC_DIR, pvc.path, pod.identity.instance)}),
         mounts=[{"name": "job-storage", "mountPath": _PVC_DIR, **access}],
         volumes=[{"name": "job-storage", "persistentVolumeClaim": {"claimName": pvc.claim_name, **access}}],
     )

@@ -26,6 +26,7 @@ from pydantic_core import PydanticUndefined  # noqa: E402
 
 from components.args.access import Access, Hostnames  # noqa: E402
 from components.args.backup import S3, Backup, CaSecret, Destination, Pvc, Retention, S3Credentials  # noqa: E402
+from components.args.bootstrap import Bootstrap, BootstrapBackup, BootstrapRdb, Source, SourceTls  # noqa: E402
 from components.args.cluster import ClusterArgs, Migration, Rollout, Takeover  # noqa: E402
 from components.args.defaults import INSTANCE_MODELS  # noqa: E402
 from components.args.deferred import PLAIN, nested_model  # noqa: E402
@@ -302,6 +303,11 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "bucket-credentials": partial(keys, S3Credentials),
     "ca-secret": partial(keys, CaSecret),
     "pvc": partial(keys, Pvc),
+    "bootstrap": partial(keys, Bootstrap),
+    "bootstrap-backup": partial(keys, BootstrapBackup),
+    "bootstrap-rdb": partial(keys, BootstrapRdb),
+    "source": partial(keys, Source),
+    "source-tls": partial(keys, SourceTls),
     "migration": partial(keys, Migration),
     "rollout": partial(keys, Rollout),
     "takeover": partial(keys, Takeover),

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from components.args.backup import BUCKET, MAX_AGE_DAYS, MAX_BACKUPS, RCLONE_IMAGE, TIMEOUT_RANGE_S
+from components.args.bootstrap import BACKUP_NAME, SHA256
 from components.args.instance import EXPORTER_IMAGE, NODE_TIMEOUT_MS
 from components.args.networking import MAX_CLUSTER_DOMAIN
 from components.args.sentinel import SentinelSettings
@@ -98,6 +99,12 @@ SCHEMAS: Mapping[str, Schema] = {
     "Backup.rclone_image": {"type": "string", "pattern": _PINNED},
     "Backup.service_account_annotations": _STRING_MAP,
     "Backup.timeout_s": {"type": "integer", "minimum": TIMEOUT_RANGE_S[0], "maximum": TIMEOUT_RANGE_S[1]},
+    "Bootstrap.rclone_image": {"type": "string", "pattern": _PINNED},
+    "Bootstrap.service_account_annotations": _STRING_MAP,
+    "BootstrapBackup.name": {"type": "string", "pattern": f"^{BACKUP_NAME}$"},
+    "BootstrapRdb.sha256": {"type": "string", "pattern": f"^{SHA256}$"},
+    "Source.port": {"type": "integer", "minimum": 1, "maximum": 65535},
+    "SourceTls.certificate_secret": _OBJECT_NAME,
     "Retention.count": {"type": "integer", "minimum": 1, "maximum": MAX_BACKUPS},
     "Retention.max_age_days": {"type": "integer", "minimum": 1, "maximum": MAX_AGE_DAYS},
     "S3.bucket": {"type": "string", "pattern": f"^{BUCKET}$"},
@@ -385,6 +392,28 @@ EXAMPLES: Mapping[str, Any] = {
     "Backup.resources": {"requests": {"cpu": "500m", "memory": "256Mi"}, "limits": {"memory": "256Mi"}},
     "Backup.rclone_image": f"registry.example.com/{RCLONE_IMAGE}",
     "Backup.service_account_annotations": {"eks.amazonaws.com/role-arn": "arn:aws:iam::123456789012:role/backup"},
+    "Instance.bootstrap": {"backup": {"name": "latest", "s3": {"bucket": "backups", "path": "prod/sessions"}}},
+    "Bootstrap.backup": {"name": "latest", "s3": {"bucket": "backups", "path": "prod/sessions"}},
+    "Bootstrap.rdb": {"file": "dump.rdb", "pvc": {"claimName": "imports"}},
+    "Bootstrap.source": {"host": "redis.legacy.svc", "passwordSecret": {"name": "legacy-redis"}},
+    "Bootstrap.scratch_resources": {"requests": {"memory": "8Gi"}, "limits": {"memory": "8Gi"}},
+    "Bootstrap.resources": {"requests": {"cpu": "1", "memory": "512Mi"}, "limits": {"memory": "512Mi"}},
+    "Bootstrap.rclone_image": f"registry.example.com/{RCLONE_IMAGE}",
+    "Bootstrap.service_account_annotations": {"eks.amazonaws.com/role-arn": "arn:aws:iam::123456789012:role/restore"},
+    **{f"{model}.s3": {"bucket": "backups", "path": "prod/sessions"} for model in ("BootstrapBackup", "BootstrapRdb")},
+    **{f"{model}.pvc": {"claimName": "backups"} for model in ("BootstrapBackup", "BootstrapRdb")},
+    "BootstrapBackup.name": "20261130-030000-4f9c",
+    "BootstrapRdb.file": "exports/dump.rdb",
+    "BootstrapRdb.sha256": DIGEST.removeprefix("sha256:"),
+    "Source.host": "redis.legacy.svc",
+    "Source.port": 6380,
+    "Source.username": "migration",
+    "Source.password_secret": {"name": "legacy-redis", "key": "redis-password"},
+    "Source.tls": {"caSecret": {"name": "legacy-ca"}},
+    "Source.follow": True,
+    "SourceTls.ca_secret": {"name": "legacy-ca"},
+    "SourceTls.certificate_secret": "legacy-client",
+    "SourceTls.server_name": "redis.example.com",
     "JobResources.requests": {"cpu": "500m", "memory": "256Mi"},
     "JobResources.limits": {"memory": "256Mi"},
     "Retention.count": 14,

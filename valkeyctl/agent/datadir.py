@@ -36,12 +36,14 @@ class RdbHeader:
         offset: The position in that stream, in bytes.
         empty: True only if the file certainly has no keys.
         started_at: Unix time in whole seconds at which the save began. The file has all earlier writes.
+        used_memory: The bytes of memory that the server used, including its buffers.
     """
 
     replication_id: str = ""
     offset: int | None = None
     empty: bool = False
     started_at: int | None = None
+    used_memory: int | None = None
 
 
 def parse_rdb_header(start: bytes) -> RdbHeader:
@@ -57,10 +59,13 @@ def parse_rdb_header(start: bytes) -> RdbHeader:
         next_opcode = start[at]
         offset = int(fields[b"repl-offset"]) if b"repl-offset" in fields else None
         begun_at = int(fields[b"ctime"]) if b"ctime" in fields else None
+        used_memory = int(fields[b"used-mem"]) if b"used-mem" in fields else None
     except (IndexError, ValueError):
         return RdbHeader()
     replication_id = fields.get(b"repl-id", b"").decode("ascii", "replace")
-    return RdbHeader(replication_id, offset, empty=next_opcode == _OPCODE_EOF, started_at=begun_at)
+    return RdbHeader(
+        replication_id, offset, empty=next_opcode == _OPCODE_EOF, started_at=begun_at, used_memory=used_memory
+    )
 
 
 def _read_string(start: bytes, at: int) -> tuple[bytes, int]:

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import NoReturn
 
+from valkeyctl.backup import bootstrap
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import LATEST, find_backup, list_backups
@@ -68,10 +69,12 @@ def _parser() -> argparse.ArgumentParser:
     verify.add_argument("name", nargs="?", default=LATEST)
     verify.set_defaults(handler=_verify)
     restore_command.add_subcommands(commands.add_parser)
+    bootstrap.add_subcommand(commands.add_parser)
     return parser
 
 
 def _create(job: Job, args: argparse.Namespace) -> Result:
+    bootstrap.require_complete(job)
     storage, report = job.storage(), job.report
     # First, so that bad credentials are reported before a server forks, and so that the space is free.
     paths = storage.files()

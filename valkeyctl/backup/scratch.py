@@ -23,7 +23,10 @@ START_TIMEOUT_S = 60.0
 
 _SOCKET, _LOG, _RDB = "server.sock", "server.log", "dump.rdb"
 _NAME = "the scratch server"
-_MEMORY_REMEDY = "Give the scratch server enough memory for the largest shard."
+_MEMORY_REMEDY = (
+    "Give the scratch server enough memory for the largest file. It has the instance's `resources`, which "
+    "`bootstrap.scratchResources` overrides for a restore."
+)
 _MIN_DATABASES = 1024
 """More databases than a source is likely to have, so that a missing one is reported for the instance instead."""
 _MAX_LOG_LINES = 4

@@ -273,6 +273,9 @@ def _recorded(api: Api, found: FoundInstance) -> Overview:
 def _current(recorded: Overview, status: InstanceStatus | None, observation: _Observation) -> Overview:
     """Build the overview of an instance whose servers were queried."""
     pods, todo, phase = observation.pods, observation.todo, observation.report.phase
+    bootstrap = status.incomplete_bootstrap if status else None
+    if bootstrap and phase is Phase.READY:
+        phase = Phase.INITIALIZING
     hints, rollout = suggest_fixes(pods), pending_rollout(pods)
     # Check the phase too, because wrong EndpointSlices or a full disk do not show in the plans.
     failure = _failure(status, pods) if status and (todo or rollout or phase is not Phase.READY) else ""
@@ -280,10 +283,11 @@ def _current(recorded: Overview, status: InstanceStatus | None, observation: _Ob
     steps = (line for line in todo if not (hints and line.wait_reason is WaitReason.POD_MISSING))
     memory = memory_conditions(observation.outcomes.values())
     configured = status.desired.conditions if status and status.desired else ()
+    unfilled = [bootstrap.condition] if bootstrap else []
     return replace(
         recorded,
         phase=str(phase),
-        conditions=(*observation.report.conditions, *memory, *pod_conditions(pods), *configured),
+        conditions=(*observation.report.conditions, *memory, *pod_conditions(pods), *configured, *unfilled),
         members=observation.members,
         sentinels=observation.sentinels,
         advice=(

@@ -55,6 +55,8 @@ SERVER_CONTAINER = "server"
 PASSWORD_VOLUME = "secret"  # noqa: S105 - a volume name
 #: The key of the password in a generated Secret for applications.
 PASSWORD_KEY = "password"  # noqa: S105 - a key in a Secret
+#: The directory in a bootstrap's Pod with the source's password (`PASSWORD_KEY`) and TLS files. Each is optional.
+SOURCE_SECRETS_DIR = "/source"
 #: The volume that mounts the system Secret in a server Pod.
 SYSTEM_VOLUME = "system"
 #: The volume that mounts the certificate Secret, if TLS is enabled.
@@ -208,6 +210,11 @@ def config_name(instance: str) -> str:
 def backup_name(instance: str) -> str:
     """Return the name of the backup CronJob, and of the ServiceAccount and the other objects that all Jobs share."""
     return f"{instance}-backup"
+
+
+def bootstrap_name(instance: str) -> str:
+    """Return the name of the Job that fills a new instance, and of the suspended CronJob that is its template."""
+    return f"{instance}-bootstrap"
 
 
 def verify_name(instance: str) -> str:

@@ -9,10 +9,11 @@ import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from typing import TypeVar
 
 from valkeyctl.dataplane.model import member_of_host
-from valkeyctl.dataplane.view import Condition
+from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.desired_state import DesiredState, delete_desired_state, published_formed, upsert_config_map
 from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError, KubeError
@@ -101,6 +102,40 @@ class LastBackup:
         return datetime.datetime.fromisoformat(self.time).timestamp()
 
 
+class BootstrapState(StrEnum):
+    """The stage of a bootstrap."""
+
+    #: Nothing has been written yet.
+    PENDING = "Pending"
+    #: The instance was empty, and the Job has begun to write keys.
+    STARTED = "Started"
+    COMPLETE = "Complete"
+
+
+@dataclass(frozen=True)
+class BootstrapRecord:
+    """The progress of the operation that fills a new instance once. See docs/how-to/restore.md.
+
+    Attributes:
+        origin: The data that the spec requests, such as "the latest backup in s3://backups/prod/sessions".
+        backup: The name of the backup that the Job selected, or "".
+        keys: The number of copied keys, once it is complete.
+        warnings: The findings of the verification, for the update that reports the result.
+    """
+
+    state: BootstrapState
+    origin: str
+    backup: str = ""
+    keys: int = 0
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def condition(self) -> Condition:
+        """The condition Bootstrapped of an incomplete bootstrap."""
+        message = f"{self.origin} has not been copied completely; `pulumi up` shows the progress or retries"
+        return Condition("Bootstrapped", Status.FALSE, str(self.state), message)
+
+
 @dataclass(frozen=True)
 class InstanceStatus:
     """The last observed state of an instance.
@@ -121,6 +156,7 @@ class InstanceStatus:
         desired: The desired state that was last applied, without `formed`. Agents can write it, so it is untrusted.
         observer: The process that made the observation: "up of acme/valkey/prod" or "agent sessions-s0-0".
         history: The stored history of primaries. Writes derive it from `primaries`, and ignore this field.
+        bootstrap: The progress of the bootstrap, or None if there was none. Only `write_bootstrap` writes it.
         last_backup: The latest complete backup. Only `write_last_backup` writes it.
     """
 
@@ -145,6 +181,12 @@ class InstanceStatus:
     owner: str = ""
     history: PrimaryHistory = field(default=PrimaryHistory(), compare=False)
     last_backup: LastBackup | None = field(default=None, compare=False)
+    bootstrap: BootstrapRecord | None = field(default=None, compare=False)
+
+    @property
+    def incomplete_bootstrap(self) -> BootstrapRecord | None:
+        """The bootstrap, unless it is complete. Until then, the instance is not Ready and must not be backed up."""
+        return self.bootstrap if self.bootstrap and self.bootstrap.state is not BootstrapState.COMPLETE else None
 
 
 def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | None:
@@ -237,6 +279,15 @@ def write_last_backup(api: Api, namespace: str, instance: str, backup: LastBacku
     api.merge(path_of("v1", "configmaps", namespace, status_name(instance)), {"data": {"lastBackup": _json(backup)}})
 
 
+def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRecord | None) -> None:
+    """Record the progress of the bootstrap, or remove the record. Idempotent.
+
+    Raises ApiNotFoundError if the status does not exist, or another KubeError.
+    """
+    path = path_of("v1", "configmaps", namespace, status_name(instance))
+    api.merge(path, {"data": {"bootstrap": None if record is None else _json(record)}})
+
+
 def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:
     """Mark the instance as being deleted, so that its guards allow the deletion and its agents stop healing.
 
@@ -319,6 +370,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         observed_at=data.get("observedAt", ""),
         observer=data.get("observer", ""),
         history=_load(data, "history", PrimaryHistory) or PrimaryHistory(),
+        bootstrap=_load(data, "bootstrap", BootstrapRecord),
         last_backup=_load(data, "lastBackup", LastBackup),
         owner=str((config_map["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
     )

@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.plan import PlanLine
 from valkeyctl.dataplane.pool import STATUS_TIMEOUT_S, fan_out
 from valkeyctl.dataplane.view import Condition, Phase, Status
 from valkeyctl.kube.client import Api
@@ -70,6 +71,10 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
         # All other outputs keep their last known values.
         outputs = health_outputs(Phase.UNREACHABLE, [Condition("Reachable", Status.FALSE, "Unreachable", str(error))])
         return Observation(up_to_date=False, problem=str(error), outputs=outputs)
+    if status is not None and status.incomplete_bootstrap and observation.outputs.get("phase") == Phase.READY:
+        outputs = {**observation.outputs, "phase": str(Phase.INITIALIZING)}
+        todo = [] if topology.desired.bootstrap else [PlanLine("cancel the incomplete bootstrap")]
+        observation = replace(observation, up_to_date=False, todo=(*observation.todo, *todo), outputs=outputs)
     return replace(observation, published=published)
 
 

@@ -365,6 +365,12 @@ class ProgressReporter:
             observed_at="",
         )
 
+    def record_formed(self, health: Health) -> None:
+        """Record that the servers are reconciled, although the instance is not Ready until its data has arrived."""
+        self._log_phases()
+        self.record_health(replace(health, phase=Phase.INITIALIZING))
+        self.write(replace(self.status, formed=True))
+
     def succeed(self, health: Health, summary: str) -> None:
         """Mark the update as finished in the status, and report `summary` in the log and in an Event."""
         self._log_phases()

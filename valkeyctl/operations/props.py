@@ -19,6 +19,7 @@ from valkeyctl.kube.desired_state import (
 )
 from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name, service_host
 from valkeyctl.kube.serialization import JSON_KEY, decode, json_key
+from valkeyctl.operations.bootstrap.spec import BootstrapSpec
 
 Props = Mapping[str, Any]
 
@@ -146,6 +147,8 @@ class AssignmentInputs(DesiredState):
         parallel_shards: The number of shards whose Pods a rollout replaces at the same time.
         handover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
         access: The Services for outside clients, from which an update reads `external`.
+        bootstrap: The data with which to fill the instance once.
+        bootstrapped: The origin of the complete bootstrap according to Pulumi's state, or "".
         previous_sentinel_config: The previous Sentinels according to Pulumi's state.
         previous_source: The source that the instance replicated according to Pulumi's state.
         layout_changed: Whether the layout has changed since the cluster was last Ready.
@@ -170,6 +173,8 @@ class AssignmentInputs(DesiredState):
     parallel_shards: int = 1
     handover: SwitchoverSpec | None = None
     access: ExternalAccess | None = None
+    bootstrap: BootstrapSpec | None = None
+    bootstrapped: str = field(default="", metadata=COMPUTED)
     previous_sentinel_config: SentinelConfig | None = field(default=None, metadata=COMPUTED)
     previous_source: SourceConfig | None = field(default=None, metadata=COMPUTED)
     layout_changed: bool = field(default=False, metadata=COMPUTED)
@@ -222,9 +227,12 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
                 "sentinel": _in_namespace(props.get("sentinel"), instance_ref_of(props).namespace),
             }
         }
+    decoded = decode(AssignmentInputs, {**inputs, **section})
     return replace(
-        decode(AssignmentInputs, {**inputs, **section}),
+        decoded,
+        bootstrap=decoded.bootstrap and decoded.bootstrap.in_namespace(decoded.namespace),
         handover=parse_switchover(props),
+        bootstrapped=str((olds or {}).get("bootstrapped") or ""),
         previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace)
         if olds
         else None,

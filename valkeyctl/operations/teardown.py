@@ -197,7 +197,7 @@ def _remove_from_sentinels(
 
 RETAINED_STATE_ANNOTATION = "valkeyctl/retained-state"
 #: The keys of the status ConfigMap that a recreated instance needs.
-_RETAINED_STATUS_KEYS = ("formed", "empty", "handedOver", "layout", "primaries")
+_RETAINED_STATUS_KEYS = ("formed", "empty", "handedOver", "layout", "primaries", "bootstrap")
 
 
 def save_retained_state(api: Api, namespace: str, instance: str, owner: str, claims: Sequence[str]) -> None:

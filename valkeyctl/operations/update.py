@@ -27,6 +27,7 @@ from valkeyctl.kube.pod_diagnosis import (
 )
 from valkeyctl.kube.pods import TERMINATING, read_pod_states
 from valkeyctl.kube.status import EventRecorder, FailureDetails, InstanceStatus, read_status, write_status
+from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.config_check import verify_config, verify_modules
 from valkeyctl.operations.pod_wait import (
     EgressWatch,
@@ -116,8 +117,10 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
     # and a replication group must first leave the Sentinels that this spec names.
     previous_spec = previous.desired if previous else None
     reporter.begin(previous, previous_spec or spec, formed=context.formed, finished=context.finished)
+    bootstrap = BootstrapPhase(topology.desired, context)
     try:
         updater.prepare()
+        bootstrap.prepare()
         if reporter.status.desired != spec:
             reporter.write(replace(reporter.status, desired=spec))
         _record_new_warnings(reporter.recorder, previous_spec, spec)
@@ -142,6 +145,11 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
             show_progress=engine.progress,
             check_interrupted=context.check_interrupted,
         )
+        if bootstrap.is_due:
+            # From the first key on, the agents must protect the data as they do in any formed instance.
+            reporter.record_formed(updater.finish().health)
+            _publish(topology.desired, context.api, formed=True)
+            bootstrap.run()
         result = updater.finish()
     except ValkeyctlError as error:
         raise _report_failure(error, updater, reporter) from error
@@ -151,7 +159,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
     reporter.succeed(result.health, result.summary)
     if not context.formed:
         _publish(topology.desired, context.api, formed=True)
-    return {**result.outputs, "formed": True}
+    return {**result.outputs, **bootstrap.outputs, "formed": True}
 
 
 def _report_failure(error: ValkeyctlError, updater: Updater, reporter: ProgressReporter) -> ValkeyctlError:

@@ -43,7 +43,7 @@ _FORMED = "formed"
 #: Output of a formed cluster that holds the planned layout, because the output `layout` holds the observed one.
 _PLANNED_LAYOUT = "planned_layout"
 #: Outputs that keep their previous value if an update does not report one.
-_RETAINED_OUTPUTS = ("server_version", "primary")
+_RETAINED_OUTPUTS = ("server_version", "primary", "bootstrapped")
 
 
 class AssignmentProvider(Provider):
@@ -135,6 +135,22 @@ class AssignmentProvider(Provider):
         begin_deletion(props, engine(), requested_urn())
 
 
+def _preview_bootstrap(olds: Props, news: Props) -> None:
+    """Preview a bootstrap that may be due, given the inputs. This is part of `check`, because a creation has no `diff`.
+
+    Raises a ValkeyctlError if the instance already has data.
+    """
+    # Pulumi stores the inputs only after a successful update, which completes the bootstrap unless it pauses.
+    if not news.get("bootstrap") or not changed(olds, news, ("bootstrap", "paused")):
+        return
+    if is_unknown(news):
+        engine().log_planned("run the bootstrap. Its origin can be checked only when all inputs are known")
+        return
+    from valkeyctl.operations.bootstrap.preview import preview_bootstrap
+
+    preview_bootstrap(parse_inputs(news), engine())
+
+
 def _is_formed(outputs: Props) -> bool:
     return bool(outputs.get(_FORMED))
 
@@ -167,7 +183,9 @@ class SlotAssignmentProvider(AssignmentProvider):
             # Preflight reports an unreachable API server, so that the error appears only once.
             with contextlib.suppress(ValkeyctlError):
                 live = read_status(kube_client(ref), ref.namespace, ref.instance)
-        return planned_inputs(olds, news, live)
+        inputs = planned_inputs(olds, news, live)
+        _preview_bootstrap(olds, inputs)
+        return inputs
 
     def topology(self, olds: Props, news: Props) -> Topology:
         """Return the desired cluster, with what has changed since it was last Ready."""
@@ -175,7 +193,7 @@ class SlotAssignmentProvider(AssignmentProvider):
 
         new_layout, more_memory = bool(self.moving_slots(olds, news)), preview.has_more_memory(olds, news)
         return ClusterTopology(
-            replace(parse_inputs(_as_planned(news)), layout_changed=new_layout, maxmemory_raised=more_memory)
+            replace(parse_inputs(_as_planned(news), olds), layout_changed=new_layout, maxmemory_raised=more_memory)
         )
 
     def moving_slots(self, olds: Props, news: Props) -> SlotSet:
@@ -251,6 +269,7 @@ class PrimaryAssignmentProvider(AssignmentProvider):
         `Preflight` checks the running instance.
         """
         refuse_invalid_primary(news)
+        _preview_bootstrap(olds, news)
         if (olds.get("source") or news.get("source")) and not is_unknown([news.get(key) for key in input_keys()]):
             from valkeyctl.operations.topology.source import preview_source
 

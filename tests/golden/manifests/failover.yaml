@@ -191,6 +191,193 @@ metadata:
   name: queue-sentinel
   namespace: valkey
 ---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/queue
+  labels:
+    app.kubernetes.io/component: failover
+    app.kubernetes.io/instance: queue
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: queue-bootstrap
+  namespace: valkey
+spec:
+  concurrencyPolicy: Forbid
+  failedJobsHistoryLimit: 1
+  jobTemplate:
+    metadata:
+      labels:
+        app.kubernetes.io/component: backup
+        app.kubernetes.io/instance: queue
+        app.kubernetes.io/managed-by: pulumi
+        app.kubernetes.io/name: valkey-backup
+        app.kubernetes.io/part-of: valkey
+    spec:
+      backoffLimit: 2
+      podFailurePolicy:
+        rules:
+        - action: FailJob
+          onExitCodes:
+            containerName: job
+            operator: In
+            values:
+            - 2
+      template:
+        metadata:
+          annotations:
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: backup
+            app.kubernetes.io/instance: queue
+            app.kubernetes.io/managed-by: pulumi
+            app.kubernetes.io/name: valkey-backup
+            app.kubernetes.io/part-of: valkey
+            istio.io/dataplane-mode: none
+            sidecar.istio.io/inject: 'false'
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - bootstrap
+            - --origin=the source redis.legacy.svc:6380
+            - --source=redis.legacy.svc
+            - --source-port=6380
+            - --source-tls
+            command:
+            - python
+            - -u
+            - -I
+            - -S
+            - /opt/backup/backup.pyz
+            env:
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.namespace
+            - name: INSTANCE
+              value: queue
+            - name: VALKEY_ARCHITECTURE
+              value: failover
+            - name: VALKEY_WORKLOAD
+              value: StatefulSet
+            - name: VALKEY_USER
+              value: _restore
+            - name: VALKEY_SYSTEM_SECRET
+              value: /etc/valkey-system
+            - name: VALKEY_TLS
+              value: /etc/valkey-tls
+            image: python:3.13-slim
+            imagePullPolicy: IfNotPresent
+            name: job
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/backup
+              name: job-code
+              readOnly: true
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: job-api
+              readOnly: true
+            - mountPath: /tmp
+              name: job-tmp
+            - mountPath: /etc/valkey-system
+              name: system
+              readOnly: true
+            - mountPath: /etc/valkey-tls
+              name: tls
+              readOnly: true
+            - mountPath: /source
+              name: job-source
+              readOnly: true
+          enableServiceLinks: false
+          restartPolicy: Never
+          securityContext:
+            fsGroup: 999
+            runAsGroup: 999
+            runAsNonRoot: true
+            runAsUser: 999
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: queue-backup
+          terminationGracePeriodSeconds: 30
+          volumes:
+          - configMap:
+              name: queue-backup
+            name: job-code
+          - name: job-api
+            projected:
+              defaultMode: 288
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3607
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      apiVersion: v1
+                      fieldPath: metadata.namespace
+                    path: namespace
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 16Mi
+            name: job-tmp
+          - name: system
+            secret:
+              defaultMode: 288
+              items:
+              - key: _restore
+                path: _restore
+              secretName: queue-system
+          - name: tls
+            secret:
+              defaultMode: 288
+              items:
+              - key: ca.crt
+                path: ca.crt
+              - key: tls.crt
+                path: tls.crt
+              - key: tls.key
+                path: tls.key
+              secretName: queue-cert
+          - name: job-source
+            projected:
+              defaultMode: 288
+              sources:
+              - secret:
+                  items:
+                  - key: password
+                    path: password
+                  name: legacy
+              - secret:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: legacy-ca
+  schedule: '@yearly'
+  successfulJobsHistoryLimit: 1
+  suspend: true
+---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -262,6 +449,14 @@ spec:
   - from:
     - podSelector:
         matchLabels:
+          app.kubernetes.io/instance: queue
+          app.kubernetes.io/name: valkey-backup
+    ports:
+    - port: 6379
+      protocol: TCP
+  - from:
+    - podSelector:
+        matchLabels:
           app.kubernetes.io/managed-by: pulumi
           app.kubernetes.io/name: valkey-sentinel
           app.kubernetes.io/part-of: valkey
@@ -272,6 +467,63 @@ spec:
     matchLabels:
       app.kubernetes.io/instance: queue
       app.kubernetes.io/name: valkey
+  policyTypes:
+  - Ingress
+  - Egress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/queue
+  labels:
+    app.kubernetes.io/component: failover
+    app.kubernetes.io/instance: queue
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: queue-backup
+  namespace: valkey
+spec:
+  egress:
+  - ports:
+    - port: 6379
+      protocol: TCP
+    to:
+    - podSelector:
+        matchLabels:
+          app.kubernetes.io/instance: queue
+          app.kubernetes.io/name: valkey
+  - ports:
+    - port: 443
+      protocol: TCP
+    - port: 6443
+      protocol: TCP
+  - ports:
+    - port: 6379
+      protocol: TCP
+    - port: 6380
+      protocol: TCP
+  - ports:
+    - port: 53
+      protocol: UDP
+    - port: 53
+      protocol: TCP
+  - ports:
+    - port: 5353
+      protocol: UDP
+    - port: 5353
+      protocol: TCP
+    to:
+    - namespaceSelector:
+        matchLabels:
+          kubernetes.io/metadata.name: openshift-dns
+  ingress: []
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/instance: queue
+      app.kubernetes.io/name: valkey-backup
   policyTypes:
   - Ingress
   - Egress
@@ -887,6 +1139,49 @@ rules:
   - update
 ---
 apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/queue
+  labels:
+    app.kubernetes.io/component: failover
+    app.kubernetes.io/instance: queue
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: queue-backup
+  namespace: valkey
+rules:
+- apiGroups:
+  - ''
+  resourceNames:
+  - queue-declared
+  resources:
+  - configmaps
+  verbs:
+  - get
+- apiGroups:
+  - ''
+  resourceNames:
+  - queue-status
+  resources:
+  - configmaps
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - ''
+  resourceNames:
+  - queue-s0-0
+  - queue-s0-1
+  - queue-s0-2
+  resources:
+  - pods
+  verbs:
+  - get
+---
+apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   annotations:
@@ -907,6 +1202,29 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: queue-agent
+  namespace: valkey
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/queue
+  labels:
+    app.kubernetes.io/component: failover
+    app.kubernetes.io/instance: queue
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: queue-backup
+  namespace: valkey
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: queue-backup
+subjects:
+- kind: ServiceAccount
+  name: queue-backup
   namespace: valkey
 ---
 apiVersion: v1
@@ -1051,6 +1369,22 @@ metadata:
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
   name: queue-agent
+  namespace: valkey
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/queue
+  labels:
+    app.kubernetes.io/component: failover
+    app.kubernetes.io/instance: queue
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: queue-backup
   namespace: valkey
 ---
 apiVersion: apps/v1

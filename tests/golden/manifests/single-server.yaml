@@ -69,6 +69,251 @@ metadata:
   name: scratch-config
   namespace: valkey
 ---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/scratch
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: scratch
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: scratch-bootstrap
+  namespace: valkey
+spec:
+  concurrencyPolicy: Forbid
+  failedJobsHistoryLimit: 1
+  jobTemplate:
+    metadata:
+      labels:
+        app.kubernetes.io/component: backup
+        app.kubernetes.io/instance: scratch
+        app.kubernetes.io/managed-by: pulumi
+        app.kubernetes.io/name: valkey-backup
+        app.kubernetes.io/part-of: valkey
+    spec:
+      backoffLimit: 2
+      podFailurePolicy:
+        rules:
+        - action: FailJob
+          onExitCodes:
+            containerName: job
+            operator: In
+            values:
+            - 2
+      template:
+        metadata:
+          annotations:
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: backup
+            app.kubernetes.io/instance: scratch
+            app.kubernetes.io/managed-by: pulumi
+            app.kubernetes.io/name: valkey-backup
+            app.kubernetes.io/part-of: valkey
+            istio.io/dataplane-mode: none
+            sidecar.istio.io/inject: 'false'
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - bootstrap
+            - --origin=s3://imports/dump.rdb
+            - --rdb=dump.rdb
+            command:
+            - python
+            - -u
+            - -I
+            - -S
+            - /opt/backup/backup.pyz
+            env:
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  apiVersion: v1
+                  fieldPath: metadata.namespace
+            - name: INSTANCE
+              value: scratch
+            - name: VALKEY_ARCHITECTURE
+              value: replica
+            - name: VALKEY_WORKLOAD
+              value: StatefulSet
+            - name: VALKEY_USER
+              value: _restore
+            - name: VALKEY_SYSTEM_SECRET
+              value: /etc/valkey-system
+            - name: STORAGE_URL
+              value: s3://imports
+            - name: STORAGE_RCLONE
+              value: /opt/rclone/rclone
+            - name: RCLONE_S3_PROVIDER
+              value: AWS
+            - name: AWS_ACCESS_KEY_ID
+              valueFrom:
+                secretKeyRef:
+                  key: AWS_ACCESS_KEY_ID
+                  name: import-credentials
+            - name: AWS_SECRET_ACCESS_KEY
+              valueFrom:
+                secretKeyRef:
+                  key: AWS_SECRET_ACCESS_KEY
+                  name: import-credentials
+            image: python:3.13-slim
+            imagePullPolicy: IfNotPresent
+            name: job
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/backup
+              name: job-code
+              readOnly: true
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: job-api
+              readOnly: true
+            - mountPath: /tmp
+              name: job-tmp
+            - mountPath: /etc/valkey-system
+              name: system
+              readOnly: true
+            - mountPath: /opt/rclone
+              name: job-rclone
+              readOnly: true
+            - mountPath: /scratch
+              name: job-scratch
+          enableServiceLinks: false
+          initContainers:
+          - command:
+            - cp
+            - /usr/local/bin/rclone
+            - /opt/rclone
+            image: rclone/rclone:1.73.3
+            imagePullPolicy: IfNotPresent
+            name: rclone
+            resources:
+              limits:
+                memory: 384Mi
+              requests:
+                cpu: 100m
+                memory: 192Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /opt/rclone
+              name: job-rclone
+          - command:
+            - valkey-server
+            - --port
+            - '0'
+            - --unixsocket
+            - /scratch/server.sock
+            - --unixsocketperm
+            - '666'
+            - --dir
+            - /scratch
+            - --dbfilename
+            - dump.rdb
+            - --logfile
+            - /scratch/server.log
+            - --loglevel
+            - warning
+            - --save
+            - ''
+            - --databases
+            - '1024'
+            - --rdbcompression
+            - 'no'
+            - --enable-debug-command
+            - local
+            image: valkey/valkey:9.1.2
+            imagePullPolicy: IfNotPresent
+            name: scratch
+            resources:
+              limits:
+                memory: 256Mi
+              requests:
+                cpu: 100m
+                memory: 256Mi
+            restartPolicy: Always
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            terminationMessagePolicy: FallbackToLogsOnError
+            volumeMounts:
+            - mountPath: /scratch
+              name: job-scratch
+          restartPolicy: Never
+          securityContext:
+            fsGroup: 999
+            runAsGroup: 999
+            runAsNonRoot: true
+            runAsUser: 999
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: scratch-backup
+          terminationGracePeriodSeconds: 30
+          volumes:
+          - configMap:
+              name: scratch-backup
+            name: job-code
+          - name: job-api
+            projected:
+              defaultMode: 288
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3607
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      apiVersion: v1
+                      fieldPath: metadata.namespace
+                    path: namespace
+          - emptyDir:
+              medium: Memory
+              sizeLimit: 16Mi
+            name: job-tmp
+          - name: system
+            secret:
+              defaultMode: 288
+              items:
+              - key: _restore
+                path: _restore
+              secretName: scratch-system
+          - emptyDir: {}
+            name: job-rclone
+          - emptyDir: {}
+            name: job-scratch
+  schedule: '@yearly'
+  successfulJobsHistoryLimit: 1
+  suspend: true
+---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -102,6 +347,29 @@ spec:
     matchLabels:
       app.kubernetes.io/instance: scratch
       app.kubernetes.io/name: valkey
+  policyTypes:
+  - Ingress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/scratch
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: scratch
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: scratch-backup
+  namespace: valkey
+spec:
+  ingress: []
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/instance: scratch
+      app.kubernetes.io/name: valkey-backup
   policyTypes:
   - Ingress
 ---
@@ -255,6 +523,47 @@ rules:
   - update
 ---
 apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/scratch
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: scratch
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: scratch-backup
+  namespace: valkey
+rules:
+- apiGroups:
+  - ''
+  resourceNames:
+  - scratch-declared
+  resources:
+  - configmaps
+  verbs:
+  - get
+- apiGroups:
+  - ''
+  resourceNames:
+  - scratch-status
+  resources:
+  - configmaps
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - ''
+  resourceNames:
+  - scratch-s0-0
+  resources:
+  - pods
+  verbs:
+  - get
+---
+apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   annotations:
@@ -275,6 +584,29 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: scratch-agent
+  namespace: valkey
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/scratch
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: scratch
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: scratch-backup
+  namespace: valkey
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: scratch-backup
+subjects:
+- kind: ServiceAccount
+  name: scratch-backup
   namespace: valkey
 ---
 apiVersion: v1
@@ -391,6 +723,22 @@ metadata:
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
   name: scratch-agent
+  namespace: valkey
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/scratch
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: scratch
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: scratch-backup
   namespace: valkey
 ---
 apiVersion: apps/v1

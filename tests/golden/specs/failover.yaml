@@ -7,6 +7,8 @@ valkey:instances:
       tls: {certificate: {issuerRef: {name: internal-ca, kind: ClusterIssuer}}, clientAuth: required}
       policy: {clients: [{namespaceSelector: {}, podSelector: {matchLabels: {app: worker}}}], egress: true}
       clusterDomain: cluster.local
+    bootstrap:
+      source: {host: redis.legacy.svc, port: 6380, passwordSecret: {name: legacy}, tls: {caSecret: {name: legacy-ca}}}
     minReplicasToWrite: 1
     sentinel:
       downAfterMilliseconds: 2000

@@ -112,6 +112,8 @@ class ReconcileReporter:
             failure: Why the reconcile failed, or "".
             in_progress: Whether the reconcile has only started. The previous failure is then kept.
         """
+        if (bootstrap := self.status.incomplete_bootstrap) and observed.phase == Phase.READY:
+            observed, not_ready_reason = replace(observed, phase=str(Phase.INITIALIZING)), bootstrap.condition.message
         failure = self.status.failure if in_progress else failure
         failed_process = self.status.failed_process if in_progress else self._observer
         status = replace(
@@ -235,7 +237,9 @@ def _run(reconciler: Healer, reporter: ReconcileReporter) -> ReconcileResult:
 
     problems = reconciler.find_problems()
     if problems is None:
-        if reporter.status.phase != Phase.READY:
+        # The status of a bootstrap that failed keeps its error until the next `pulumi up`.
+        current = (Phase.INITIALIZING, Phase.FAILED) if reporter.status.incomplete_bootstrap else (Phase.READY,)
+        if reporter.status.phase not in current:
             write_status()
         return ReconcileResult(Outcome.UNCHANGED)
     reporter.log(f"reconciling: {'; '.join(problems[:5])}")

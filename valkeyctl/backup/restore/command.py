@@ -10,10 +10,11 @@ from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import find_backup
 from valkeyctl.backup.restore.copy import Existing, inspect, restore
 from valkeyctl.backup.restore.origin import BackupOrigin, Origin, RdbOrigin, SourceOrigin
-from valkeyctl.backup.restore.source import SECRETS_DIRECTORY, Source
+from valkeyctl.backup.restore.source import Source
 from valkeyctl.backup.restore.target import Instance
 from valkeyctl.backup.scratch import Scratch
 from valkeyctl.dataplane.model import CLIENT_PORT, Address
+from valkeyctl.kube.labels import SOURCE_SECRETS_DIR
 
 
 def add_subcommands(add_parser: Callable[..., ArgumentParser]) -> None:
@@ -43,7 +44,7 @@ def add_origin_arguments(parser: ArgumentParser) -> None:
 def origin_of(job: Job, args: Namespace) -> Origin:
     """Return the origin that the arguments name. Raises StorageError or PermanentError."""
     if args.source:
-        secrets = Path(job.variables.get("VALKEY_SOURCE_SECRETS", SECRETS_DIRECTORY))
+        secrets = Path(job.variables.get("VALKEY_SOURCE_SECRETS", SOURCE_SECRETS_DIR))
         address = Address(args.source, args.source_port)
         return SourceOrigin(
             Source.with_secrets(

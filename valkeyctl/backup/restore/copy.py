@@ -33,6 +33,16 @@ class Existing(StrEnum):
     """Delete all keys and functions first."""
 
 
+class NotEmptyError(PermanentError):
+    """The instance has keys or functions, and the restore may not change them."""
+
+
+def not_empty(cause: str) -> NotEmptyError:
+    """Return the error for an instance that has data."""
+    remedy = "Remove `bootstrap`, or restore into a new instance."
+    return NotEmptyError("the instance already has data", cause=cause, remedy=remedy)
+
+
 def inspect(origin: Origin, report: Reporter) -> dict[str, object]:
     """Return the Job's result that describes an origin. Changes nothing. Raises ValkeyctlError."""
 
@@ -152,11 +162,7 @@ class _Restore:
 def _require_empty(primaries: Sequence[Info]) -> None:
     keys, libraries = sum(map(key_count, primaries)), max(map(_libraries, primaries))
     if keys or libraries:
-        raise PermanentError(
-            "the instance already has data",
-            cause=f"it has {format_keys(keys)}" if keys else "it has functions",
-            remedy="Remove `bootstrap`, or restore into a new instance.",
-        )
+        raise not_empty(f"it has {format_keys(keys)}" if keys else "it has functions")
 
 
 def _capacity(primaries: Sequence[Info]) -> Capacity:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import ssl
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,10 +16,7 @@ from valkeyctl.dataplane.acl import DEFAULT, SOURCE_COMMANDS
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE
-
-SECRETS_DIRECTORY = "/source"
-"""Where the Job's Pod has the source's `PASSWORD_FILE` and TLS files. Each of them is optional."""
-PASSWORD_FILE = "password"  # noqa: S105 - a file name
+from valkeyctl.kube.labels import PASSWORD_KEY
 
 _CONNECT_REMEDY = (
     "Check `host`, `port` and `tls` in `bootstrap.source`, and that firewalls and NetworkPolicies let the Job connect "
@@ -35,6 +32,7 @@ class Source:
     Attributes:
         user: The ACL user, or "" for the default user.
         server_name: The name for which the certificates must be valid, or "" to derive it from the addresses.
+        route: Returns where to connect for an address, such as the local end of a port-forward.
     """
 
     address: Address
@@ -42,11 +40,12 @@ class Source:
     password: bytes | None = field(default=None, repr=False)
     tls: ssl.SSLContext | None = field(default=None, repr=False)
     server_name: str = ""
+    route: Callable[[Address], Address] = lambda address: address
 
     @classmethod
     def with_secrets(cls, secrets: Path, address: Address, *, user: str, tls: bool, server_name: str) -> Self:
         """Return a source with the password and TLS files in `secrets`. Raises PermanentError if they are invalid."""
-        password_file = secrets / PASSWORD_FILE
+        password_file = secrets / PASSWORD_KEY
         return cls(
             address=address,
             user=user,
@@ -92,8 +91,9 @@ class Source:
         server_name = self.server_name or next(
             (host for host in (address.host, self.address.host) if not _is_ip_address(host)), address.host
         )
+        routed = self.route(address)
         with Connection.open(
-            name, address.host, address.port, tls=self.tls, server_name=server_name, remedy=_CONNECT_REMEDY
+            name, routed.host, routed.port, tls=self.tls, server_name=server_name, remedy=_CONNECT_REMEDY
         ) as connection:
             self._authenticate(connection)
             try:

@@ -13,7 +13,7 @@ from hashlib import sha256
 from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.labels import SERVER_CONTAINER, VERSION_LABEL, backup_name
-from valkeyctl.kube.status import read_status
+from valkeyctl.kube.status import BootstrapState, read_status
 from valkeyctl.kube.workloads import name_of, replicas_of, shard_of, template_of
 from valkeyctl.operations.backup.commands import describe_contents, require_template
 from valkeyctl.operations.backup.diagnosis import JobError
@@ -69,6 +69,10 @@ def pending_upgrade(api: Api, ref: InstanceRef, target: UpgradeTarget) -> Pendin
     pods, status = discovery.pods(), read_status(api, ref.namespace, ref.instance)
     if any(map(target.is_run_by, pods)) or status is None or not status.formed:
         return None
+    if (bootstrap := status.incomplete_bootstrap) and (
+        bootstrap.state is BootstrapState.STARTED or not status.finished
+    ):
+        return None  # The data is only a partial copy, and its origin may need the newer version.
     identity = " ".join((target.image, *sorted(pod["metadata"]["uid"] for pod in pods)))
     running = frozenset(shard_of(name_of(one), ref.instance) or 0 for one in workloads if replicas_of(one))
     return PendingUpgrade(target, running, sha256(identity.encode()).hexdigest()[:16])

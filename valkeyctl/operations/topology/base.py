@@ -236,7 +236,7 @@ class Updater(Protocol):
         ...
 
     def finish(self) -> UpdateResult:
-        """Return the final state after `reconcile` has succeeded."""
+        """Return the final state after `reconcile` has succeeded. A further call observes the instance again."""
         ...
 
     def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:

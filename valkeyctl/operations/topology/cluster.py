@@ -237,6 +237,7 @@ class ClusterUpdater:
     def finish(self) -> UpdateResult:
         """Scale down leftover shards, and return the final state."""
         spec, view = self.session.spec, self._final_view or self._observe()
+        self._final_view = None
         if spec.leaving and not self._desired.layout_changed:
             # Pulumi never deletes workloads that are missing from its state, as after a scale-out that was killed
             # and then reverted. If scaling them down fails now, the next `pulumi up` detects it as drift.

@@ -10,7 +10,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup.fake_jobs import INSTANCE, NAMESPACE, PODS, FakeJobs, cron_job
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.labels import SHARD_LABEL, VERSION_LABEL, instance_labels
-from valkeyctl.kube.status import InstanceStatus, write_status
+from valkeyctl.kube.status import BootstrapRecord, BootstrapState, InstanceStatus, write_bootstrap, write_status
 from valkeyctl.operations.backup.diagnosis import JobFailedError
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.providers import upgrade_backup
@@ -163,3 +163,10 @@ def test_upgrade_with_a_scale_in_is_refused(instance: Instance) -> None:
     instance.provider.on_check({}, instance.props(NEW, shards=3))
     with pytest.raises(ChangeRefusedError, match="removes shards"):
         instance.provider.on_check({}, instance.props(NEW, shards=1))
+
+
+def test_incomplete_bootstrap_needs_no_backup(instance: Instance, jobs: FakeJobs, api: Api) -> None:
+    write_bootstrap(api, NAMESPACE, INSTANCE, BootstrapRecord(BootstrapState.PENDING, "a file from a newer server"))
+    assert instance.preview(NEW) == []
+    instance.update(NEW)
+    assert jobs.created == 0

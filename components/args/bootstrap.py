@@ -1,0 +1,181 @@
+"""The `bootstrap` key: the first contents of a new instance, from a backup, an RDB file or a running server."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Iterator
+from typing import Annotated, ClassVar, Self
+
+from pydantic import AfterValidator, Field, model_validator
+
+from valkeyctl.backup.manifest import LATEST
+from valkeyctl.dataplane.model import CLIENT_PORT
+from valkeyctl.dataplane.tls import CERT_FILE, KEY_FILE
+
+from ..names import object_name_problem
+from .backup import Backup, CaSecret, Destination, JobSettings
+from .deferred import Plain
+from .resources import Resources
+from .validation import Model, ObjectName, Problem, SecretKey, between, fail, raise_problems
+
+#: A backup's name is that of its directory, which may have been renamed.
+BACKUP_NAME = r"\w[\w.-]*"
+SHA256 = r"[0-9a-fA-F]{64}"
+
+
+def _backup_name(value: str) -> str:
+    if not re.fullmatch(BACKUP_NAME, value, re.ASCII):
+        fail(f"must be {LATEST} or a name from `valkeyctl backup list`, such as 20261130-030000-4f9c")
+    return value
+
+
+def _file(value: str) -> str:
+    if not value.isprintable() or "$" in value or {"", ".", ".."} & set(value.split("/")):
+        fail("must be a relative path without $, such as dump.rdb or exports/dump.rdb")
+    return value
+
+
+def _sha256(value: str) -> str:
+    return value.lower() if re.fullmatch(SHA256, value) else fail("must be 64 hexadecimal digits, as sha256sum prints")
+
+
+def _host(value: str) -> str:
+    try:
+        ipaddress.ip_address(value)
+    except ValueError:
+        if object_name_problem(value.lower().removesuffix(".")):
+            reason = "must be a DNS name or an IP address, without a scheme, password or port"
+            raise_problems([Problem((), "(hidden)" if "@" in value else value, reason)])
+    return value
+
+
+def _username(value: str) -> str:
+    return value if re.fullmatch(r"\S+", value) else fail("must be the name of an ACL user, without spaces")
+
+
+Host = Annotated[str, AfterValidator(_host)]
+
+
+class BootstrapBackup(Destination):
+    """A backup to restore. Without `s3` and `pvc`, it is read from the instance's own `backup.destination`."""
+
+    is_optional: ClassVar[bool] = True
+
+    name: Annotated[str, AfterValidator(_backup_name)] = Field(
+        default=LATEST, description=f"Name of the backup, as `valkeyctl backup list` shows it, or `{LATEST}`."
+    )
+
+
+class BootstrapRdb(Destination):
+    """An RDB file to restore."""
+
+    file: Annotated[str, AfterValidator(_file)] = Field(
+        description="Name of the uncompressed RDB file, relative to `path`. Here, `path` defaults to the root of the "
+        "bucket or volume."
+    )
+    sha256: Annotated[str, AfterValidator(_sha256)] | None = Field(
+        default=None,
+        description="Expected SHA-256 checksum of the file. It is checked before the first key is written.",
+    )
+
+
+class SourceTls(Model):
+    """TLS settings for the connections to a source."""
+
+    ca_secret: CaSecret | None = Field(
+        default=None, description="Secret with the CA bundle that verifies the source. Defaults to the public CAs."
+    )
+    certificate_secret: ObjectName | None = Field(
+        default=None,
+        description=f"Name of a Secret with `{CERT_FILE}` and `{KEY_FILE}`, if the source requires a client "
+        "certificate.",
+    )
+    server_name: Host | None = Field(
+        default=None, description="Name that the source's certificate must cover. Defaults to `host`."
+    )
+
+
+class Source(Model):
+    """A running Redis or Valkey server or cluster. It is never modified."""
+
+    host: Host = Field(description="DNS name or IP address of the primary, or of any node of a cluster.")
+    port: Annotated[int, between(1, 65535, "must be a port, 1 to 65535")] = Field(
+        default=CLIENT_PORT, description="Client port of the source."
+    )
+    username: Annotated[str, AfterValidator(_username)] | None = Field(
+        default=None, description="ACL user on the source. Defaults to `default`. Requires `passwordSecret`."
+    )
+    password_secret: SecretKey | None = Field(
+        default=None, description="Secret with the password, in the namespace of the new instance."
+    )
+    tls: SourceTls | None = Field(default=None, description="Connects with TLS. Write `{}` for the defaults.")
+    follow: Plain[bool] = Field(
+        default=False,
+        description="Keeps replicating from the source instead of copying it once. The instance is read-only, and "
+        "automatic failover is suspended, until you remove `bootstrap`. Requires `architecture: replica`.",
+    )
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        if self.username is not None and self.password_secret is None:
+            raise_problems([Problem(("username",), self.username, "requires passwordSecret")])
+        return self
+
+
+class Bootstrap(JobSettings):
+    """The origin of a new instance's data, and the settings of the Job that copies it."""
+
+    backup: BootstrapBackup | None = Field(
+        default=None, description="Restores a backup of any topology and number of shards."
+    )
+    rdb: BootstrapRdb | None = Field(default=None, description="Restores one RDB file from Redis or Valkey.")
+    source: Plain[Source | None] = Field(
+        default=None, description="Copies a running Redis or Valkey, standalone or cluster."
+    )
+    scratch_resources: Resources | None = Field(
+        default=None,
+        description="CPU and memory of the temporary server that loads the RDB files, one at a time. Defaults to the "
+        "instance's `resources`. Set it if a file is too large for one server, as when restoring into more shards.",
+    )
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        if sum(origin is not None for origin in (self.backup, self.rdb, self.source)) != 1:
+            fail("requires exactly one of backup, rdb and source")
+        return self
+
+    @property
+    def storage(self) -> Destination | None:
+        """The location that the Job reads, or None for a source. See `with_default_storage` for a backup."""
+        if self.rdb is None:
+            return self.backup
+        places = {"s3": self.rdb.s3, "pvc": self.rdb.pvc}
+        rooted = {key: place.model_copy(update={"path": place.path or ""}) for key, place in places.items() if place}
+        return self.rdb.model_copy(update=rooted)
+
+    @property
+    def egress_ports(self) -> set[int]:
+        """The TCP ports of the origin."""
+        if self.source is not None:
+            # A NetworkPolicy sees the port of the Pods, which may differ from that of their Service.
+            return {self.source.port, CLIENT_PORT}
+        return self.storage.ports if self.storage else set()
+
+    def with_default_storage(self, own: Backup | None) -> Bootstrap:
+        """Return a copy that reads its backup from the destination of `own`, unless it names a location itself."""
+        if own is None or self.backup is None or self.backup.s3 is not None or self.backup.pvc is not None:
+            return self
+        backup = self.backup.model_copy(update={"s3": own.destination.s3, "pvc": own.destination.pvc})
+        return self.model_copy(update={"backup": backup})
+
+
+def bootstrap_problems(bootstrap: Bootstrap, *, has_backup: bool, can_follow: bool) -> Iterator[Problem]:
+    """Yield the conflicts with other keys. `has_backup` is whether the instance has the key `backup`."""
+    backup, source = bootstrap.backup, bootstrap.source
+    if backup is not None and backup.s3 is None and backup.pvc is None and not has_backup:
+        reason = "requires s3 or pvc, because the instance has no backup.destination"
+        yield Problem(("bootstrap", "backup"), backup, reason)
+    if source is not None and source.follow and not can_follow:
+        reason = "requires architecture: replica; omit the key to copy the source once"
+        yield Problem(("bootstrap", "source", "follow"), source.follow, reason)

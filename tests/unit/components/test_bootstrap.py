@@ -1,0 +1,119 @@
+"""The `bootstrap` key: its validation, the Job's template, and the input of the assignment."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pulumi
+import pytest
+
+from components import ClusterArgs, FailoverArgs, ReplicaArgs, ValkeyCluster, ValkeyFailover, ValkeyReplica
+from settings import parse
+from tests.unit.components.recording import Program, record
+from valkeyctl.backup.main import _parser
+from valkeyctl.kube.serialization import decode
+from valkeyctl.operations.bootstrap.spec import BootstrapSpec
+
+BUCKET = {"s3": {"bucket": "backups", "credentialsSecret": {"name": "s3"}}}
+SOURCE = {"host": "redis.legacy.svc"}
+TOPOLOGIES: dict[str, tuple[Any, Any, str]] = {
+    "cluster": (ValkeyCluster, ClusterArgs, "SlotAssignment"),
+    "failover": (ValkeyFailover, FailoverArgs, "PrimaryAssignment"),
+    "replica": (ValkeyReplica, ReplicaArgs, "PrimaryAssignment"),
+}
+
+
+def declared(architecture: str = "replica", **spec: Any) -> Program:
+    component, args, _ = TOPOLOGIES[architecture]
+    return record(lambda: component("carts", args(namespace="shop", **spec)) and None)
+
+
+def job_pod(program: Program) -> dict[str, Any]:
+    return program["CronJob carts-bootstrap"].inputs["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+
+
+@pytest.mark.parametrize(
+    ("bootstrap", "fact"),
+    [
+        ({}, "exactly one of backup, rdb and source"),
+        ({"backup": BUCKET, "source": SOURCE}, "exactly one of backup, rdb and source"),
+        ({"backup": {}}, "has no backup.destination"),
+        ({"backup": {"name": "../other", **BUCKET}}, "backup list"),
+        ({"rdb": {"file": "dump.rdb"}}, "must have s3 or pvc"),
+        ({"rdb": {"file": "../dump.rdb", **BUCKET}}, "relative path"),
+        ({"rdb": {"file": "dump.rdb", "sha256": "abc", **BUCKET}}, "64 hexadecimal digits"),
+        ({"source": {"host": "redis:6379"}}, "without a scheme"),
+        ({"source": {"host": "redis://:hunter2@redis"}}, "without a scheme"),
+        ({"source": {**SOURCE, "username": "reader"}}, "requires passwordSecret"),
+        ({"source": {**SOURCE, "follow": True}}, "requires architecture: replica"),
+    ],
+)
+def test_invalid_spec_is_rejected(bootstrap: dict[str, Any], fact: str) -> None:
+    (problem,), _ = parse({"valkey:instances": json.dumps({"carts": {"bootstrap": bootstrap}})})
+    assert problem.startswith("valkey:instances.carts.bootstrap")
+    assert fact in problem
+    assert "hunter2" not in problem
+
+
+def test_instance_name_must_leave_room_for_the_cron_job() -> None:
+    (problem,), _ = parse({"valkey:instances": json.dumps({"c" * 43: {"bootstrap": {"source": SOURCE}}})})
+    assert "shorter instance name" in problem
+
+
+@pytest.mark.parametrize("architecture", TOPOLOGIES)
+def test_backup_is_read_from_the_own_destination_without_changing_the_servers(architecture: str) -> None:
+    program = declared(architecture, backup={"destination": BUCKET}, bootstrap={"backup": {}})
+    assignment = f"{TOPOLOGIES[architecture][2]} carts"
+    spec = decode(BootstrapSpec, program[assignment].inputs["bootstrap"]).in_namespace("shop")
+    assert spec.bucket is not None
+    assert spec.origin == "the latest backup in s3://backups/shop/carts"
+    assert spec.bucket.variables["STORAGE_URL"] == "s3://backups/shop/carts"
+    assert "CronJob carts-bootstrap" in program.below(assignment)
+    assert program["CronJob carts-bootstrap"].inputs["spec"]["suspend"] is True
+    args = _parser().parse_args(job_pod(program)["containers"][0]["args"])
+    assert (args.backup, args.origin.replace("$(POD_NAMESPACE)", "shop")) == ("latest", spec.origin)
+    assert program["StatefulSet carts-s0"].inputs == declared(architecture)["StatefulSet carts-s0"].inputs
+
+
+def test_rdb_file_is_read_from_the_root_of_a_read_only_volume() -> None:
+    rdb = {"file": "dump.rdb", "sha256": "AB" * 32, "pvc": {"claimName": "imports"}}
+    pod = job_pod(declared(bootstrap={"rdb": rdb, "scratchResources": {"limits": {"memory": "8Gi"}}}))
+    args = _parser().parse_args(pod["containers"][0]["args"])
+    assert (args.origin, args.rdb, args.sha256) == ("pvc://imports/dump.rdb", "dump.rdb", "ab" * 32)
+    assert {"name": "STORAGE_URL", "value": "/backups"} in pod["containers"][0]["env"]
+    assert {"claimName": "imports", "readOnly": True} in [one.get("persistentVolumeClaim") for one in pod["volumes"]]
+    assert pod["initContainers"][-1]["resources"]["limits"] == {"memory": "8Gi"}
+
+
+def test_source_secrets_are_mounted_as_files() -> None:
+    tls = {"caSecret": {"name": "ca"}, "certificateSecret": "client", "serverName": "redis"}
+    source = {**SOURCE, "port": 6380, "username": "reader", "passwordSecret": {"name": "old", "key": "pw"}, "tls": tls}
+    pod = job_pod(declared(bootstrap={"source": source}))
+    args = _parser().parse_args(pod["containers"][0]["args"])
+    assert (args.source, args.source_port, args.source_user) == ("redis.legacy.svc", 6380, "reader")
+    assert (args.source_tls, args.source_server_name) == (True, "redis")
+    secrets = [one["secret"] for one in pod["volumes"][-1]["projected"]["sources"]]
+    assert {item["path"]: (secret["name"], item["key"]) for secret in secrets for item in secret["items"]} == {
+        "password": ("old", "pw"),
+        "ca.crt": ("ca", "ca.crt"),
+        "tls.crt": ("client", "tls.crt"),
+        "tls.key": ("client", "tls.key"),
+    }
+    assert "initContainers" not in pod
+
+
+def test_followed_source_has_no_job() -> None:
+    program = declared(bootstrap={"source": {**SOURCE, "follow": True}})
+    assert program.of("CronJob") == []
+    assert not program["PrimaryAssignment carts"].inputs.get("bootstrap")
+
+
+def test_source_may_be_an_output() -> None:
+    def program() -> None:
+        source: Any = {"host": pulumi.Output.from_input("cache.example.com")}
+        ValkeyReplica("carts", ReplicaArgs(bootstrap={"source": source}))
+
+    recorded = record(program)
+    assert "--source=cache.example.com" in job_pod(recorded)["containers"][0]["args"]
+    assert recorded["PrimaryAssignment carts"].inputs["bootstrap"]["source"]["host"] == "cache.example.com"

@@ -1,0 +1,1 @@
+"""Tests of the deployer's side of a bootstrap."""

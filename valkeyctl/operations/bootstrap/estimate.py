@@ -1,0 +1,155 @@
+"""The size of a bootstrap's origin, read from the deployer's machine. Read-only, and without a Pod.
+
+Only metadata is read: a backup's manifest, the header of an RDB file, or `INFO` of a running source. The deployer may
+lack the network path or the identity that the Job has, so a failure here does not mean that the Job will fail.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import ssl
+import tempfile
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from valkeyctl.agent.datadir import RDB_HEADER_BYTES, parse_rdb_header
+from valkeyctl.backup.dataset import Dataset
+from valkeyctl.backup.manifest import find_backup
+from valkeyctl.backup.restore.origin import SourceOrigin
+from valkeyctl.backup.restore.source import Source
+from valkeyctl.backup.storage import CA_FILE_VARIABLE, Storage, storage_from
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.pool import fan_out
+from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.dataplane.tls import CERT_FILE, KEY_FILE, load_pair
+from valkeyctl.kube.client import Api
+from valkeyctl.kube.secrets import read_keys
+from valkeyctl.operations.bootstrap.forward import Forwarder
+from valkeyctl.operations.bootstrap.spec import BootstrapSpec, BucketAccess, SecretKeyRef, SourceAccess
+
+#: Seconds that a preview waits for the origin.
+TIMEOUT_S = 15.0
+_ENDPOINT_VARIABLE = "RCLONE_S3_ENDPOINT"
+#: Fail fast, so that the preview can report the cause within `TIMEOUT_S`.
+_RCLONE_SETTINGS = {"RCLONE_CONTIMEOUT": "5s", "RCLONE_TIMEOUT": "5s", "RCLONE_LOW_LEVEL_RETRIES": "1"}
+
+
+class NotReadableError(ValkeyctlError):
+    """The origin cannot be read from this machine, although nothing is wrong with it."""
+
+
+@dataclass(frozen=True)
+class Estimate:
+    """The contents of an origin. `dataset` is None if the memory that they need is unknown."""
+
+    summary: str
+    dataset: Dataset | None
+
+
+def estimate(api: Api, namespace: str, spec: BootstrapSpec) -> Estimate:
+    """Read the size of the origin within `TIMEOUT_S`. Raises NotReadableError, or the ValkeyctlError of the attempt."""
+    with ExitStack() as cleanup:
+        reader = _Reader(Forwarder(api, namespace, cleanup))
+
+        def attempt(_: None) -> Estimate | ValkeyctlError:
+            try:
+                return reader.read(spec)
+            except ValkeyctlError as error:
+                failure = reader.forwarder.failure
+                return NotReadableError("the port-forward failed", cause=failure) if failure else error
+
+        late = NotReadableError(f"it did not respond within {TIMEOUT_S:g} s")
+        result = fan_out((None,), attempt, max_parallel=1, timeout_s=TIMEOUT_S, on_timeout=lambda _: late)[None]
+    if isinstance(result, ValkeyctlError):
+        raise result
+    return result
+
+
+@dataclass(frozen=True)
+class _Reader:
+    forwarder: Forwarder
+
+    def read(self, spec: BootstrapSpec) -> Estimate:
+        if spec.source is not None:
+            with SourceOrigin(self._source(spec.source)).open() as contents:
+                return Estimate(contents.dataset.describe(), contents.dataset)
+        if spec.bucket is None:
+            raise NotReadableError("only a Pod can read a PVC")
+        storage = self._storage(spec.bucket)
+        if spec.rdb:
+            return _estimate_rdb(storage, spec.rdb)
+        manifest = find_backup(storage, spec.backup)
+        dataset = Dataset.from_manifest(manifest)
+        return Estimate(f"{manifest.name}, taken at {manifest.started_at}, {dataset.describe()}", dataset)
+
+    def _storage(self, bucket: BucketAccess) -> Storage:
+        if shutil.which("rclone") is None:
+            raise NotReadableError("rclone is not on PATH")
+        # Without a Secret, the deployer's AWS credentials replace the Job's workload identity.
+        ignored = ("RCLONE_", "STORAGE_", *(("AWS_",) if bucket.secret_variables else ()))
+        variables = {
+            **{name: value for name, value in os.environ.items() if not name.startswith(ignored)},
+            **_RCLONE_SETTINGS,
+            **bucket.variables,
+            **{name: self._secret(reference) for name, reference in bucket.secret_variables.items()},
+        }
+        if bucket.ca_bundle is not None:
+            ca_file = Path(self.forwarder.cleanup.enter_context(tempfile.TemporaryDirectory()), "ca.crt")
+            ca_file.write_text(self._secret(bucket.ca_bundle))
+            variables[CA_FILE_VARIABLE] = str(ca_file)
+        if endpoint := variables.get(_ENDPOINT_VARIABLE):
+            variables |= self._routing_variables(endpoint)
+        return storage_from(variables)
+
+    def _routing_variables(self, endpoint: str) -> dict[str, str]:
+        """Return the variables that lead rclone through a port-forward if `endpoint` is a Service."""
+        url = urlsplit(endpoint)
+        is_https = url.scheme == "https"
+        address = Address(url.hostname or "", url.port or (443 if is_https else 80))
+        local = self.forwarder.route(address, as_proxy=is_https)
+        if local == address:
+            return {}
+        if is_https:
+            return {"HTTPS_PROXY": f"http://{local}", "NO_PROXY": "", "no_proxy": ""}
+        return {_ENDPOINT_VARIABLE: url._replace(netloc=str(local)).geturl()}
+
+    def _source(self, access: SourceAccess) -> Source:
+        return Source(
+            address=Address(access.host, access.port),
+            user=access.user,
+            password=self._secret(access.password).encode() if access.password else None,
+            tls=self._tls_context(access) if access.tls else None,
+            server_name=access.server_name,
+            route=self.forwarder.route,
+        )
+
+    def _tls_context(self, access: SourceAccess) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        try:
+            if access.ca_bundle is None:
+                context.load_default_certs()
+            else:
+                context.load_verify_locations(cadata=self._secret(access.ca_bundle).encode("ascii", "ignore").decode())
+            if name := access.certificate_secret:
+                load_pair(context, *(self._secret(SecretKeyRef(name, key)) for key in (CERT_FILE, KEY_FILE)))
+        except OSError as error:
+            raise ValkeyctlError("the Secrets in `bootstrap.source.tls` are invalid", cause=str(error)) from error
+        return context
+
+    def _secret(self, reference: SecretKeyRef) -> str:
+        return read_keys(self.forwarder.api, self.forwarder.namespace, reference.name, (reference.key,), "bootstrap")[0]
+
+
+def _estimate_rdb(storage: Storage, path: str) -> Estimate:
+    """Return the file's size, and the memory that its server used. The header has no key count."""
+    size = format_bytes(storage.size(path))
+    with storage.open_read(path) as file:
+        used = parse_rdb_header(file.read(RDB_HEADER_BYTES)).used_memory
+    if used is None:
+        return Estimate(f"a file of {size}", None)
+    dataset = Dataset(server="", shards=1, databases={}, memory_bytes=used)
+    return Estimate(f"a file of {size}, from a server that used {format_bytes(used)}", dataset)

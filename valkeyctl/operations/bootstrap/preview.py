@@ -1,0 +1,135 @@
+"""The preview of a bootstrap: its origin, its size, and whether it fits. Read-only.
+
+Only an instance that has data fails the preview. Any other problem is a warning: the same `pulumi up` may create what
+is missing, and the Job repeats every check before it writes the first key.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Protocol
+
+from valkeyctl.backup.bootstrap import refusal, treatment_of_existing_keys
+from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, format_keys
+from valkeyctl.backup.report import PermanentError
+from valkeyctl.backup.restore.copy import Existing
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import key_count, parse_info
+from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.pool import MAX_PARALLEL, ConnectionPool
+from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.kube.status import BootstrapRecord, BootstrapState, read_status
+from valkeyctl.operations.bootstrap.estimate import NotReadableError, estimate
+from valkeyctl.operations.bootstrap.spec import BootstrapSpec
+from valkeyctl.operations.live_instance import find_instance
+from valkeyctl.operations.props import AssignmentInputs
+from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S
+
+_CHECKED_LATER = "`pulumi up` checks the origin and its size before it writes a key"
+
+
+class PreviewLog(Protocol):
+    """The part of the Pulumi engine that a preview uses."""
+
+    def log_planned(self, line: str, *, warn: bool = False) -> None:
+        """Log a planned change."""
+        ...
+
+    def warn(self, message: str) -> None:
+        """Log a warning."""
+        ...
+
+
+def preview_bootstrap(desired: AssignmentInputs, log: PreviewLog) -> None:
+    """Log what the next update does about the `bootstrap` key. Raises PermanentError if the instance has data."""
+    spec, record = desired.bootstrap, None
+    if spec is None or desired.paused:
+        return
+    with suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
+        status = read_status(kube_client(desired.ref), desired.namespace, desired.instance)
+        record = status.bootstrap if status else None
+    if record is not None and record.state is BootstrapState.COMPLETE:
+        if record.origin != spec.origin:
+            log.warn(
+                f"`bootstrap` has no effect, because it runs only once: the instance was filled from {record.origin}. "
+                f"To restore {spec.origin}, declare a new instance."
+            )
+        return
+    _preview_existing_keys(desired, spec, record, log)
+    _preview_origin(desired, spec, log)
+
+
+def _preview_existing_keys(
+    desired: AssignmentInputs, spec: BootstrapSpec, record: BootstrapRecord | None, log: PreviewLog
+) -> None:
+    existing = treatment_of_existing_keys(record, spec.origin, allow_data_loss=desired.allow_data_loss)
+    if existing is Existing.OVERWRITE:
+        # The Job keeps the backup that it selected, even if a newer one exists now.
+        selected = record.backup if record else ""
+        log.log_planned(f"resume the interrupted bootstrap{selected and f' from backup {selected}'}")
+    elif keys := _count_keys(desired):
+        if existing is Existing.REFUSE:
+            raise refusal(record, f"it has {format_keys(keys)}")
+        log.log_planned(
+            f"accept DATA LOSS because `allowDataLoss` is set: delete all {format_keys(keys)} and start the bootstrap "
+            "over",
+            warn=True,
+        )
+
+
+def _count_keys(desired: AssignmentInputs) -> int:
+    """Return the number of keys, counting the fullest reachable member of each shard."""
+    by_shard: dict[int, int] = {}
+    with suppress(ValkeyctlError):
+        live = find_instance(desired.ref, port=desired.port, credentials=desired.credentials)
+        if live is None:
+            return 0
+        with ConnectionPool(live.dialer, timeout_s=REPLY_TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+            replies = pool.each(live.discovery(), lambda client: client.execute([("INFO", "keyspace")])[0])
+        for member, reply in replies.items():
+            if isinstance(reply, bytes):
+                by_shard[member.shard] = max(by_shard.get(member.shard, 0), key_count(parse_info(reply)))
+    return sum(by_shard.values())
+
+
+def _preview_origin(desired: AssignmentInputs, spec: BootstrapSpec, log: PreviewLog) -> None:
+    action = f"{'copy' if spec.source else 'restore'} {spec.origin}"
+    try:
+        found = estimate(kube_client(desired.ref), desired.namespace, spec)
+    except ValkeyctlError as error:
+        log.log_planned(
+            f"{action}. Its size cannot be read from this machine: {error.problem.rstrip('.')}. {_CHECKED_LATER}",
+            warn=not isinstance(error, NotReadableError),
+        )
+        return
+    if found.dataset is None:
+        log.log_planned(f"{action} ({found.summary}). Its size in memory is unknown; {_CHECKED_LATER}")
+    else:
+        verdict, is_problem = _describe_fit(found.dataset, _capacity(desired))
+        log.log_planned(f"{action} ({found.summary}); {verdict}", warn=is_problem)
+
+
+def _capacity(desired: AssignmentInputs) -> Capacity:
+    """Return the limits that the desired settings give the servers. A missing setting has Valkey's default."""
+    settings = {**(desired.settings or {}).get("restart", {}), **desired.live_settings}
+    databases = settings.get("databases", 16) if desired.cluster is None else settings.get("cluster-databases", 1)
+    return Capacity(
+        shards=desired.shards,
+        maxmemory=int(settings.get("maxmemory", 0)),
+        policy=settings.get("maxmemory-policy", "noeviction"),
+        databases=int(databases),
+    )
+
+
+def _describe_fit(dataset: Dataset, capacity: Capacity) -> tuple[str, bool]:
+    """Return whether the data fits as a clause, and whether that is a problem."""
+    try:
+        if warning := check_fit(dataset, capacity):
+            return warning, True
+    except PermanentError as error:
+        return f"this will fail, because {error.message}", True
+    if not capacity.maxmemory:
+        return "the instance has no `maxmemory` to compare that with", False
+    total = format_bytes(capacity.shards * capacity.maxmemory)
+    return f"it fits into `maxmemory`, {total} in {pluralize(capacity.shards, 'shard')}", False
