@@ -79,4 +79,4 @@ def test_inline_program_deploys_and_reuses_its_retained_volume(sandbox: Sandbox,
 
     assert run("destroy", "up")["changes"] == [["delete"], ["create"]]
     replication_probe.assert_ready(kube, namespace, "cache", replicas=0)
-    assert probe.command(kube, namespace, "cache-s0-0", "GET kept") == "yes"
+    assert probe.command(kube, namespace, "cache-s0-0", "GET kept").strip() == "yes"
