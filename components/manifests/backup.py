@@ -154,7 +154,7 @@ def job_spec(pod: JobPod, *, timeout_s: int | None = None, retries: int = 2) -> 
 
 @dataclass(frozen=True)
 class _Part:
-    """What one feature adds to the Job's container (`env` and `mounts`) and to the Pod."""
+    """The additions of one feature to the Job's container (`env` and `mounts`) and to the Pod."""
 
     env: Sequence[Mapping[str, Any]] = ()
     mounts: Sequence[Mapping[str, Any]] = ()

@@ -37,7 +37,8 @@ class Retention:
     def expired(self, backups: Sequence[Manifest], newest: Manifest) -> list[Manifest]:
         """Return those of `backups`, which are ordered oldest first, that expire now that `newest` is complete.
 
-        These are only older backups of the same instance, and never `newest` itself.
+        These are only older backups of the same instance, and never `newest` itself. The last backup that has keys
+        never expires either, because empty ones follow a `FLUSHALL` or the loss of all data.
         """
         older = [
             backup
@@ -48,10 +49,11 @@ class Retention:
         ]
         surplus = 0 if self.count is None else len(older) + 1 - self.count
         max_age = timedelta.max if self.max_age_days is None else timedelta(days=self.max_age_days)
+        last_with_keys = next((backup for backup in (newest, *reversed(older)) if backup.keys), None)
         return [
             backup
             for index, backup in enumerate(older)
-            if index < surplus or newest.start_time - backup.start_time > max_age
+            if backup is not last_with_keys and (index < surplus or newest.start_time - backup.start_time > max_age)
         ]
 
 

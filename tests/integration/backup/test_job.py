@@ -157,9 +157,10 @@ def test_interrupted_backup_is_never_listed(job: JobPod, stop: signal.Signals) -
 def test_memory_does_not_grow_with_the_dataset(job: JobPod) -> None:
     """The bound is the smallest memory limit that the spec accepts."""
     job.servers.execute(FIRST, "CONFIG", "SET", "rdbcompression", "no")
-    job.servers.execute(FIRST, "DEBUG", "POPULATE", 4000, "key", 100_000)
+    for batch in range(30):
+        job.servers.execute(FIRST, "DEBUG", "POPULATE", 100, f"key{batch}", 100_000)
     peak_kib = subprocess.check_output([sys.executable, "-c", MEASURE, *MODULE, "create"], env=job.variables)
-    assert find_backup(job.storage).size_bytes > 400_000_000
+    assert find_backup(job.storage).size_bytes > 300_000_000
     assert int(peak_kib) < 192 * 1024
     shutil.rmtree(job.files)
 

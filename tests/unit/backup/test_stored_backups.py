@@ -36,9 +36,11 @@ def storage(tmp_path: Path) -> DirectoryStorage:
     return DirectoryStorage(tmp_path)
 
 
-def store(storage: DirectoryStorage, days_ago: float, *, instance: str = "sessions", name: str = "") -> Manifest:
+def store(
+    storage: DirectoryStorage, days_ago: float, *, instance: str = "sessions", name: str = "", keys: int = 1
+) -> Manifest:
     start = NOW - timedelta(days=days_ago)
-    shard = ShardFile(shard=0, file="shard-0.rdb", size_bytes=len(DATA), sha256=sha256(DATA).hexdigest(), keys=1)
+    shard = ShardFile(shard=0, file="shard-0.rdb", size_bytes=len(DATA), sha256=sha256(DATA).hexdigest(), keys=keys)
     manifest = Manifest(
         name=name or new_name(start),
         instance=instance,
@@ -89,6 +91,12 @@ def test_retention_spares_what_is_not_an_older_backup_of_the_instance(storage: D
     delete_expired(storage, Retention(count=1), newest, REPORT)
     assert list_backups(storage) == spared
     assert list(storage.files(expired.name)) == ["notes.txt"]
+
+
+def test_empty_backups_do_not_displace_the_last_one_with_keys(storage: DirectoryStorage) -> None:
+    _, good, _, newest = (store(storage, days, keys=keys) for days, keys in ((9, 5), (8, 5), (7, 0), (0, 0)))
+    delete_expired(storage, Retention(count=1, max_age_days=1), newest, REPORT)
+    assert list_backups(storage) == [good, newest]
 
 
 def test_manifest_is_deleted_first(storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,8 @@ import pulumi
 import pytest
 
 import valkeyctl
-from valkeyctl.providers.agent_bundle import BUNDLE_FILE, LIBRARIES, Bundle, agent_bundle, build
+from valkeyctl.agent.bootstrap import MAIN_MODULE
+from valkeyctl.providers.agent_bundle import BUNDLE_FILE, JOB_BUNDLE_FILE, LIBRARIES, Bundle, agent_bundle, build
 
 PACKAGE = Path(valkeyctl.__file__).parent
 
@@ -139,7 +140,9 @@ def test_the_bundle_fits_into_a_config_map() -> None:
 
 
 def test_stripping_preserves_the_code_of_every_module() -> None:
-    for path, source in agent_bundle().modules.items():
+    modules = {**agent_bundle().modules, **agent_bundle(JOB_BUNDLE_FILE).modules}
+    del modules[f"{MAIN_MODULE}.py"]  # It is generated.
+    for path, source in modules.items():
         assert normalized_ast(source) == normalized_ast(original_file(path).read_bytes()), path
 
 
