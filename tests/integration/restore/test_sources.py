@@ -26,7 +26,8 @@ from tests.integration.restore.harness import (
 )
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT
-from valkeyctl.backup.restore.reader import BATCH_BYTES, payload_bytes, read_database
+from valkeyctl.backup.restore.counts import Keyspace
+from valkeyctl.backup.restore.reader import BATCH_BYTES, Expiry, payload_bytes, read_database
 from valkeyctl.backup.restore.source import Source
 from valkeyctl.dataplane import acl
 from valkeyctl.dataplane.model import Address
@@ -151,6 +152,15 @@ def test_source_that_is_being_written_gives_a_warning(
     assert untouched.items() <= target.contents().items()
 
 
+def test_first_ttl_that_is_set_during_the_copy_is_not_dropped(
+    pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
+) -> None:
+    origin.on_all(("FLUSHALL",), ("DEBUG", "POPULATE", 10_000))
+    during_copy(lambda: origin.write(*(("PEXPIREAT", f"key:{number}", FAR_FUTURE_MS) for number in range(10_000))))
+    assert pod.run("restore", *source(origin), into=target).result["copiedKeys"] == 10_000
+    assert Keyspace.of(info(target.first)).expiring[0] > 5000
+
+
 def test_keys_that_expire_during_the_copy_are_not_missing(
     pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
 ) -> None:
@@ -177,7 +187,7 @@ def test_copy_starts_over_if_slots_of_the_source_move(pod: JobPod, target: Serve
 def test_expiration_times_are_computed_for_a_source_without_pexpiretime(origin: Servers) -> None:
     login = Source(address=Address(origin.first.address, PORT), password=PASSWORD.encode())
     with login.connect(login.address) as server:
-        expiry = {key: at for batch in read_database(server, has_pexpiretime=False) for key, at, _ in batch}
+        expiry = {key: at for batch in read_database(server, Expiry.RELATIVE) for key, at, _ in batch}
     assert "cmdstat_pexpiretime" not in info(origin.first, "commandstats")
     assert (len(expiry), expiry[b"key:1"]) == (FILLED, 0)
     assert abs(expiry[b"list"] - FAR_FUTURE_MS) < 30_000
@@ -187,6 +197,6 @@ def test_batches_of_large_values_have_few_keys(target: Servers) -> None:
     target.on_all(("CONFIG", "SET", "rdbcompression", "no"), ("DEBUG", "POPULATE", 200, "key", BATCH_BYTES // 4))
     login = Source(address=Address(target.first.address, PORT), password=PASSWORD.encode())
     with login.connect(login.address) as server:
-        sizes = [payload_bytes(batch) for batch in read_database(server, has_pexpiretime=True)]
+        sizes = [payload_bytes(batch) for batch in read_database(server, Expiry.ABSOLUTE)]
     assert sum(sizes) > 50 * BATCH_BYTES
     assert max(sizes) < 8 * BATCH_BYTES

@@ -12,8 +12,8 @@ from valkeyctl.backup.connection import Connection, UnavailableError
 from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, format_keys
 from valkeyctl.backup.report import PermanentError, Reporter, Throttle
 from valkeyctl.backup.restore.counts import Info, Keyspace, Tally
-from valkeyctl.backup.restore.origin import Origin
-from valkeyctl.backup.restore.reader import Entry, read_database
+from valkeyctl.backup.restore.origin import Contents, Origin
+from valkeyctl.backup.restore.reader import Entry, Expiry, read_database
 from valkeyctl.backup.restore.target import Instance, Target
 from valkeyctl.dataplane.info import key_count, minor_version_tuple
 
@@ -114,7 +114,7 @@ class _Restore:
             for connect in contents.shards:
                 with connect() as server, self.instance.connect(primaries) as target:
                     self._start_writing(dataset, target)
-                    self._copy(server, target, tally, dataset)
+                    self._copy(server, target, tally, contents)
         # Discover again: a former primary may still have all keys, while its successor does not.
         with self.instance.connect(self.instance.discover()) as target:
             after = target.info()
@@ -134,18 +134,16 @@ class _Restore:
                 target.discard()
             self._has_written = True
 
-    def _copy(self, server: Connection, target: Target, tally: Tally, dataset: Dataset) -> None:
+    def _copy(self, server: Connection, target: Target, tally: Tally, contents: Contents) -> None:
         before = server.info()
         if _libraries(before):
             target.restore_functions(server.call(("FUNCTION", "DUMP")))
-        # Valkey reports the Redis version that it is compatible with.
-        has_pexpiretime = (minor_version_tuple(before["redis_version"]) or (7, 0)) >= (7, 0)
         for database in Keyspace.of(before).databases:
             target.select(database)
             if database:  # A new connection is in database 0, and some managed services have no `SELECT`.
                 server.call(("SELECT", database))
-            batches = read_database(server, has_pexpiretime=has_pexpiretime)
-            target.restore_keys(self._counted(batches, database, tally, dataset))
+            batches = read_database(server, _expiry_method(before, database, is_live=contents.is_live))
+            target.restore_keys(self._counted(batches, database, tally, contents.dataset))
         tally.finish_source(server.name, before, server.info())
 
     def _counted(
@@ -157,6 +155,14 @@ class _Restore:
             if batch and self._throttle.is_due():
                 message = f"copied {tally.keys:,} of about {format_keys(dataset.keys)}"
                 self.report.progress(message, keys=tally.keys, totalKeys=dataset.keys)
+
+
+def _expiry_method(info: Info, database: int, *, is_live: bool) -> Expiry:
+    if not is_live and not Keyspace.of(info).expiring[database]:
+        return Expiry.NONE
+    # Valkey reports the Redis version that it is compatible with.
+    version = minor_version_tuple(info["redis_version"])
+    return Expiry.RELATIVE if version and version < (7, 0) else Expiry.ABSOLUTE
 
 
 def _require_empty(primaries: Sequence[Info]) -> None:

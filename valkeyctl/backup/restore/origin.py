@@ -26,10 +26,12 @@ class Contents:
 
     Attributes:
         shards: For each shard, a function that connects to a server with its keys. Only one may be in use at a time.
+        is_live: Clients may write to these servers.
     """
 
     dataset: Dataset
     shards: Sequence[Callable[[], AbstractContextManager[Connection]]]
+    is_live: bool = False
 
 
 class Origin(Protocol):
@@ -110,7 +112,7 @@ class SourceOrigin:
         primaries = self.source.discover()
         dataset = Dataset.from_info([self._info(address) for address in primaries])
         # A server may close a connection that is idle while the other shards are copied, so each is opened on demand.
-        yield Contents(dataset, [partial(self.source.connect, address) for address in primaries])
+        yield Contents(dataset, [partial(self.source.connect, address) for address in primaries], is_live=True)
         if self.source.discover() != primaries:
             raise UnavailableError(
                 f"the slots of the source {self} moved during the copy, so keys may have been missed",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from enum import Enum
 
 from valkeyctl.backup.connection import Connection, encode
 
@@ -17,26 +18,30 @@ BATCH_BYTES = 1 << 20
 _END = b"0"
 _NO_EXPIRY, _NO_KEY = -1, -2
 _DUMP = b"*2\r\n$4\r\nDUMP\r\n$%d\r\n%b\r\n"
-_DUMP_AND_PEXPIRETIME = _DUMP + b"*2\r\n$11\r\nPEXPIRETIME\r\n$%d\r\n%b\r\n"
-_DUMP_AND_PTTL = _DUMP + b"*2\r\n$4\r\nPTTL\r\n$%d\r\n%b\r\n"
 
 
-def read_database(server: Connection, *, has_pexpiretime: bool) -> Iterator[list[Entry]]:
+class Expiry(Enum):
+    """How to read expiration times. Each value is the command's template."""
+
+    ABSOLUTE = b"*2\r\n$11\r\nPEXPIRETIME\r\n$%d\r\n%b\r\n"
+    RELATIVE = b"*2\r\n$4\r\nPTTL\r\n$%d\r\n%b\r\n"
+    """For servers before Redis 7.0. The times depend on the local clock, and are late by the latency of the reply."""
+    NONE = b""
+    """For a database in which no key has a TTL, and that no client can write to. It halves the commands."""
+
+
+def read_database(server: Connection, expiry: Expiry) -> Iterator[list[Entry]]:
     """Yield the keys of the selected database in batches.
 
     Every key that exists throughout is included; one that is added or deleted meanwhile may or may not be. Source:
     https://valkey.io/commands/scan/, "Scan guarantees".
-
-    Args:
-        has_pexpiretime: False before Redis 7.0. Expiration times are then computed from `PTTL` and the local clock, and
-            are late by the time that the reply takes.
     """
-    template = _DUMP_AND_PEXPIRETIME if has_pexpiretime else _DUMP_AND_PTTL
+    template, commands_per_key = _DUMP + expiry.value, 1 if expiry is Expiry.NONE else 2
     count = 1
 
     def request(cursor: bytes, keys: list[bytes]) -> None:
         scan = b"" if cursor == _END else encode(("SCAN", cursor, "COUNT", count))
-        server.send(scan + b"".join([template % (len(key), key, len(key), key) for key in keys]))
+        server.send(scan + b"".join([template % ((len(key), key) * commands_per_key) for key in keys]))
 
     cursor, keys = server.call(("SCAN", 0, "COUNT", count))
     request(cursor, keys)
@@ -46,12 +51,12 @@ def read_database(server: Connection, *, has_pexpiretime: bool) -> Iterator[list
         # When its hash table shrinks, the server returns the most recent keys again. They must not be counted twice.
         next_keys = list(set(scanned).difference(keys))
         request(cursor, next_keys)
-        entries = _read_entries(server, keys, relative=not has_pexpiretime)
+        entries = _read_entries(server, keys, expiry)
         yield entries
         fitting = BATCH_BYTES * len(entries) // payload_bytes(entries) if entries else count
         count = max(1, min(fitting, 2 * count, MAX_BATCH_KEYS))
         keys = next_keys
-    yield _read_entries(server, keys, relative=not has_pexpiretime)
+    yield _read_entries(server, keys, expiry)
 
 
 def payload_bytes(entries: list[Entry]) -> int:
@@ -59,12 +64,14 @@ def payload_bytes(entries: list[Entry]) -> int:
     return sum([len(payload) for _, _, payload in entries])
 
 
-def _read_entries(server: Connection, keys: list[bytes], *, relative: bool) -> list[Entry]:
+def _read_entries(server: Connection, keys: list[bytes], expiry: Expiry) -> list[Entry]:
     """Read the payload and the expiration time of each key, omitting those that have expired or were deleted."""
+    if expiry is Expiry.NONE:
+        return [(key, 0, payload) for key, payload in zip(keys, server.read_many(len(keys)), strict=True) if payload]
     replies = server.read_many(2 * len(keys))
-    epoch_ms = int(time.time() * 1000) if relative else 0
+    epoch_ms = int(time.time() * 1000) if expiry is Expiry.RELATIVE else 0
     return [
-        (key, 0 if expiry == _NO_EXPIRY else epoch_ms + expiry, payload)
-        for key, payload, expiry in zip(keys, replies[::2], replies[1::2], strict=True)
-        if payload is not None and expiry != _NO_KEY
+        (key, 0 if time_ms == _NO_EXPIRY else epoch_ms + time_ms, payload)
+        for key, payload, time_ms in zip(keys, replies[::2], replies[1::2], strict=True)
+        if payload is not None and time_ms != _NO_KEY
     ]
