@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 class Existing(StrEnum):
-    """What a restore does if the instance has data."""
+    """The behavior of a restore if the instance has data."""
 
     REFUSE = "refuse"
     OVERWRITE = "overwrite"
