@@ -11,7 +11,7 @@ import pytest
 from components import ClusterArgs, FailoverArgs, ReplicaArgs, ValkeyCluster, ValkeyFailover, ValkeyReplica
 from settings import parse
 from tests.unit.components.recording import Program, record
-from valkeyctl.backup.main import _parser
+from valkeyctl.backup.main import _parser  # pyright: ignore[reportPrivateUsage]
 from valkeyctl.kube.serialization import decode
 from valkeyctl.operations.bootstrap.spec import BootstrapSpec
 
