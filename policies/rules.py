@@ -52,8 +52,8 @@ RULES: tuple[Rule, ...] = (
         "Images must be pinned.",
         "a floating tag can resolve to a different, untested image whenever a Pod restarts",
         "use a full version (`valkey/valkey:9.1.2`) and, if the profile requires one, a digest "
-        "(`valkey/valkey:9.1.2@sha256:...`). In a stack config, set `image`, `agent.image`, `exporter.image` or "
-        "`backup.rcloneImage`",
+        "(`valkey/valkey:9.1.2@sha256:...`). In a stack config, set `image`, `agent.image`, `exporter.image` or the "
+        "`rcloneImage` of `backup` and `bootstrap`",
         check=images.pinned,
         limitations="patch and list resources such as `StatefulSetPatch` and `StatefulSetList`. This applies to "
         "every rule about Pods",
@@ -73,7 +73,7 @@ RULES: tuple[Rule, ...] = (
         "Images must come from approved registries.",
         "an image from another registry may not be scanned, and may change or disappear",
         "use an image from an approved registry, or add the registry to `registries` in the profile. In a stack "
-        "config, set `image`, `agent.image`, `exporter.image` or `backup.rcloneImage`",
+        "config, set `image`, `agent.image`, `exporter.image` or the `rcloneImage` of `backup` and `bootstrap`",
         check=images.approved_registries,
         parameters={
             "registries": _strings(
@@ -89,7 +89,7 @@ RULES: tuple[Rule, ...] = (
         "without requests the scheduler overcommits the node, and without a memory limit one server can exhaust "
         "the node's memory",
         "set the container's requests and limits. In a stack config, set `resources`, `agent.resources`, "
-        "`exporter.resources` or `backup.resources`",
+        "`exporter.resources`, `backup.resources` or `bootstrap.resources`",
         check=resources.requests_and_limits,
         parameters={
             "required": _strings(

@@ -48,7 +48,7 @@ class BootstrapPhase:
         return {} if self._record is None or self.is_due else {"bootstrapped": self._record.origin}
 
     def prepare(self) -> None:
-        """Bring the record in line with the spec, and cancel an incomplete bootstrap whose key was removed."""
+        """Update the record to match the spec, and cancel an incomplete bootstrap whose key was removed."""
         spec, record = self.desired.bootstrap, self._record
         if record is not None and record.state is BootstrapState.COMPLETE:
             if spec is not None and not self.desired.bootstrapped:
