@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
 
 T = TypeVar("T")
+ModelT = TypeVar("ModelT", bound=BaseModel)
 ArgsT_co = TypeVar("ArgsT_co", bound=Location, covariant=True)
 
 #: Pulumi masks secrets in its own logs from the same length.
@@ -174,7 +175,7 @@ class Inputs(Generic[ArgsT_co]):
             remedy = "Pass a plain value. A map may contain Outputs for those of its keys that accept them."
             raise self._invalid([*lines, remedy])
 
-    async def _resolve(self, spec: ArgsT_co) -> _Resolution:
+    async def _resolve(self, spec: BaseModel) -> _Resolution:
         """Wait for all Outputs, and validate the arguments with the known ones. Raises pulumi.RunError."""
         resolution, known = _Resolution(), dict[Deferred, Any]()
         for deferred in dict.fromkeys(self._deferred.values()):
@@ -192,7 +193,7 @@ class Inputs(Generic[ArgsT_co]):
         resolution.values = {value: _at(validated, path) for path, value in self._deferred.items() if value in known}
         return resolution
 
-    def _validate(self, model: type[ArgsT_co], raw: object, known: _Resolution, hide: Iterable[str] = ()) -> ArgsT_co:
+    def _validate(self, model: type[ModelT], raw: object, known: _Resolution, hide: Iterable[str] = ()) -> ModelT:
         try:
             return model.model_validate(raw)
         except ValidationError as error:
@@ -257,7 +258,7 @@ def _deferred_fields(model: BaseModel, path: _FieldPath = ()) -> Iterator[tuple[
 
 
 def _at(model: BaseModel, path: _FieldPath) -> Any:
-    return reduce(lambda value, name: vars(value)[name], path, model)
+    return _at(vars(model)[path[0]], path[1:]) if path else model
 
 
 def _key(model: BaseModel, path: _FieldPath) -> str:

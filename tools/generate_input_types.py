@@ -95,8 +95,8 @@ def _type(annotation: Any) -> str:
         return " | ".join(dict.fromkeys(map(_type, arguments)))
     if origin is typing.Literal:
         return f"Literal[{', '.join(map(repr, arguments))}]"
-    if origin in (Sequence, Mapping, list, dict):
-        *keys, item = map(_type, arguments)
+    if origin in (Sequence, Mapping, list, tuple, dict):
+        *keys, item = (_type(argument) for argument in arguments if argument is not ...)
         parameters = ", ".join([*keys, item if item == "Any" else f"Input[{item}]"])
         return f"{'Mapping' if keys else 'Sequence'}[{parameters}]"
     if issubclass(annotation, BaseModel):

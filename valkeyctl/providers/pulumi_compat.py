@@ -149,11 +149,18 @@ def output_of(state: Awaitable[OutputState]) -> pulumi.Output[Any]:
     """Return an Output with exactly this state. `apply` cannot remove dependencies."""
     result = asyncio.ensure_future(state)
 
-    async def read(part: Callable[[OutputState], Any]) -> Any:
-        return part(await result)
+    def read(part: Callable[[OutputState], Any]) -> asyncio.Future[Any]:
+        async def wait() -> Any:
+            return part(await result)
 
-    parts = (lambda one: set(one.resources), lambda one: one.value, lambda one: one.known, lambda one: one.secret)
-    return pulumi.Output(*(asyncio.ensure_future(read(part)) for part in parts))
+        return asyncio.ensure_future(wait())
+
+    return pulumi.Output(
+        read(lambda one: set(one.resources)),
+        read(lambda one: one.value),
+        read(lambda one: one.known),
+        read(lambda one: one.secret),
+    )
 
 
 class ProviderInputs:
