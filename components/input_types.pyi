@@ -278,7 +278,7 @@ class ClusterArgsDict(TypedDict, total=False):
     termination_grace_period_s: Input[int | None]
     image: Input[str | None]
     version: Input[str | None]
-    config: Input[Mapping[str, Input[str | int | bool | tuple | Sequence[Input[str | int]]]]]
+    config: Input[Mapping[str, Input[str | int | bool | Sequence[Input[str | int]]]]]
     workload_type: Literal["StatefulSet", "Deployment"]
     modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
     persistence: instance.Persistence | PersistenceDict | None
@@ -347,7 +347,7 @@ class FailoverArgsDict(TypedDict, total=False):
     termination_grace_period_s: Input[int | None]
     image: Input[str | None]
     version: Input[str | None]
-    config: Input[Mapping[str, Input[str | int | bool | tuple | Sequence[Input[str | int]]]]]
+    config: Input[Mapping[str, Input[str | int | bool | Sequence[Input[str | int]]]]]
     workload_type: Literal["StatefulSet", "Deployment"]
     modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
     persistence: instance.Persistence | PersistenceDict | None
@@ -505,7 +505,7 @@ class ReplicaArgsDict(TypedDict, total=False):
     termination_grace_period_s: Input[int | None]
     image: Input[str | None]
     version: Input[str | None]
-    config: Input[Mapping[str, Input[str | int | bool | tuple | Sequence[Input[str | int]]]]]
+    config: Input[Mapping[str, Input[str | int | bool | Sequence[Input[str | int]]]]]
     workload_type: Literal["StatefulSet", "Deployment"]
     modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
     persistence: instance.Persistence | PersistenceDict | None
