@@ -193,10 +193,15 @@ def test_expiration_times_are_computed_for_a_source_without_pexpiretime(origin: 
     assert abs(expiry[b"list"] - FAR_FUTURE_MS) < 30_000
 
 
+def test_documented_acl_rules_are_those_of_the_tests() -> None:
+    page = Path(__file__).parents[3] / "docs" / "reference" / "restore.md"
+    assert " ".join(f"+{command}" for command in acl.SOURCE_COMMANDS) in page.read_text()
+
+
 def test_batches_of_large_values_have_few_keys(target: Servers) -> None:
     target.on_all(("CONFIG", "SET", "rdbcompression", "no"), ("DEBUG", "POPULATE", 200, "key", BATCH_BYTES // 4))
     login = Source(address=Address(target.first.address, PORT), password=PASSWORD.encode())
     with login.connect(login.address) as server:
         sizes = [payload_bytes(batch) for batch in read_database(server, Expiry.ABSOLUTE)]
     assert sum(sizes) > 50 * BATCH_BYTES
-    assert max(sizes) < 8 * BATCH_BYTES
+    assert max(sizes) <= BATCH_BYTES

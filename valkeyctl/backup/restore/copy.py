@@ -152,7 +152,7 @@ class _Restore:
         for batch in batches:
             yield batch
             tally.add(database, batch)
-            if batch and self._throttle.is_due():
+            if self._throttle.is_due():
                 message = f"copied {tally.keys:,} of about {format_keys(dataset.keys)}"
                 self.report.progress(message, keys=tally.keys, totalKeys=dataset.keys)
 

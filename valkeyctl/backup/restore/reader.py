@@ -38,25 +38,30 @@ def read_database(server: Connection, expiry: Expiry) -> Iterator[list[Entry]]:
     """
     template, commands_per_key = _DUMP + expiry.value, 1 if expiry is Expiry.NONE else 2
     count = 1
+    cursor, scanned = server.call(("SCAN", 0, "COUNT", count))
+    # `COUNT` is only a hint. Further keys wait here, so that a batch of large values stays small.
+    waiting = list(scanned)
 
-    def request(cursor: bytes, keys: list[bytes]) -> None:
-        scan = b"" if cursor == _END else encode(("SCAN", cursor, "COUNT", count))
+    def request() -> tuple[bool, list[bytes]]:
+        """Request the values of a batch, preceded by a `SCAN` if few keys are left. Return what was requested."""
+        keys, waiting[:] = waiting[:count], waiting[count:]
+        scans = cursor != _END and len(waiting) < count
+        scan = encode(("SCAN", cursor, "COUNT", count)) if scans else b""
         server.send(scan + b"".join([template % ((len(key), key) * commands_per_key) for key in keys]))
+        return scans, keys
 
-    cursor, keys = server.call(("SCAN", 0, "COUNT", count))
-    request(cursor, keys)
-    while cursor != _END:
+    scans, keys = request()
+    while scans or keys:
+        if scans:
+            previous, (cursor, scanned) = scanned, server.read()
+            # When its hash table shrinks, the server returns the most recent keys again. They must be counted once.
+            waiting.extend(set(scanned).difference(previous))
         # Request the next batch before reading this one, so that the server works while this process does.
-        cursor, scanned = server.read()
-        # When its hash table shrinks, the server returns the most recent keys again. They must not be counted twice.
-        next_keys = list(set(scanned).difference(keys))
-        request(cursor, next_keys)
-        entries = _read_entries(server, keys, expiry)
-        yield entries
-        fitting = BATCH_BYTES * len(entries) // payload_bytes(entries) if entries else count
-        count = max(1, min(fitting, 2 * count, MAX_BATCH_KEYS))
-        keys = next_keys
-    yield _read_entries(server, keys, expiry)
+        requested = request()
+        if entries := _read_entries(server, keys, expiry):
+            yield entries
+            count = max(1, min(BATCH_BYTES * len(entries) // payload_bytes(entries), 2 * count, MAX_BATCH_KEYS))
+        scans, keys = requested
 
 
 def payload_bytes(entries: list[Entry]) -> int:
