@@ -31,7 +31,7 @@ def slot_map(fleet: Fleet, member: Member) -> set[tuple[str, int]]:
 @core_on("9.1")
 def test_external_addresses_are_used_only_by_clients(version: str) -> None:
     """Slots migrate, a member is replaced and every Pod IP changes, and then the nodes announce their Pods again."""
-    port = PORT if version == "8.1" else 30079
+    port = PORT if version.startswith("8.") else 30079
     spec = exposed(INTERNAL, port=port)
     with Fleet(INTERNAL, version, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
         cluster_helpers.run_fresh(fleet)

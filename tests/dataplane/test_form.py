@@ -108,7 +108,7 @@ def test_existing_even_layout_is_adopted(version: str) -> None:
 
 
 def required_commands(version: str) -> list[str]:
-    return [*CLUSTER_COMMANDS, *(CLUSTER_COMMANDS_SINCE_9 if version == "9.1" else ())]
+    return [*CLUSTER_COMMANDS, *(CLUSTER_COMMANDS_SINCE_9 if version.startswith("9.") else ())]
 
 
 @core_on("9.1")

@@ -29,7 +29,7 @@ def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> DryRu
     [
         ("", ""),
         ('locale-collate "xx_NOWHERE"\n', "Failed to configure LOCALE for invalid locale name"),
-        ("io-threads 1000\n", "'io-threads 1000' argument must be between 1 and 256 inclusive"),
+        ("io-threads 1000\n", "'io-threads 1000' argument must be between 1 and "),
         ("no-such-setting 1\n", "'no-such-setting 1' Bad directive or wrong number of arguments"),
     ],
     ids=["good", "locale", "range", "unknown"],

@@ -174,9 +174,8 @@ def test_sentinel_changes_its_passwords_without_a_restart(
         new = {user: data[user].decode() for user in old}
         assert accepted(new) == accepted(old) == set(old)
         outgoing = {"sentinel sentinel-pass", "sentinel auth-pass other"}
-        assert {f'{option} "{new[SENTINEL]}"' for option in outgoing} <= set(
-            sentinel.state_file.read_text().splitlines()
-        )
+        state = sentinel.state_file.read_text().replace('"', "")  # Only recent releases quote the values.
+        assert {f"{option} {new[SENTINEL]}" for option in outgoing} <= set(state.splitlines())
         assert new[SENTINEL] not in (tmp_path / "log").read_text()
 
         # A Sentinel that restarts within the grace period accepts the same passwords.
