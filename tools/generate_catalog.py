@@ -21,7 +21,7 @@ from typing import cast
 import valkey
 
 from components.config.versions import RELEASES
-from local.toolchain.valkey import server
+from local.toolchain import servers
 
 TARGET = Path(__file__).parents[1] / "components" / "config" / "catalog.json"
 
@@ -43,7 +43,7 @@ class VersionCatalog:
 
 def probe(version: str) -> VersionCatalog:
     """Query the server of a minor version, such as "9.1", for its directives."""
-    binary = server(version)
+    binary = servers.binary(version)
     with tempfile.TemporaryDirectory() as folder, running(binary, folder) as client:
         values = cast("dict[str, str]", client.config_get("*"))
         start_only = frozenset(name for name, value in values.items() if not _can_be_set(client, name, value))

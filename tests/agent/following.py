@@ -11,7 +11,7 @@ from typing import Any
 
 from tests.agent.group_pods import AGENT_TOKEN, INSTANCE, OWNER, PODS, GroupPods
 from tests.agent.pods import NAMESPACE
-from tests.dataplane.servers import PORT, Server, new_address
+from tests.dataplane.servers import PORT, REDIS, Server, new_address
 from tests.desired_states import group_state
 from tests.passwords import secret_object
 from tests.unit.kube import pod_builders
@@ -25,7 +25,6 @@ from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 SECRETS = f"/api/v1/namespaces/{NAMESPACE}/secrets"
 SOURCE_PASSWORD = "the source's password"  # noqa: S105 - only for the test server
-REDIS = "redis-7.0"
 LEASE_DURATION_S = 5
 
 

@@ -23,8 +23,8 @@ from types import TracebackType
 import valkey
 from valkey.crc import key_slot
 
-from local.toolchain import redis
-from local.toolchain.valkey import server as valkey_server
+from local.toolchain.servers import REDIS as REDIS  # noqa: PLC0414 - imported from here by the tests
+from local.toolchain.servers import binary
 from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
 from valkeyctl.kube.labels import bus_port
@@ -35,17 +35,10 @@ BUS_PORT = bus_port("sessions", "valkey")
 #: One minor version of each major version, newest first. `make test-full PART=versions` selects the other two.
 VERSIONS = tuple(os.environ.get("TEST_VALKEY_VERSIONS", "9.1 8.1").split())
 NEWEST = VERSIONS[0]
-#: The `version` of a server to import data from. Unlike the Valkey binaries, it supports TLS.
-REDIS = "redis-7.0"
 NODE_TIMEOUT_MS = 1500
 READY_S = 60.0
 
 _counter = itertools.count(1)
-
-
-def binary(version: str) -> Path:
-    """Return the server of a minor version of Valkey, or of `REDIS`."""
-    return redis.ensure() if version == REDIS else valkey_server(version)
 
 
 def new_address() -> str:
