@@ -69,6 +69,7 @@ def create_monitoring(
                 tls=args.tls is not None,
                 is_cache=str(args.config.get("maxmemory-policy", "")).lower().startswith("allkeys-"),
                 memory_limit=size_bytes(limit) if limit else None,
+                has_source=args.followed_source is not None,
                 max_backup_age_s=args.backup.max_age_s if args.backup else None,
             )
             return monitoring.prometheus_rule_spec(scope, settings)

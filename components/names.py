@@ -71,6 +71,11 @@ class Names:
         return config_name(self.instance)
 
     @property
+    def source(self) -> str:
+        """The Role, RoleBinding and NetworkPolicy that let the agents reach a followed source."""
+        return f"{self.instance}-source"
+
+    @property
     def secret(self) -> str:
         """The Secret with the generated password."""
         return secret_name(self.instance)

@@ -13,6 +13,7 @@ from pulumi import Alias, ResourceOptions
 from valkeyctl.dataplane.acl import SENTINEL
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import FAILOVER, REPLICA, monitored_name, sentinel_host, system_credentials
+from valkeyctl.kube.serialization import encode
 from valkeyctl.providers import Preflight, PrimaryAssignment
 
 from .args.deferred import lazy
@@ -23,6 +24,7 @@ from .args.sentinel import Sentinel, SentinelArgs, quorum_problems
 from .base import ValkeyInstance, component_type
 from .input_types import FailoverArgsDict, ReplicaArgsDict
 from .inputs import Inputs
+from .manifests.bootstrap import source_config
 from .manifests.network import role_service_spec
 from .manifests.rbac import Rule, replication_rules
 from .manifests.scheduling import Labels
@@ -39,6 +41,7 @@ from .sentinel import (
     sentinel_pod_template,
     sentinel_pods,
 )
+from .source import create_source_access, source_objects
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
@@ -82,8 +85,14 @@ class ValkeyReplicationGroup(ValkeyInstance):
             architecture=architecture,
             sentinels=self._derive(self._sentinel),
             sentinel_storage=self._derive(self._sentinel_storage),
+            source=self._derive(self._source),
         )
-        prerequisites = [*self._create_prerequisites(preflight), *self._create_role_services(preflight)]
+        source_opts = self._child_options(preflight, provider=self._access.objects)
+        prerequisites = [
+            *self._create_prerequisites(preflight),
+            *self._create_role_services(preflight),
+            *create_source_access(self._args, self._identity, self._derive, source_opts),
+        ]
         self.sentinels = sentinels = self._create_sentinels(preflight)
         # The StatefulSets do not wait for each other's Pods. The dependency makes a pause stop the Sentinels first.
         workload = self._create_statefulset(
@@ -100,6 +109,11 @@ class ValkeyReplicationGroup(ValkeyInstance):
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
         """All outputs, keyed by their stack export names. They include the password's Secret, never the password."""
         return {**super().summary, "primary": self.primary}
+
+    def _source(self) -> Mapping[str, Any] | None:
+        """Return the `source` input of `PrimaryAssignment`, or None if the instance follows no source."""
+        source = self._args.followed_source
+        return None if source is None else encode(source_config(source))
 
     def _sentinel(self) -> Mapping[str, Any] | None:
         """Return the `sentinel` input of `PrimaryAssignment`, or None if the instance uses no Sentinels."""
@@ -126,7 +140,8 @@ class ValkeyReplicationGroup(ValkeyInstance):
 
     def _objects(self) -> list[tuple[str, str, str]]:
         services = [("v1", "Service", name) for name in (self._names.primary, self._names.replicas)]
-        return list(dict.fromkeys([*super()._objects(), *services]))  # They may also be among the exposed Services.
+        # The two Services may also be among the exposed ones.
+        return list(dict.fromkeys([*super()._objects(), *services, *source_objects(self._names, self._args)]))
 
     def _rbac_rules(self) -> Sequence[Rule]:
         return replication_rules(
@@ -160,6 +175,7 @@ class ValkeyReplicationGroup(ValkeyInstance):
             handover=derive(lambda: args.handover and {"to": str(args.handover.to), "token": args.handover.token}),
             automatic_failover_s=derive(lambda: args.lease_duration_s),
             sentinel=derive(self._sentinel),
+            source=derive(self._source),
             opts=self._child_options(preflight, *after),
         )
 

@@ -149,7 +149,7 @@ class NetworkPolicy(Model):
         description="NetworkPolicy peers that may connect to the metrics ports, 9121 and 9380. If omitted, any source "
         "may. An empty list allows none.",
     )
-    egress: bool = Field(
+    egress: Plain[bool] = Field(
         default=False,
         description="Allows the Pods to connect to each other, to DNS and to the API server, and denies all other "
         "egress. Required in a namespace that denies egress by default.",

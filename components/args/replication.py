@@ -46,6 +46,10 @@ def _problems(args: ReplicationSettings) -> Iterator[Problem]:
     if (args.min_replicas_to_write or 0) > args.replicas:
         reason = too_few_replicas_reason(args.replicas)
         yield Problem(("minReplicasToWrite",), args.min_replicas_to_write, reason)
+    if args.followed_source is not None:
+        reason = "requires a primary, which an instance with bootstrap.source.follow lacks; set it after the cutover"
+        values = {"paused": args.paused, "primary": args.primary, "handover": args.handover and args.handover.token}
+        yield from (Problem((key,), value, reason) for key, value in values.items() if value)
 
 
 def _sentinel_scheduling_problems(args: FailoverSettings) -> Iterator[Problem]:

@@ -6,8 +6,9 @@ from valkeyctl.backup.manifest import LATEST
 from valkeyctl.backup.storage import S3_SCHEME, URL_VARIABLE
 from valkeyctl.dataplane.acl import RESTORE
 from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE
+from valkeyctl.kube.desired_state import SourceConfig
 from valkeyctl.kube.labels import PASSWORD_KEY, SOURCE_SECRETS_DIR
-from valkeyctl.operations.bootstrap.spec import BootstrapSpec, BucketAccess, SecretKeyRef, SourceAccess
+from valkeyctl.operations.bootstrap.spec import BootstrapSpec, BucketAccess, SecretKeyRef
 
 from ..args.backup import S3, CaSecret, Destination
 from ..args.bootstrap import Bootstrap, Source, SourceTls
@@ -54,7 +55,7 @@ def bootstrap_input(instance: str, spec: InstanceSettings) -> BootstrapSpec | No
         origin=_origin(bootstrap, instance),
         backup=bootstrap.backup.name if bootstrap.backup else "",
         rdb=bootstrap.rdb.file if bootstrap.rdb else "",
-        source=_source_access(bootstrap.source) if bootstrap.source else None,
+        source=source_config(bootstrap.source) if bootstrap.source else None,
         bucket=_bucket_access(storage.s3, _location(storage, instance)) if storage and storage.s3 else None,
     )
 
@@ -108,17 +109,21 @@ def _source_secrets(source: Source) -> list[Object]:
     ]
 
 
-def _source_access(source: Source) -> SourceAccess:
+def source_config(source: Source) -> SourceConfig:
+    """Return the address of a source and the references to its Secrets, for the agents and for the preview."""
     tls = source.tls or SourceTls()
-    return SourceAccess(
+    password, ca = (
+        secret and {"secretName": secret.name, "key": secret.key} for secret in (source.password_secret, tls.ca_secret)
+    )
+    return SourceConfig(
         host=source.host,
         port=source.port,
-        user=source.username or "",
-        password=_reference(source.password_secret),
+        username=source.username,
+        password=password,
         tls=source.tls is not None,
-        ca_bundle=_reference(tls.ca_secret),
-        certificate_secret=tls.certificate_secret or "",
-        server_name=tls.server_name or "",
+        ca=ca,
+        certificate_secret=tls.certificate_secret,
+        server_name=tls.server_name,
     )
 
 

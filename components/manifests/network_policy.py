@@ -77,6 +77,16 @@ def server_policy_spec(
     return _policy_spec(members, policy, ingress, [*egress, *_to_exposed_servers(networking.access)])
 
 
+def source_policy_spec(instance: str, networking: Networking, port: int) -> NetworkPolicySpecArgsDict:
+    """Return an egress NetworkPolicy that also opens a source's `port`, and the usual target port of its Service.
+
+    It repeats the servers' own egress rules, because it outlives them in an update that turns `policy.egress` off.
+    """
+    own: Any = server_policy_spec(instance, networking, cluster=False, exporter=False).get("egress")
+    rules: list[Any] = [*own, {"ports": _tcp(*sorted({port, CLIENT_PORT}))}]
+    return {"pod_selector": {"match_labels": selector(instance)}, "policy_types": ["Egress"], "egress": rules}
+
+
 def sentinel_policy_spec(
     labels: Mapping[str, str], networking: Networking, *, exporter: bool
 ) -> NetworkPolicySpecArgsDict:

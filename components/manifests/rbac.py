@@ -9,6 +9,7 @@ import pulumi
 
 from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.dataplane.users import UserSpec
+from valkeyctl.kube.desired_state import SourceConfig
 from valkeyctl.kube.labels import (
     WorkloadKind,
     desired_state_name,
@@ -90,6 +91,11 @@ def user_rules(users: Iterable[UserSpec]) -> tuple[Rule, ...]:
     """Return the rule that lets the agent read the password Secrets of `users`, if they have any."""
     secrets = sorted({user.secret for user in users if user.secret})
     return (_rule("", "secrets", "get watch", *secrets),) if secrets else ()
+
+
+def source_rules(source: SourceConfig) -> tuple[Rule, ...]:
+    """Return the rule that lets the agent read the Secrets of a followed source, if it has any."""
+    return (_rule("", "secrets", "get", *source.secret_names),) if source.secret_names else ()
 
 
 def _rule(group: str, resource: str, verbs: str, *names: str) -> Rule:

@@ -151,6 +151,24 @@ def _preview_bootstrap(olds: Props, news: Props) -> None:
     preview_bootstrap(parse_inputs(news), engine())
 
 
+def _preview_source(olds: Props, news: Props) -> None:
+    """Preview a new, changed or removed source to follow. Like `_preview_bootstrap`, this is part of `check`."""
+    if not changed(olds, news, ("source",)):
+        return
+    if is_unknown(news):
+        action = "replicate the source" if news.get("source") else "cut over from the source, which cannot be undone"
+        engine().log_planned(f"{action}. It can be checked only when all inputs are known")
+        return
+    from valkeyctl.operations.bootstrap.preview import preview_first_sync
+    from valkeyctl.operations.topology.source import preview_source
+
+    desired = parse_inputs(news, olds)
+    if desired.source is not None:
+        preview_first_sync(desired, desired.source, engine())
+    for line, warn in preview_source(desired):
+        engine().log_planned(line, warn=warn)
+
+
 def _is_formed(outputs: Props) -> bool:
     return bool(outputs.get(_FORMED))
 
@@ -270,12 +288,7 @@ class PrimaryAssignmentProvider(AssignmentProvider):
         """
         refuse_invalid_primary(news)
         _preview_bootstrap(olds, news)
-        if (olds.get("source") or news.get("source")) and not is_unknown([news.get(key) for key in input_keys()]):
-            from valkeyctl.operations.topology.source import preview_source
-
-            # Not in `diff`, which Pulumi does not call for a new instance.
-            for line, warn in preview_source(parse_inputs(news, olds)):
-                engine().log_planned(line, warn=warn)
+        _preview_source(olds, news)
         return news
 
     def topology(self, olds: Props, news: Props) -> Topology:

@@ -109,6 +109,35 @@ def test_followed_source_has_no_job() -> None:
     assert not program["PrimaryAssignment carts"].inputs.get("bootstrap")
 
 
+def test_followed_source_adds_only_objects_that_outlive_the_cutover() -> None:
+    tls = {"caSecret": {"name": "ca"}, "certificateSecret": "client"}
+    source = {**SOURCE, "port": 6380, "passwordSecret": {"name": "old"}, "tls": tls, "follow": True}
+    networking = {"policy": {"egress": True}}
+    following, after = declared(bootstrap={"source": source}, networking=networking), declared(networking=networking)
+    added = {resource.label for resource in following} - {resource.label for resource in after}
+    assert added == {"Role carts-source", "RoleBinding carts-source", "NetworkPolicy carts-source"}
+    assert added <= following.below("PrimaryAssignment carts")
+    for resource in after:
+        if resource.type.startswith("kubernetes:"):
+            assert following[resource.label].inputs == resource.inputs
+    assert [rule["resourceNames"] for rule in following["Role carts-source"].inputs["rules"]] == [
+        ["ca", "client", "old"]
+    ]
+    *own, to_source = following["NetworkPolicy carts-source"].inputs["spec"]["egress"]
+    assert own == after["NetworkPolicy carts"].inputs["spec"]["egress"]
+    assert [port["port"] for port in to_source["ports"]] == [6379, 6380]
+    assert following["Preflight carts"].inputs["source"] == following["PrimaryAssignment carts"].inputs["source"]
+
+
+@pytest.mark.parametrize("more", [{"paused": True}, {"primary": 1}, {"handover": {"token": "now"}}])
+def test_followed_source_excludes_keys_that_need_a_primary(more: dict[str, Any]) -> None:
+    spec = {"architecture": "replica", "persistence": {"size": "1Gi"}, **more}
+    instances = {"carts": {**spec, "bootstrap": {"source": {**SOURCE, "follow": True}}}}
+    (problem,), _ = parse({"valkey:instances": json.dumps(instances)})
+    assert problem.startswith(f"valkey:instances.carts.{next(iter(more))}")
+    assert "after the cutover" in problem
+
+
 def test_source_may_be_an_output() -> None:
     def program() -> None:
         source: Any = {"host": pulumi.Output.from_input("cache.example.com")}

@@ -26,10 +26,9 @@ def connect(api: Api, namespace: str, source: SourceConfig) -> ServerConnection:
 
     Raises a ValkeyctlError that contains no password.
     """
-    password = _read_value(api, namespace, source.password)
+    password, context = read_password(api, namespace, source), tls_context(api, namespace, source)
+    handshake = context and partial(context.wrap_socket, server_hostname=source.server_name or source.host)
     try:
-        context = _tls_context(api, namespace, source) if source.tls else None
-        handshake = context and partial(context.wrap_socket, server_hostname=source.server_name or source.host)
         link = ServerConnection(source.host, source.port, TIMEOUT_S, handshake)
         refusal = link.authenticate(password.encode(), source.username or "") if password else None
     except (OSError, MalformedReplyError) as error:
@@ -54,22 +53,36 @@ def read_info(link: ServerConnection, source: SourceConfig) -> Mapping[str, str]
     raise ValkeyctlError(f"{source.address} rejected INFO", cause=one_line(reply.text), remedy=remedy)
 
 
+def read_password(api: Api, namespace: str, source: SourceConfig) -> str:
+    """Return the source's password, or "" if it needs none. Raises SecretMissingError or another KubeError."""
+    return _read_value(api, namespace, source.password)
+
+
+def tls_context(api: Api, namespace: str, source: SourceConfig) -> ssl.SSLContext | None:
+    """Return a context that verifies the source's certificate and name, or None without TLS. Raises ValkeyctlError."""
+    if not source.tls:
+        return None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        if ca_bundle := _read_value(api, namespace, source.ca):
+            context.load_verify_locations(cadata=ca_bundle.encode("ascii", "ignore").decode())
+        else:
+            context.load_default_certs()
+        if name := source.certificate_secret:
+            load_pair(context, *read_keys(api, namespace, name, [CERT_FILE, KEY_FILE], _SETTING))
+    except OSError as error:
+        raise ValkeyctlError(
+            "the Secrets in `bootstrap.source.tls` are invalid",
+            cause=str(error),
+            remedy="Store PEM certificates in them, and the unencrypted key of the client certificate.",
+        ) from error
+    return context
+
+
 def _read_value(api: Api, namespace: str, reference: SecretReference | None) -> str:
     if reference is None:
         return ""
     return read_keys(api, namespace, str(reference["secretName"]), [str(reference["key"])], _SETTING)[0]
-
-
-def _tls_context(api: Api, namespace: str, source: SourceConfig) -> ssl.SSLContext:
-    """Return a context that verifies the source's certificate and name. Raises KubeError or ssl.SSLError."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if ca_bundle := _read_value(api, namespace, source.ca):
-        context.load_verify_locations(cadata=ca_bundle.encode("ascii", "ignore").decode())
-    else:
-        context.load_default_certs()
-    if source.certificate_secret:
-        load_pair(context, *read_keys(api, namespace, source.certificate_secret, [CERT_FILE, KEY_FILE], _SETTING))
-    return context
 
 
 def _unreachable(source: SourceConfig, error: Exception) -> ValkeyctlError:

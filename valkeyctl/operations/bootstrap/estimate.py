@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import ssl
 import tempfile
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -16,6 +15,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from valkeyctl.agent.datadir import RDB_HEADER_BYTES, parse_rdb_header
+from valkeyctl.agent.source.connection import read_password, tls_context
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.manifest import find_backup
 from valkeyctl.backup.restore.origin import SourceOrigin
@@ -25,11 +25,11 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.pool import fan_out
 from valkeyctl.dataplane.progress import format_bytes
-from valkeyctl.dataplane.tls import CERT_FILE, KEY_FILE, load_pair
 from valkeyctl.kube.client import Api
+from valkeyctl.kube.desired_state import SourceConfig
 from valkeyctl.kube.secrets import read_keys
 from valkeyctl.operations.bootstrap.forward import Forwarder
-from valkeyctl.operations.bootstrap.spec import BootstrapSpec, BucketAccess, SecretKeyRef, SourceAccess
+from valkeyctl.operations.bootstrap.spec import BootstrapSpec, BucketAccess, SecretKeyRef
 
 #: Seconds that a preview waits for the origin.
 TIMEOUT_S = 15.0
@@ -117,28 +117,16 @@ class _Reader:
             return {"HTTPS_PROXY": f"http://{local}", "NO_PROXY": "", "no_proxy": ""}
         return {_ENDPOINT_VARIABLE: url._replace(netloc=str(local)).geturl()}
 
-    def _source(self, access: SourceAccess) -> Source:
+    def _source(self, source: SourceConfig) -> Source:
+        api, namespace = self.forwarder.api, self.forwarder.namespace
         return Source(
-            address=Address(access.host, access.port),
-            user=access.user,
-            password=self._secret(access.password).encode() if access.password else None,
-            tls=self._tls_context(access) if access.tls else None,
-            server_name=access.server_name,
+            address=source.address,
+            user=source.username or "",
+            password=read_password(api, namespace, source).encode() or None,
+            tls=tls_context(api, namespace, source),
+            server_name=source.server_name or "",
             route=self.forwarder.route,
         )
-
-    def _tls_context(self, access: SourceAccess) -> ssl.SSLContext:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        try:
-            if access.ca_bundle is None:
-                context.load_default_certs()
-            else:
-                context.load_verify_locations(cadata=self._secret(access.ca_bundle).encode("ascii", "ignore").decode())
-            if name := access.certificate_secret:
-                load_pair(context, *(self._secret(SecretKeyRef(name, key)) for key in (CERT_FILE, KEY_FILE)))
-        except OSError as error:
-            raise ValkeyctlError("the Secrets in `bootstrap.source.tls` are invalid", cause=str(error)) from error
-        return context
 
     def _secret(self, reference: SecretKeyRef) -> str:
         return read_keys(self.forwarder.api, self.forwarder.namespace, reference.name, (reference.key,), "bootstrap")[0]

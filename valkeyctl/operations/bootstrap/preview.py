@@ -7,6 +7,7 @@ is missing, and the Job repeats every check before it writes the first key.
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from typing import Protocol
 
 from valkeyctl.backup.bootstrap import refusal, treatment_of_existing_keys
@@ -18,6 +19,7 @@ from valkeyctl.dataplane.info import key_count, parse_info
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.pool import MAX_PARALLEL, ConnectionPool
 from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.kube.desired_state import SourceConfig
 from valkeyctl.kube.status import BootstrapRecord, BootstrapState, read_status
 from valkeyctl.operations.bootstrap.estimate import NotReadableError, estimate
 from valkeyctl.operations.bootstrap.spec import BootstrapSpec
@@ -57,7 +59,16 @@ def preview_bootstrap(desired: AssignmentInputs, log: PreviewLog) -> None:
             )
         return
     _preview_existing_keys(desired, spec, record, log)
-    _preview_origin(desired, spec, log)
+    action = f"{'copy' if spec.source else 'restore'} {spec.origin}"
+    _preview_origin(desired, spec, log, action=action, capacity=_capacity(desired))
+
+
+def preview_first_sync(desired: AssignmentInputs, source: SourceConfig, log: PreviewLog) -> None:
+    """Log the size of a source that the instance is about to follow, and whether it fits."""
+    # A replica does not evict keys, whatever its policy.
+    capacity = replace(_capacity(desired), policy="noeviction")
+    spec = BootstrapSpec(origin=str(source.address), source=source)
+    _preview_origin(desired, spec, log, action=f"replicate {source.address}", capacity=capacity)
 
 
 def _preview_existing_keys(
@@ -93,8 +104,9 @@ def _count_keys(desired: AssignmentInputs) -> int:
     return sum(by_shard.values())
 
 
-def _preview_origin(desired: AssignmentInputs, spec: BootstrapSpec, log: PreviewLog) -> None:
-    action = f"{'copy' if spec.source else 'restore'} {spec.origin}"
+def _preview_origin(
+    desired: AssignmentInputs, spec: BootstrapSpec, log: PreviewLog, *, action: str, capacity: Capacity
+) -> None:
     try:
         found = estimate(kube_client(desired.ref), desired.namespace, spec)
     except ValkeyctlError as error:
@@ -106,7 +118,7 @@ def _preview_origin(desired: AssignmentInputs, spec: BootstrapSpec, log: Preview
     if found.dataset is None:
         log.log_planned(f"{action} ({found.summary}). Its size in memory is unknown; {_CHECKED_LATER}")
     else:
-        verdict, is_problem = _describe_fit(found.dataset, _capacity(desired))
+        verdict, is_problem = _describe_fit(found.dataset, capacity)
         log.log_planned(f"{action} ({found.summary}); {verdict}", warn=is_problem)
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from valkeyctl.kube.desired_state import SourceConfig
+
 #: Stands for the namespace, which may be an Output, in a default path. The kubelet expands it in the Job's Pod.
 NAMESPACE_REFERENCE = "$(POD_NAMESPACE)"
 
@@ -33,20 +35,6 @@ class BucketAccess:
 
 
 @dataclass(frozen=True, kw_only=True)
-class SourceAccess:
-    """The settings with which the Job connects to a running source. See `components.args.bootstrap.Source`."""
-
-    host: str
-    port: int
-    user: str = ""
-    password: SecretKeyRef | None = None
-    tls: bool = False
-    ca_bundle: SecretKeyRef | None = None
-    certificate_secret: str = ""
-    server_name: str = ""
-
-
-@dataclass(frozen=True, kw_only=True)
 class BootstrapSpec:
     """The data to fill an instance with: exactly one of `backup`, `rdb` and `source` is set.
 
@@ -62,7 +50,7 @@ class BootstrapSpec:
     origin: str
     backup: str = ""
     rdb: str = ""
-    source: SourceAccess | None = None
+    source: SourceConfig | None = None
     bucket: BucketAccess | None = None
 
     def in_namespace(self, namespace: str) -> BootstrapSpec:

@@ -112,9 +112,9 @@ def preview_source(desired: AssignmentInputs) -> Iterator[tuple[str, bool]]:
     """Yield the preview lines for a new, changed or removed source, each with whether it is a warning. Read-only."""
     before, after = desired.previous_source, desired.source
     if after is not None and before is None:
-        yield f"replicate {after.address}: read-only and without failover until `bootstrap` is removed", False
+        yield "stay read-only and without failover until `bootstrap` is removed, which is the cutover", False
     elif after is not None and before is not None and before.address != after.address:
-        yield f"replicate {after.address} instead of {before.address}: its data replaces the current copy", False
+        yield f"replace the copy of {before.address} with the data of {after.address}", False
     elif after is None and before is not None:
         yield from _preview_cutover(desired, before)
 
