@@ -221,7 +221,7 @@ class PodWatch:
             missing_for_s: Seconds for which each unreachable member has been unreachable.
             all_members: All members, including those being removed.
             awaited: Returns the members that the update is waiting for.
-            leaving: The members being removed, whose workload may already be gone.
+            leaving: The members being removed, whose workload may already be gone or scaled down.
         """
         now = time.monotonic()
         if now - self._checked_at < POD_CHECK_INTERVAL_S or not any(
@@ -231,7 +231,8 @@ class PodWatch:
         self._checked_at = now
         awaited_members = awaited()
         all_pods = self.read_pods(all_members)
-        pods = [pod for pod in all_pods if pod.member in awaited_members]
+        removed = {pod.member for pod in all_pods if pod.reason in (SCALED_DOWN, *NO_WORKLOAD_REASONS)} & set(leaving)
+        pods = [pod for pod in all_pods if pod.member in awaited_members and pod.member not in removed]
         lines = describe_pod_problems(pods)
         if lines:
             self.show_progress(f"waiting for Pods: {'; '.join(lines[:3])}{' …' if len(lines) > 3 else ''}")
@@ -239,8 +240,7 @@ class PodWatch:
         tolerated_reasons = (
             NO_CAPACITY_REASONS if any(pod.member in leaving and pod.phase != "Absent" for pod in all_pods) else ()
         )
-        checked = [pod for pod in pods if pod.reason not in NO_WORKLOAD_REASONS or pod.member not in leaving]
-        self.start_deadline.check([pod for pod in checked if pod.reason not in tolerated_reasons])
+        self.start_deadline.check([pod for pod in pods if pod.reason not in tolerated_reasons])
         return any(pod.reason in NO_CAPACITY_REASONS for pod in pods)
 
     def read_pods(self, members: Collection[Member]) -> list[PodState]:

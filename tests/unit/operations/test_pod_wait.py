@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -24,6 +24,7 @@ from valkeyctl.operations import pod_wait
 from valkeyctl.operations.pod_wait import (
     STUCK_POD_TIMEOUT_S,
     PodStartDeadline,
+    PodWatch,
     SidecarWatch,
     stuck_timeout_s,
     wait_for_sidecars,
@@ -157,3 +158,17 @@ def test_sidecar_that_never_becomes_ready_is_named_at_the_deadline() -> None:
     pods = [with_sidecar(ready=False, state={"running": {}})]
     with pytest.raises(DeadlineExceededError, match="container proxy"):
         wait_for_sidecars(lambda: pods, deadline=0.0, show_progress=print, check_interrupted=lambda: None)
+
+
+def test_replica_that_a_scale_in_has_removed_is_not_stuck(monkeypatch: pytest.MonkeyPatch) -> None:
+    def check(leaving: list[Any]) -> list[str]:
+        lines: list[str] = []
+        watch = PodWatch(cast("Any", None), lines.append)
+        monkeypatch.setattr(watch, "read_pods", lambda _members: [PodState(S01, "p", "Absent", reason=SCALED_DOWN)])
+        watch.check([60.0], [S00, S01], lambda: [S01], leaving)
+        return lines
+
+    monkeypatch.setitem(STUCK_POD_TIMEOUT_S, SCALED_DOWN, 0.0)
+    assert check([S01]) == []
+    with pytest.raises(BlockedError, match="Pods cannot start"):
+        check([])
