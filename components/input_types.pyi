@@ -440,7 +440,7 @@ class NetworkPolicyDict(TypedDict, total=False):
     enabled: bool
     clients: Input[Sequence[Input[networking.NetworkPolicyPeer | NetworkPolicyPeerDict]] | None]
     scrapers: Input[Sequence[Input[networking.NetworkPolicyPeer | NetworkPolicyPeerDict]] | None]
-    egress: Input[bool]
+    egress: bool
     api_server: Input[networking.ApiServerEgress | ApiServerEgressDict | None]
 
 class NetworkPolicy(networking.NetworkPolicy):

@@ -84,7 +84,7 @@ def current_source(api: Api, ref: InstanceRef, recorded: SourceConfig | None) ->
 def cutover_obstacle(report: SourceReport | None) -> str:
     """Return why a cutover could lose writes according to `report`, or "" if the copy is complete. Pure."""
     if report is None:
-        return f"the agent of {SOURCE_REPLICA} does not report on the source"
+        return f"the agent of {SOURCE_REPLICA} has not reported the state of the source"
     if report.problem is not None:
         return report.problem.as_error().problem
     if not report.linked or report.lag_bytes is None:
@@ -290,4 +290,4 @@ def _describe_sync(report: SourceReport | None) -> str:
         return "its agent has not reported yet"
     if report.problem is not None:
         return report.problem.as_error().problem
-    return f"received {format_bytes(report.received_bytes)}; the source has {report.contents}"
+    return f"received {format_bytes(report.received_bytes)}; source: {report.contents}"
