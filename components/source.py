@@ -6,12 +6,10 @@ it, whereas it deletes these only after it has succeeded (ADR 27).
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 import pulumi
 import pulumi_kubernetes as kubernetes
 
+from .args.deferred import Derive
 from .args.instance import InstanceSettings
 from .manifests import rbac
 from .manifests.bootstrap import source_config
@@ -31,10 +29,10 @@ def source_objects(names: Names, args: InstanceSettings) -> list[tuple[str, str,
 def create_source_access(
     args: InstanceSettings,
     identity: Identity,
-    derive: Callable[[Callable[[], Any]], Any],
+    derive: Derive,
     opts: pulumi.ResourceOptions,
 ) -> list[pulumi.Resource]:
-    """Let the agents read the source's Secrets and connect to its port. `derive` is `Inputs.derive`."""
+    """Let the agents read the source's Secrets and connect to its port."""
     source, names = args.followed_source, Names(identity.instance)
     if source is None:
         return []

@@ -144,7 +144,9 @@ def _preview_bootstrap(olds: Props, news: Props) -> None:
     if not news.get("bootstrap") or not changed(olds, news, ("bootstrap", "paused")):
         return
     if is_unknown(news):
-        engine().log_planned("run the bootstrap. Its origin can be checked only when all inputs are known")
+        # An unknown `bootstrap` always counts as changed, although the instance may have completed it.
+        pending = ", unless it is complete" if olds else ""
+        engine().log_planned(f"run the bootstrap{pending}. Its origin can be checked only when all inputs are known")
         return
     from valkeyctl.operations.bootstrap.preview import preview_bootstrap
 
