@@ -57,7 +57,7 @@ def test_replica_with_damaged_aof_resyncs_by_itself(instances: Groups) -> None:
     replica = cache.ready().replicas[0].pod
     damage_aof(cache, replica)
     cache.healed()
-    assert probe.command(cache.kube, cache.namespace, replica, "DBSIZE") == str(len(written))
+    assert int(probe.command(cache.kube, cache.namespace, replica, "DBSIZE")) == len(written)
     shell(cache, replica, "ls /data/set-aside-*/appendonlydir/*.incr.aof")
 
 
