@@ -44,6 +44,7 @@ class BackupRun:
     architecture: str
     wait_s: float = WAIT_S
     catch_up_s: float = CATCH_UP_S
+    name: str = field(init=False)
     _start: datetime = field(init=False, default_factory=lambda: datetime.now(UTC))
     _files: dict[int, ShardFile] = field(init=False, default_factory=dict[int, ShardFile])
     _versions: set[str] = field(init=False, default_factory=set[str])

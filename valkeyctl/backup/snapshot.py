@@ -13,6 +13,7 @@ from io import BufferedReader
 
 from valkey.exceptions import ResponseError
 
+from valkeyctl.backup.connection import encode
 from valkeyctl.dataplane.client import Command, Credentials, open_tcp, translate_reply, translating_errors
 from valkeyctl.dataplane.errors import ConnectFailedError, InvalidReplyError
 from valkeyctl.dataplane.model import Endpoint, describe_endpoint
@@ -46,9 +47,9 @@ def open_snapshot(endpoint: Endpoint, credentials: Credentials, version: str) ->
             stream = stack.enter_context(link.makefile("rb"))
             # Not pipelined, because the server rejects `SYNC` while a reply is pending.
             for command in handshake:
-                link.sendall(_encode(command))
+                link.sendall(encode(command))
                 _read_line(stream, endpoint)
-            link.sendall(_encode(("SYNC",)))
+            link.sendall(encode(("SYNC",)))
             header = _DISKLESS_HEADER.fullmatch(_read_line(stream, endpoint))
         if header is None:
             raise InvalidReplyError(
@@ -63,11 +64,6 @@ def rdb_version(start: bytes) -> int:
     """Return the format version from the first nine bytes of an RDB file, or 0 if they are not an RDB header."""
     match = _RDB_HEADER.match(start)
     return int(match[1] or match[2]) if match else 0
-
-
-def _encode(command: Command) -> bytes:
-    words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
 
 
 def _read_line(stream: BufferedReader, endpoint: Endpoint) -> bytes:
