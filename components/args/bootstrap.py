@@ -170,12 +170,20 @@ class Bootstrap(JobSettings):
         return self.model_copy(update={"backup": backup})
 
 
-def bootstrap_problems(bootstrap: Bootstrap, *, has_backup: bool, can_follow: bool) -> Iterator[Problem]:
-    """Yield the conflicts with other keys. `has_backup` is whether the instance has the key `backup`."""
+def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None, can_follow: bool) -> Iterator[Problem]:
+    """Yield the conflicts with other keys. `own` is the instance's key `backup`."""
     backup, source = bootstrap.backup, bootstrap.source
-    if backup is not None and backup.s3 is None and backup.pvc is None and not has_backup:
+    if backup is not None and backup.s3 is None and backup.pvc is None and own is None:
         reason = "requires s3 or pvc, because the instance has no backup.destination"
         yield Problem(("bootstrap", "backup"), backup, reason)
+    annotations = (own.service_account_annotations if own else None) or {}
+    for key, value in (bootstrap.service_account_annotations or {}).items():
+        if annotations.get(key, value) != value:
+            reason = (
+                "differs from backup.serviceAccountAnnotations, but all Jobs share one ServiceAccount; use one "
+                "identity for both locations, or credentialsSecret for one of them"
+            )
+            yield Problem(("bootstrap", "serviceAccountAnnotations", key), value, reason)
     if source is not None and source.follow and not can_follow:
         reason = "requires architecture: replica; omit the key to copy the source once"
         yield Problem(("bootstrap", "source", "follow"), source.follow, reason)

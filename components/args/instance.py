@@ -403,7 +403,7 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
     if has_aof and not is_9_1_or_newer(args.server_image):
         yield from aof_replay_problems(args.users)
     if args.bootstrap is not None:
-        yield from bootstrap_problems(args.bootstrap, has_backup=args.backup is not None, can_follow=args.can_follow)
+        yield from bootstrap_problems(args.bootstrap, own=args.backup, can_follow=args.can_follow)
     yield from _config_problems(args, replicas)
 
 

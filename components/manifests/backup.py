@@ -233,6 +233,7 @@ def _secret_volume(name: str, secret: str, key: str, file: str) -> Object:
 def _base_part(pod: JobPod) -> _Part:
     identity = {
         "INSTANCE": pod.identity.instance,
+        "INSTANCE_OWNER": pod.identity.owner,
         "VALKEY_ARCHITECTURE": pod.identity.architecture,
         "VALKEY_WORKLOAD": pod.spec.workload_type,
     }

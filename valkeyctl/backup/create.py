@@ -42,6 +42,7 @@ class BackupRun:
     instance: str
     namespace: str
     architecture: str
+    owner: str = ""
     wait_s: float = WAIT_S
     catch_up_s: float = CATCH_UP_S
     name: str = field(init=False)
@@ -163,6 +164,7 @@ class BackupRun:
             name=self.name,
             instance=self.instance,
             namespace=self.namespace,
+            owner=self.owner,
             architecture=self.architecture,
             version=max(sorted(self._versions), key=lambda version: minor_version_tuple(version) or (0, 0)),
             started_at=timestamp(self._start),

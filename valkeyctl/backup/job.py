@@ -46,6 +46,11 @@ class Job:
         return self.required("POD_NAMESPACE")
 
     @property
+    def owner(self) -> str:
+        """The instance's owner annotation, `<organization>/<project>/<stack>/<instance>`, or "" if it is unknown."""
+        return self.variables.get("INSTANCE_OWNER", "")
+
+    @property
     def architecture(self) -> str:
         """`cluster`, `replica` or `failover`."""
         return self.required("VALKEY_ARCHITECTURE")

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -23,6 +24,7 @@ from valkeyctl.backup.scratch import Scratch
 from valkeyctl.backup.sources import Servers
 from valkeyctl.backup.verify import verify_backup
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.status import LastBackup, write_last_backup
 
 Result = Mapping[str, object]
@@ -80,14 +82,25 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
     paths = storage.files()
     with _warning_on_error(report):
         delete_abandoned(storage, paths, timeout_s=args.timeout, now=datetime.now(UTC), report=report)
-    servers = Servers(job.endpoints, job.credentials)
-    manifest = BackupRun(servers, storage, report, job.instance, job.namespace, job.architecture).run()
+    servers = Servers(partial(_endpoints_to_back_up, job), job.credentials)
+    manifest = BackupRun(servers, storage, report, job.instance, job.namespace, job.architecture, job.owner).run()
     with _warning_on_error(report):
         last = LastBackup(manifest.name, manifest.started_at, manifest.keys, manifest.size_bytes)
         write_last_backup(job.api(), job.namespace, job.instance, last)
     with _warning_on_error(report):
         delete_expired(storage, Retention(args.keep, args.max_age_days), manifest, report)
     return {**manifest.summary(), "location": storage.location}
+
+
+def _endpoints_to_back_up(job: Job) -> Mapping[Member, Endpoint]:
+    """Return the members' endpoints. Raises PermanentError during a bootstrap.
+
+    A Job that starts while the instance is being created waits for it, and would then store an empty backup for the
+    bootstrap to select. `pulumi up` records the bootstrap before it publishes the members, so the check comes second.
+    """
+    endpoints = job.endpoints()
+    bootstrap.require_complete(job)
+    return endpoints
 
 
 @contextmanager
@@ -107,4 +120,5 @@ def _list(job: Job, _args: argparse.Namespace) -> Result:
 
 def _verify(job: Job, args: argparse.Namespace) -> Result:
     storage = job.storage()
-    return verify_backup(storage, find_backup(storage, args.name), Scratch(job.scratch, job.report), job.report)
+    manifest = find_backup(storage, args.name, owner=job.owner)
+    return verify_backup(storage, manifest, Scratch(job.scratch, job.report), job.report)

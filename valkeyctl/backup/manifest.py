@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import re
 import secrets
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -73,11 +73,15 @@ class ShardFile:
 
 @dataclass(frozen=True, kw_only=True)
 class Manifest:
-    """The description of a complete backup. Times are in RFC 3339 format, and `version` is the newest source's."""
+    """The description of a complete backup. Times are in RFC 3339 format, and `version` is the newest source's.
+
+    `owner` is the instance's owner annotation. It distinguishes stacks that use the same names and the same bucket.
+    """
 
     name: str
     instance: str
     namespace: str
+    owner: str = ""
     architecture: str
     version: str
     started_at: str
@@ -89,6 +93,11 @@ class Manifest:
             raise ValueError("a backup must have at least one shard")
         if self.start_time.tzinfo is None:
             raise ValueError("started_at must have a time zone")
+
+    @property
+    def creator(self) -> str:
+        """The instance that was backed up, such as `valkey/sessions (acme/valkey/prod/sessions)`."""
+        return f"{self.namespace}/{self.instance}{self.owner and f' ({self.owner})'}"
 
     @property
     def start_time(self) -> datetime:
@@ -190,14 +199,15 @@ def list_backups(storage: Storage, warn: Callable[[str], None] | None = None) ->
     return sorted(manifests, key=lambda manifest: (manifest.start_time, manifest.name))
 
 
-def find_backup(storage: Storage, name: str | None = None) -> Manifest:
+def find_backup(storage: Storage, name: str | None = None, *, owner: str = "") -> Manifest:
     """Return the backup `name`, or the newest valid one for None or `LATEST`.
 
-    Raises NotFoundError or InvalidManifestError.
+    If `owner` has backups, the newest is chosen among those. Raises NotFoundError, InvalidManifestError, or
+    PermanentError if it would have to choose among the backups of several instances.
     """
     if name is None or name == LATEST:
         if backups := list_backups(storage):
-            return backups[-1]
+            return _latest(storage, [backup for backup in backups if owner and backup.owner == owner] or backups)
         raise NotFoundError(
             f"there is no complete backup in {storage.location}",
             remedy="Check `path`. It defaults to <namespace>/<instance>, so it must be set to read the backups of "
@@ -210,6 +220,19 @@ def find_backup(storage: Storage, name: str | None = None) -> Manifest:
         f"there is no complete backup {name} in {storage.location}",
         cause=f"the newest backups are {', '.join(names[-_MAX_LISTED_NAMES:])}" if names else "it has no backups",
         remedy="Check the name and `path`.",
+    )
+
+
+def _latest(storage: Storage, backups: Sequence[Manifest]) -> Manifest:
+    """Return the last of `backups`, which are ordered oldest first. Raises PermanentError if their creators differ."""
+    newest = {backup.creator: backup.name for backup in backups}
+    if len(newest) == 1:
+        return backups[-1]
+    choices = sorted((f"{name} of {creator}" for creator, name in newest.items()), reverse=True)
+    raise PermanentError(
+        f"`{LATEST}` is ambiguous, because {storage.location} has the backups of several instances",
+        cause=f"their newest backups are {', '.join(choices[:_MAX_LISTED_NAMES])}",
+        remedy="Name the backup, and give each instance a `path` of its own.",
     )
 
 

@@ -179,6 +179,8 @@ spec:
                   fieldPath: metadata.namespace
             - name: INSTANCE
               value: catalog
+            - name: INSTANCE_OWNER
+              value: acme/valkey/dev/catalog
             - name: VALKEY_ARCHITECTURE
               value: cluster
             - name: VALKEY_WORKLOAD
@@ -428,6 +430,8 @@ spec:
                   fieldPath: metadata.namespace
             - name: INSTANCE
               value: catalog
+            - name: INSTANCE_OWNER
+              value: acme/valkey/dev/catalog
             - name: VALKEY_ARCHITECTURE
               value: cluster
             - name: VALKEY_WORKLOAD

@@ -261,6 +261,8 @@ spec:
                   fieldPath: metadata.namespace
             - name: INSTANCE
               value: queue
+            - name: INSTANCE_OWNER
+              value: acme/valkey/dev/queue
             - name: VALKEY_ARCHITECTURE
               value: failover
             - name: VALKEY_WORKLOAD

@@ -138,6 +138,8 @@ spec:
                   fieldPath: metadata.namespace
             - name: INSTANCE
               value: cache
+            - name: INSTANCE_OWNER
+              value: acme/valkey/dev/cache
             - name: VALKEY_ARCHITECTURE
               value: replica
             - name: VALKEY_WORKLOAD
@@ -297,6 +299,8 @@ spec:
                   fieldPath: metadata.namespace
             - name: INSTANCE
               value: cache
+            - name: INSTANCE_OWNER
+              value: acme/valkey/dev/cache
             - name: VALKEY_ARCHITECTURE
               value: replica
             - name: VALKEY_WORKLOAD

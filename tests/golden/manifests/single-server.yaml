@@ -137,6 +137,8 @@ spec:
                   fieldPath: metadata.namespace
             - name: INSTANCE
               value: scratch
+            - name: INSTANCE_OWNER
+              value: acme/valkey/dev/scratch
             - name: VALKEY_ARCHITECTURE
               value: replica
             - name: VALKEY_WORKLOAD

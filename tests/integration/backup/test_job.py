@@ -27,7 +27,14 @@ from valkeyctl.backup.storage import CA_FILE_VARIABLE, URL_VARIABLE, NotFoundErr
 from valkeyctl.dataplane.acl import BACKUP
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.desired_state import write_desired_state
-from valkeyctl.kube.status import LastBackup, ensure_status, read_status
+from valkeyctl.kube.status import (
+    BootstrapRecord,
+    BootstrapState,
+    LastBackup,
+    ensure_status,
+    read_status,
+    write_bootstrap,
+)
 from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE, agent_bundle
 
 TIMEOUT_S = 120.0
@@ -86,6 +93,7 @@ def job(request: pytest.FixtureRequest, s3: S3Server, fake: FakeApi, tmp_path: P
             "KUBECONFIG": str(tmp_path / "kubeconfig"),
             "TERMINATION_LOG": str(tmp_path / "termination-log"),
             "INSTANCE": INSTANCE,
+            "INSTANCE_OWNER": "owner",
             "POD_NAMESPACE": NAMESPACE,
             "VALKEY_ARCHITECTURE": "replica",
             "VALKEY_USER": BACKUP,
@@ -107,6 +115,20 @@ def test_only_a_complete_backup_is_recorded_in_the_status(job: JobPod, fake: Fak
     status = read_status(api, NAMESPACE, INSTANCE)
     assert status is not None
     assert status.last_backup == LastBackup(manifest.name, manifest.started_at, len(keys), manifest.size_bytes)
+    assert manifest.owner == "owner"
+
+
+@pytest.mark.parametrize("job", ["pvc"], indirect=True)
+def test_backup_that_waits_for_a_new_instance_does_not_precede_its_bootstrap(job: JobPod, fake: FakeApi) -> None:
+    api, server = connect(fake.kubeconfig, None), fake.objects.pop(f"{PODS}/sessions-s0-0")
+    ensure_status(api, NAMESPACE, INSTANCE, "owner")
+    with subprocess.Popen([*MODULE, "create"], env=job.variables, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        assert any(b"waiting" in line for line in process.stdout)
+        write_bootstrap(api, NAMESPACE, INSTANCE, BootstrapRecord(BootstrapState.PENDING, "the latest backup"))
+        fake.put(f"{PODS}/sessions-s0-0", server)
+        assert process.wait(TIMEOUT_S) == EXIT_PERMANENT
+    assert list_backups(job.storage) == []
 
 
 def test_backups_are_listed_and_expire(job: JobPod, tmp_path: Path) -> None:

@@ -209,7 +209,7 @@ def test_interrupted_restore_resumes_with_the_same_backup(
 
     origin.write(("SET", "newer", "value"))
     store_backup(origin, stage.pod.storage, NEWER_BACKUP)
-    assert f"resume the interrupted bootstrap from backup {BACKUP}" in stage.preview(capsys)
+    assert f"resume the interrupted bootstrap from backup {BACKUP}, which overwrites" in stage.preview(capsys)
     assert stage.env.create()["phase"] == "Ready"
     assert stage.keys == FILLED
 

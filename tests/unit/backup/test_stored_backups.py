@@ -6,6 +6,7 @@ import errno
 import io
 import json
 import os
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from pathlib import Path
@@ -91,6 +92,32 @@ def test_retention_spares_what_is_not_an_older_backup_of_the_instance(storage: D
     delete_expired(storage, Retention(count=1), newest, REPORT)
     assert list_backups(storage) == spared
     assert list(storage.files(expired.name)) == ["notes.txt"]
+
+
+def store_of(storage: DirectoryStorage, days_ago: float, stack: str) -> Manifest:
+    manifest = replace(store(storage, days_ago), owner=f"acme/valkey/{stack}/sessions")
+    write_manifest(storage, manifest)
+    return manifest
+
+
+def test_retention_spares_the_backups_of_another_stack_with_the_same_names(storage: DirectoryStorage) -> None:
+    prod, _, newest = store_of(storage, 2, "prod"), store_of(storage, 1, "drill"), store_of(storage, 0, "drill")
+    delete_expired(storage, Retention(count=1), newest, REPORT)
+    assert list_backups(storage) == [prod, newest]
+
+
+def test_latest_is_refused_in_a_path_that_several_instances_use(storage: DirectoryStorage) -> None:
+    _, sessions, carts = store(storage, 2), store(storage, 1), store(storage, 0, instance="carts")
+    with pytest.raises(PermanentError, match=f"{carts.name} of valkey/carts, {sessions.name} of valkey/sessions"):
+        find_backup(storage, "latest")
+    assert find_backup(storage, sessions.name) == sessions
+
+
+def test_latest_of_an_owner_ignores_other_stacks(storage: DirectoryStorage) -> None:
+    prod, _ = store_of(storage, 1, "prod"), store_of(storage, 0, "drill")
+    assert find_backup(storage, "latest", owner=prod.owner) == prod
+    with pytest.raises(PermanentError, match="acme/valkey/drill/sessions"):
+        find_backup(storage, "latest", owner="acme/valkey/new/sessions")
 
 
 def test_empty_backups_do_not_displace_the_last_one_with_keys(storage: DirectoryStorage) -> None:

@@ -56,6 +56,18 @@ def test_invalid_spec_is_rejected(bootstrap: dict[str, Any], fact: str) -> None:
     assert "hunter2" not in problem
 
 
+def test_backup_and_bootstrap_cannot_have_different_workload_identities() -> None:
+    def problems(role: str) -> list[str]:
+        backup = {"destination": BUCKET, "serviceAccountAnnotations": {"role-arn": "writer"}}
+        bootstrap = {"backup": {}, "serviceAccountAnnotations": {"role-arn": role}}
+        return list(parse({"valkey:instances": json.dumps({"carts": {"backup": backup, "bootstrap": bootstrap}})})[0])
+
+    (problem,) = problems("reader")
+    assert "bootstrap.serviceAccountAnnotations" in problem
+    assert "share one ServiceAccount" in problem
+    assert problems("writer") == []
+
+
 def test_instance_name_must_leave_room_for_the_cron_job() -> None:
     (problem,), _ = parse({"valkey:instances": json.dumps({"c" * 43: {"bootstrap": {"source": SOURCE}}})})
     assert "shorter instance name" in problem

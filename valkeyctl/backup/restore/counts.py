@@ -121,7 +121,8 @@ class Tally:
             raise PermanentError(
                 f"the instance has {format_keys(extra)} that the origin does not have",
                 cause="a client wrote to the instance, or the origin has changed since an earlier attempt",
-                remedy="Stop the clients, run FLUSHALL on each primary of the instance, and run `pulumi up` again.",
+                remedy="To keep all data as it is now, remove `bootstrap`. To start over, stop the clients and set "
+                "`allowDataLoss: true` for one `pulumi up`, which deletes all keys.",
             )
         warnings: list[str] = []
         if self.changed_sources:

@@ -78,7 +78,11 @@ def _preview_existing_keys(
     if existing is Existing.OVERWRITE:
         # The Job keeps the backup that it selected, even if a newer one exists now.
         selected = record.backup if record else ""
-        log.log_planned(f"resume the interrupted bootstrap{selected and f' from backup {selected}'}")
+        log.log_planned(
+            f"resume the interrupted bootstrap{selected and f' from backup {selected}'}, which overwrites any changes "
+            "that clients have made to its keys",
+            warn=True,
+        )
     elif keys := _count_keys(desired):
         if existing is Existing.REFUSE:
             raise refusal(record, f"it has {format_keys(keys)}")
