@@ -268,7 +268,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         return [(self._names.workload(0), "", pod_template(self._pod(0)))]
 
     def _dry_run_placement(self) -> dict[str, Any]:
-        return dry_run_placement(self._spec.scheduling, pod_template(self._pod(0))["spec"])
+        return dry_run_placement(self._spec.scheduling, pod_template(self._pod(0)))
 
     def _desired_state(self) -> dict[str, Any]:
         """Return the inputs that `SlotAssignment` and `PrimaryAssignment` share (see `AssignmentInputs`)."""

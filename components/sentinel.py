@@ -181,7 +181,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             pod_templates=derive(lambda: [sentinel_pod_template(self._current_pods())]),
             start=derive(lambda: None if is_official_release(args.server_image) else {"image": args.server_image}),
             dry_run_placement=derive(
-                lambda: dry_run_placement(args.scheduling, sentinel.pod_template(self._current_pods())["spec"])
+                lambda: dry_run_placement(args.scheduling, sentinel.pod_template(self._current_pods()))
             ),
             storage=derive(lambda: statefulset.storage_of(args.persistence)),
             version=derive(lambda: version_label(args.server_image)),

@@ -57,8 +57,9 @@ def scheduling_fields(args: Scheduling, groups: PodGroups) -> PodSpecArgsDict:
     return cast("PodSpecArgsDict", {name: value for name, value in fields.items() if value})
 
 
-def dry_run_placement(args: Scheduling, pod_spec: Object) -> Object:
-    """Return the Pod spec fields with which the dry-run Pod is admitted, is scheduled and pulls like `pod_spec`."""
+def dry_run_placement(args: Scheduling, template: Mapping[str, Any]) -> Object:
+    """Return the Pod spec fields with which the dry-run Pod is admitted, is scheduled and pulls like `template`."""
+    pod_spec = template["spec"]
     shared = {field: pod_spec[field] for field in ("imagePullSecrets", "securityContext") if field in pod_spec}
     return job_scheduling(args) | shared
 
