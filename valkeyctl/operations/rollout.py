@@ -27,7 +27,7 @@ from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
-from valkeyctl.kube.pods import PodState, delete_pod, evict, read_pod_states
+from valkeyctl.kube.pods import DATA_DAMAGED, START_HELD, PodState, delete_pod, evict, read_pod_states
 from valkeyctl.kube.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
 from valkeyctl.operations.pod_wait import SidecarWatch, has_failing_sidecar
 from valkeyctl.operations.primary_placement import with_placed_primaries
@@ -344,8 +344,8 @@ def _crashes_on_old_config(pod: PodState, config_changed_at: str) -> bool:
     A Pod keeps its initial settings until a running server has accepted new ones. Live settings are not part of the Pod
     template, so correcting them would not otherwise replace the Pod.
     """
-    crashes = pod.reason == "CrashLoopBackOff" and pod.container == SERVER_CONTAINER and not pod.server_running
-    return crashes and pod.created_at < config_changed_at
+    crashes = pod.reason in ("CrashLoopBackOff", DATA_DAMAGED, START_HELD) and pod.container == SERVER_CONTAINER
+    return crashes and not pod.server_running and pod.created_at < config_changed_at
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from valkeyctl.kube.labels import MAX_FAILED_STARTS
 from valkeyctl.kube.pod_diagnosis import overload_advice, suggest_fixes
 from valkeyctl.kube.pods import DATA_DAMAGED, START_HELD, PodState, pod_state_of
 from valkeyctl.operations.pod_wait import OVERLOAD_TIMEOUT_S, check_overloaded
+from valkeyctl.operations.rollout import _crashes_on_old_config  # pyright: ignore[reportPrivateUsage]
 
 MEMBER = Member(0, 0)
 PREFIX = "1:M 26 Dec 2026 14:37:37.614"
@@ -76,3 +78,11 @@ def test_update_fails_with_a_fix_once_the_agent_has_had_time(reason: Unreachable
 
 def test_full_sentinel_gets_no_advice_about_the_servers_config() -> None:
     assert not overload_advice("valkey", [unreachable(UnreachableReason.TOO_MANY_CLIENTS, 0, Sentinel(0, 0))])
+
+
+@pytest.mark.parametrize(("container", "log"), [(BACKING_OFF, BAD_AOF), (HELD, BAD_AOF), (HELD, "")])
+def test_server_that_cannot_load_is_replaced_after_a_config_change(container: dict[str, Any], log: str) -> None:
+    """The fix may be a live setting, such as `aof-load-truncated`, which only a new Pod starts with."""
+    state = replace(state_of(container, message=log), created_at="2026-01-02T00:00:00Z")
+    assert _crashes_on_old_config(state, "2026-01-03T00:00:00Z")
+    assert not _crashes_on_old_config(state, "2026-01-01T00:00:00Z")
