@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import pulumi
 import pulumi_kubernetes as kubernetes
@@ -22,13 +22,14 @@ from .args.pod import inherit_pod_settings
 from .args.replication import FailoverArgs, ReplicaArgs
 from .args.sentinel import Sentinel, SentinelArgs, quorum_problems
 from .base import ValkeyInstance, component_type
+from .config.versions import is_official_release
 from .input_types import FailoverArgsDict, ReplicaArgsDict
 from .inputs import Inputs
 from .manifests.bootstrap import source_config
 from .manifests.network import role_service_spec
 from .manifests.rbac import Rule, replication_rules
-from .manifests.scheduling import Labels
-from .manifests.sentinel import SECRETS_DIR, sentinel_id, sentinel_labels
+from .manifests.scheduling import Labels, dry_run_placement
+from .manifests.sentinel import SECRETS_DIR, pod_template, sentinel_id, sentinel_labels
 from .manifests.statefulset import storage_of
 from .manifests.tls import CertificateNames
 from .names import SentinelNames, sentinel_name_problem
@@ -85,6 +86,7 @@ class ValkeyReplicationGroup(ValkeyInstance):
             architecture=architecture,
             sentinels=self._derive(self._sentinel),
             sentinel_storage=self._derive(self._sentinel_storage),
+            sentinel_start=self._derive(self._sentinel_start),
             source=self._derive(self._source),
         )
         source_opts = self._child_options(preflight, provider=self._access.objects)
@@ -121,6 +123,10 @@ class ValkeyReplicationGroup(ValkeyInstance):
 
     def _sentinel_storage(self) -> Mapping[str, Any] | bool | None:
         """Return the storage of the instance's own Sentinels: False if they have no PVCs, None if there are none."""
+        return None
+
+    def _sentinel_start(self) -> Mapping[str, Any] | None:
+        """Return the `sentinel_start` input of `Preflight`, or None if the Sentinels' image needs no dry run."""
         return None
 
     def _create_sentinels(self, preflight: Preflight) -> ValkeySentinel | None:  # noqa: ARG002
@@ -306,6 +312,14 @@ class ValkeyFailover(ValkeyReplicationGroup):
 
     def _sentinel_storage(self) -> Mapping[str, Any] | bool | None:
         return None if self._failover.sentinel.reference else storage_of(self._sentinel_persistence()) or False
+
+    def _sentinel_start(self) -> Mapping[str, Any] | None:
+        image = self._failover.sentinel.image
+        if image is None or is_official_release(image):
+            return None
+        args = self._sentinel_args()
+        template = cast("Any", pod_template(sentinel_pods(self._instance, args, owned=True)))
+        return {"image": image, "placement": dry_run_placement(args.scheduling, template["spec"])}
 
     def _create_sentinels(self, preflight: Preflight) -> ValkeySentinel | None:
         if self._failover.sentinel.reference is not None:

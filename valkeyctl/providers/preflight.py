@@ -25,6 +25,7 @@ _UPDATE_KEYS = (
     "settings",
     "users",
     "start",
+    "sentinel_start",
     "version",
     "replicas",
     "paused",
@@ -118,6 +119,7 @@ class PreflightProvider(Provider):
         if checks.has_servers(props):
             checks.check_architecture(props)
         steps.dry_run_config({}, props, engine())
+        steps.dry_run_sentinel_image({}, props, engine())
         if checks.has_servers(props):
             steps.ensure_shared_objects(props)
             steps.pause_or_resume(props, engine())
@@ -137,6 +139,7 @@ class PreflightProvider(Provider):
         steps.wait_for_terminating(news, found, engine())
         steps.delete_replaced_budgets(olds, news)
         steps.dry_run_config(olds, news, engine())
+        steps.dry_run_sentinel_image(olds, news, engine())
         if not checks.has_servers(news):
             return dict(news)
         steps.check_capacity(news, engine())
@@ -217,6 +220,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         architecture: str | None = None,
         sentinels: pulumi.Input[Mapping[str, Any] | None] = None,
         sentinel_storage: pulumi.Input[Mapping[str, Any] | bool | None] = None,
+        sentinel_start: pulumi.Input[Mapping[str, Any] | None] = None,
         source: pulumi.Input[Mapping[str, Any] | None] = None,
         provider_id: pulumi.Input[str] | None = None,
         opts: pulumi.ResourceOptions | None = None,
@@ -245,6 +249,8 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             sentinels: The `sentinel` input of `PrimaryAssignment`. Sentinels are deregistered before a scale-in.
             source: The `source` input of `PrimaryAssignment`.
             sentinel_storage: Like `storage`, for the instance's own Sentinels. False if they have no PVCs.
+            sentinel_start: `{"image", "placement"}` of a temporary server that tests the image of the instance's own
+                Sentinels. None if they run the servers' image or an official one.
             provider_id: ID of the program's Kubernetes provider, if `connection` is derived from it.
         """
         props: dict[str, Any] = {
@@ -279,6 +285,7 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "sentinels": sentinels,
             "provider_id": provider_id,
             "sentinel_storage": sentinel_storage,
+            "sentinel_start": sentinel_start,
             "source": source,
         }
         super().__init__(PreflightProvider(), name, props, with_secret_outputs(opts))

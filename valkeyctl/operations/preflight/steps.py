@@ -115,6 +115,14 @@ def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
     dry_run(instance_ref_of(news), spec, live=live, at_start=at_start, engine=engine)
 
 
+def dry_run_sentinel_image(olds: Props, news: Props, engine: Engine) -> None:
+    """Dry-run the image of the instance's own Sentinels if it changed. Raises ConfigRejectedError."""
+    before, after = (props.get("sentinel_start") or {} for props in (olds, news))
+    if after and after["image"] != before.get("image"):
+        start = {"start": {"image": after["image"]}, "dry_run_placement": after.get("placement")}
+        dry_run_config({}, {**news, **start, "settings": None, "users": None}, engine)
+
+
 def _with_integers(fields: Mapping[str, Any]) -> dict[str, Any]:
     """Convert the numbers in Pod spec fields to integers. Pulumi passes floats, which the API server rejects."""
     return json.loads(json.dumps(fields), parse_float=lambda text: int(float(text)))
