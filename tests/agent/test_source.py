@@ -84,7 +84,6 @@ def assert_no_password(pods: FollowingPods) -> None:
     assert SOURCE_PASSWORD not in "".join((json.dumps([objects, pods.outputs]), pods.logs(), settings, *files))
 
 
-@pytest.mark.core
 def test_follows_through_restarts_and_a_rollout_and_resumes_a_killed_cutover(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -155,6 +154,7 @@ def test_follows_through_restarts_and_a_rollout_and_resumes_a_killed_cutover(
         assert "only a new, empty instance" in failure(pods, spec)
 
 
+@pytest.mark.core
 def test_single_member_over_tls_with_an_acl_user(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
     certificate, key = map(str, authority.pair("old.example"))
