@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.harness import replication
+from tests.e2e.harness import dataset, replication, source
 from tests.e2e.harness.certificates import SECRET, TlsSecret, await_renewed, served_certificates
 from tests.e2e.harness.client import Client, service
 from tests.e2e.harness.cluster import Cluster
@@ -63,7 +63,7 @@ COMMON: dict[str, Any] = {
 SPECS = {
     "sessions": tiny(**COMMON),
     "cache": replication.small(replication.REPLICA, **COMMON),
-    "orders": replication.small(replication.FAILOVER, **COMMON),
+    "orders": replication.small(replication.FAILOVER, **COMMON, bootstrap={"source": source.SPEC}),
 }
 
 
@@ -90,10 +90,19 @@ def stack(module_sandbox: Sandbox, kube: Kube, installed: Path, certificates: Tl
 
 
 @pytest.fixture(scope="module")
-def deployment(module_sandbox: Sandbox, kube: Kube, stack: Stack) -> Deployment[Cluster | replication.ReplicationGroup]:
+def legacy_data(kube: Kube, stack: Stack) -> dict[str, dataset.Value]:
+    """The contents of the server that `orders` is filled from."""
+    return source.deploy_source(kube, stack.namespace)
+
+
+@pytest.fixture(scope="module")
+def deployment(
+    module_sandbox: Sandbox, kube: Kube, stack: Stack, legacy_data: dict[str, dataset.Value]
+) -> Deployment[Cluster | replication.ReplicationGroup]:
     """The deployed instances, each with a client that verifies the server's certificate and host name."""
     result = stack.up(*POLICY_PACK, timeout_s=ROLLOUT_TIMEOUT_S)
     assert "[mandatory]" not in result.output
+    assert f"restored {len(legacy_data)} keys from the source {source.NAME}:6379" in result.output
     clients = {
         name: replication.client_of(module_sandbox, stack, instance=name, name=f"{name}-client", tls=SECRET)
         for name in SPECS
@@ -125,6 +134,17 @@ def test_first_up_with_the_documented_role(deployment: Deployment[Any]) -> None:
     stack = deployment.stack
     statuses = json.loads(stack.valkeyctl("status", "--namespace", stack.namespace, "--exit-code", "--json"))
     assert {status["instance"] for status in statuses} == set(SPECS)
+
+
+def test_bootstrap_copied_the_legacy_server(
+    deployment: Deployment[Any], legacy_data: dict[str, dataset.Value], kube: Kube
+) -> None:
+    stack = deployment.stack
+    with dataset.primaries(kube, stack.namespace, "orders") as servers:
+        assert dataset.read_fixed(servers) == legacy_data
+    assert source.PASSWORD not in json.dumps([stack.export(), *(result.output for result in stack.results)])
+    # The later steps keep the key `bootstrap`, and would fail if it ran again.
+    source.remove_source(kube, stack.namespace)
 
 
 def test_exporters_and_agents_serve_metrics(deployment: Deployment[Any]) -> None:
