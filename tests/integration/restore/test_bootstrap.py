@@ -191,8 +191,11 @@ def test_job_that_outlives_the_update_is_not_repeated(stage: Stage, origin: Serv
     stage.cli_exits = True
     with pytest.raises(ReconcileInterruptedError):
         stage.env.create()
+    finished = "/apis/batch/v1/namespaces/valkey/jobs/sessions-bootstrap"
+    stage.env.fake.put(finished, {})
     assert stage.env.create()["phase"] == "Ready"
     assert len(stage.jobs) == 1
+    assert finished not in stage.env.fake.objects
     output = capsys.readouterr().err
     assert "in an earlier run" in output
     assert "the origin has no keys" in output

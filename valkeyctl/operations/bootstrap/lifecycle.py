@@ -53,6 +53,7 @@ class BootstrapPhase:
         if record is not None and record.state is BootstrapState.COMPLETE:
             if spec is not None and not self.desired.bootstrapped:
                 self._report(record, "in an earlier run")
+                self._delete_job()
         elif self.desired.bootstrapped:
             self._write(BootstrapRecord(BootstrapState.COMPLETE, self.desired.bootstrapped))
         elif spec is not None and record is None:
@@ -93,23 +94,26 @@ class BootstrapPhase:
                 "the result of the bootstrap is unknown",
                 cause=f"Job {name} succeeded, but ConfigMap {status_name(desired.instance)} has no record of that",
             )
-        self._report(self._record, f"({format_duration(time.monotonic() - started_at)})")
+        self._report(self._record, format_duration(time.monotonic() - started_at))
 
     def _report(self, record: BootstrapRecord, when: str) -> None:
-        selected = "" if record.backup in record.origin else f", {record.backup}"
+        selected = "" if record.backup in record.origin else f"{record.backup}, "
         amount = f"{format_keys(record.keys)} from " if record.keys else ""
-        message = f"restored {amount}{record.origin}{selected} {when}"
+        message = f"restored {amount}{record.origin} ({selected}{when})"
         self.context.reporter.record_steps([CompletedStep(message)])
         for warning in record.warnings:
             self.context.engine.warn(warning)
 
     def _cancel(self, record: BootstrapRecord) -> None:
-        delete_job(self.context.api, self.desired.namespace, bootstrap_name(self.desired.instance))
+        self._delete_job()
         self._write(None)
         if record.state is BootstrapState.STARTED:
             self.context.engine.warn(
                 f"canceled the bootstrap: the instance keeps an incomplete copy of {record.origin}"
             )
+
+    def _delete_job(self) -> None:
+        delete_job(self.context.api, self.desired.namespace, bootstrap_name(self.desired.instance))
 
     def _write(self, record: BootstrapRecord | None) -> None:
         write_bootstrap(self.context.api, self.desired.namespace, self.desired.instance, record)
