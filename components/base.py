@@ -425,6 +425,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 image=derive(lambda: args.server_image),
                 version=derive(lambda: version_label(args.server_image)),
                 shards=self._shards,
+                replicas=args.replicas,
                 paused=args.paused,
                 timeout_s=derive(lambda: args.timeout_s),
                 opts=self._child_options(*before),

@@ -33,7 +33,11 @@ class UpgradeBackupProvider(Provider):
 
         if upgrade := _planned_upgrade(news):
             require_backup_possible(
-                instance_ref_of(news), upgrade, shards=int(news["shards"]), paused=bool(news.get("paused"))
+                instance_ref_of(news),
+                upgrade,
+                shards=int(news["shards"]),
+                replicas=int(news["replicas"]),
+                paused=bool(news.get("paused")),
             )
             engine().log_planned(f"take a backup before any Pod changes to {upgrade.target}")
         return news
@@ -94,6 +98,7 @@ class UpgradeBackup(dynamic.Resource, module="valkey", name="UpgradeBackup"):
         image: pulumi.Input[str],
         version: pulumi.Input[str | None],
         shards: int,
+        replicas: int,
         paused: pulumi.Input[bool],
         timeout_s: pulumi.Input[float],
         opts: pulumi.ResourceOptions | None = None,
@@ -104,6 +109,7 @@ class UpgradeBackup(dynamic.Resource, module="valkey", name="UpgradeBackup"):
             image: The desired server image.
             version: The version in its tag, or None. Every change of such an image counts as a change of version.
             shards: The desired number of shards.
+            replicas: The desired number of replicas per shard.
             paused: Whether the instance is to be paused.
             timeout_s: Seconds for which the backup may make no progress.
         """
@@ -114,6 +120,7 @@ class UpgradeBackup(dynamic.Resource, module="valkey", name="UpgradeBackup"):
             "image": image,
             "version": version,
             "shards": shards,
+            "replicas": replicas,
             "paused": paused,
             "timeout_s": timeout_s,
         }

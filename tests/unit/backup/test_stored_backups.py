@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import errno
 import io
-import json
 import os
+import re
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
@@ -145,19 +145,21 @@ def test_only_incomplete_backups_beyond_the_time_limit_are_abandoned(storage: Di
 
 
 @pytest.mark.parametrize(
-    ("change", "cause"),
+    ("pattern", "replacement", "cause"),
     [
-        (lambda text: text[:40], "line"),
-        (lambda text: json.dumps(json.loads(text) | {"format": 2}), "format 2"),
-        (lambda text: text.replace("shard-0.rdb", "../other/shard-0.rdb"), "file name"),
-        (lambda _: "[]", "no format"),
+        (r"(?s)(?<=.{40}).*", "", "line"),
+        ('"format": 1', '"format": 2', "format 2"),
+        ("shard-0", "../other/shard-0", "file name"),
+        ("(?s).+", "[]", "no format"),
     ],
     ids=["truncated", "newer format", "path outside the backup", "not a map"],
 )
-def test_invalid_manifest_is_skipped_unless_it_is_named(storage: DirectoryStorage, change: object, cause: str) -> None:
+def test_invalid_manifest_is_skipped_unless_it_is_named(
+    storage: DirectoryStorage, pattern: str, replacement: str, cause: str
+) -> None:
     good, bad = store(storage, 1), store(storage, 0)
     file = Path(storage.location, bad.name, "manifest.json")
-    file.write_text(change(file.read_text()))  # type: ignore[operator]
+    file.write_text(re.sub(pattern, replacement, file.read_text()))
     warnings: list[str] = []
     assert list_backups(storage, warnings.append) == [good]
     assert bad.name in warnings[0]

@@ -10,6 +10,7 @@ import time
 from dataclasses import dataclass
 from hashlib import sha256
 
+from valkeyctl.dataplane.model import member_of_host
 from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.labels import SERVER_CONTAINER, VERSION_LABEL, backup_name
@@ -52,11 +53,13 @@ class PendingUpgrade:
 
     Attributes:
         running_shards: The shards whose workloads request Pods. A paused instance has none.
+        primary_ordinal: The highest ordinal of a primary's Pod, according to the status.
         digest: Identifies this attempt. It changes when a Pod is replaced, as it is by a reverted upgrade.
     """
 
     target: UpgradeTarget
     running_shards: frozenset[int]
+    primary_ordinal: int
     digest: str
 
 
@@ -75,15 +78,21 @@ def pending_upgrade(api: Api, ref: InstanceRef, target: UpgradeTarget) -> Pendin
         return None  # The data is only a partial copy, and its origin may need the newer version.
     identity = " ".join((target.image, *sorted(pod["metadata"]["uid"] for pod in pods)))
     running = frozenset(shard_of(name_of(one), ref.instance) or 0 for one in workloads if replicas_of(one))
-    return PendingUpgrade(target, running, sha256(identity.encode()).hexdigest()[:16])
+    primaries = (member_of_host(ref.instance, pod) for pod in status.primaries.values())
+    ordinal = max((member.ordinal for member in primaries if member is not None), default=0)
+    return PendingUpgrade(target, running, ordinal, sha256(identity.encode()).hexdigest()[:16])
 
 
-def require_backup_possible(ref: InstanceRef, upgrade: PendingUpgrade, *, shards: int, paused: bool) -> None:
-    """Raise ChangeRefusedError if the Job could not reach all data, given the desired `shards` and `paused`."""
+def require_backup_possible(
+    ref: InstanceRef, upgrade: PendingUpgrade, *, shards: int, replicas: int, paused: bool
+) -> None:
+    """Raise ChangeRefusedError if the Job could not reach all data, given the desired size and `paused`."""
     if paused or not upgrade.running_shards:
         cause = "the instance is paused, or this update pauses it"
     elif max(upgrade.running_shards) >= shards:
         cause = "this update also removes shards, and the backup Job may read only the Pods of the remaining ones"
+    elif upgrade.primary_ordinal > replicas:
+        cause = "this update also removes the Pod of a primary, and the backup Job may read only the remaining Pods"
     else:
         return
     raise ChangeRefusedError(

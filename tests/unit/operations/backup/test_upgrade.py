@@ -54,7 +54,8 @@ class Instance:
 
     def props(self, image: str, **overrides: Any) -> dict[str, Any]:
         location = {"kubeconfig": self.fake.kubeconfig, "namespace": NAMESPACE, "instance": INSTANCE}
-        return {**location, "image": image, "version": _version(image), "shards": 2, "timeout_s": 600.0, **overrides}
+        size = {"shards": 2, "replicas": 0}
+        return {**location, **size, "image": image, "version": _version(image), "timeout_s": 600.0, **overrides}
 
     def preview(self, image: str) -> list[str]:
         self.log.clear()
@@ -163,6 +164,14 @@ def test_upgrade_with_a_scale_in_is_refused(instance: Instance) -> None:
     instance.provider.on_check({}, instance.props(NEW, shards=3))
     with pytest.raises(ChangeRefusedError, match="removes shards"):
         instance.provider.on_check({}, instance.props(NEW, shards=1))
+
+
+def test_upgrade_that_removes_the_pod_of_a_primary_is_refused(instance: Instance, api: Api) -> None:
+    primaries = {"s0": f"{INSTANCE}-s0-0", "s1": f"{INSTANCE}-s1-2"}
+    write_status(api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Ready", formed=True, primaries=primaries))
+    instance.provider.on_check({}, instance.props(NEW, replicas=2))
+    with pytest.raises(ChangeRefusedError, match="removes the Pod of a primary"):
+        instance.provider.on_check({}, instance.props(NEW, replicas=1))
 
 
 def test_incomplete_bootstrap_needs_no_backup(instance: Instance, jobs: FakeJobs, api: Api) -> None:
