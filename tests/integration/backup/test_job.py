@@ -152,9 +152,17 @@ def test_backups_are_listed_and_expire(job: JobPod, tmp_path: Path) -> None:
     listed = [(backup["name"], backup["keys"]) for backup in record.result["backups"]]
     assert (code, listed) == (0, [("kept-by-hand", 0), (older, 0), (newest, len(keys))])
     assert_exact_copy(NEWEST, job.storage, find_backup(job.storage), keys)
-    for read in (job.storage.size, lambda path: job.storage.open_read(path).__enter__().read(1)):
-        with pytest.raises(NotFoundError):
-            read("missing.rdb")
+
+
+def test_missing_file_is_an_error(job: JobPod) -> None:
+    """rclone reads a missing object as an empty directory."""
+    with job.storage.open_write("present.rdb") as file:
+        file.write(b"")
+    assert job.storage.size("present.rdb") == 0
+    with pytest.raises(NotFoundError):
+        job.storage.size("missing.rdb")
+    with pytest.raises(NotFoundError), job.storage.open_read("missing.rdb") as missing:
+        missing.read(1)
 
 
 @pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGTERM], ids=lambda stop: stop.name)
