@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import pulumi
 import pulumi_kubernetes as kubernetes
@@ -318,8 +318,8 @@ class ValkeyFailover(ValkeyReplicationGroup):
         if image is None or is_official_release(image):
             return None
         args = self._sentinel_args()
-        template = cast("Any", pod_template(sentinel_pods(self._instance, args, owned=True)))
-        return {"image": image, "placement": dry_run_placement(args.scheduling, template["spec"])}
+        template = pod_template(sentinel_pods(self._instance, args, owned=True))
+        return {"image": image, "placement": dry_run_placement(args.scheduling, template)}
 
     def _create_sentinels(self, preflight: Preflight) -> ValkeySentinel | None:
         if self._failover.sentinel.reference is not None:
