@@ -22,7 +22,7 @@ DEFAULTS: dict[str, dict[str, str]] = {version: entry["defaults"] for version, e
 
 REPOSITORY = "valkey/valkey"
 #: Minor version → the release that it selects.
-RELEASES = {"8.0": "8.0.13", "8.1": "8.1.8", "9.0": "9.0.8", "9.1": "9.1.2"}
+RELEASES = {"8.0": "8.0.14", "8.1": "8.1.8", "9.0": "9.0.8", "9.1": "9.1.2"}
 DEFAULT_VERSION = "9.1"
 #: The oldest supported minor version.
 OLDEST = (8, 0)
@@ -37,7 +37,9 @@ _REFERENCE = re.compile(
 )
 _OFFICIAL_IMAGE = re.compile(rf"(?:docker\.io/)?{REPOSITORY}:")
 # The well-known images of Redis, on Docker Hub or a mirror. Any other image is checked in the dry-run Job.
-_REDIS_IMAGE = re.compile(r"(?:(?:docker\.io/)?redis|(?:.+/)?(?:library|bitnami|bitnamilegacy)/redis|redis/[^/]+)[:@]")
+_REDIS_IMAGE = re.compile(
+    r"(?:(?:docker\.io/)?redis|(?:.+/)?(?:library|bitnami|bitnamilegacy)/redis|redis/[^/]+)[:@][^/]+"
+)
 
 
 def reference_problem(image: str, example: str) -> str:
@@ -58,7 +60,7 @@ def image_problem(image: str) -> str:
     """Return why `image` is not a usable server image, or "". Only the reference is checked, not the image."""
     if problem := reference_problem(image, f"{REPOSITORY}:{RELEASES[DEFAULT_VERSION]}"):
         return problem
-    if _REDIS_IMAGE.match(image):
+    if _REDIS_IMAGE.fullmatch(image):
         return f"is an image of Redis, not of Valkey; use `version`, or an image such as {image_of(DEFAULT_VERSION)}"
     version = version_of(image)
     if version and version < OLDEST:

@@ -83,6 +83,7 @@ def test_image_of_redis_is_rejected(image: str) -> None:
         ("docker.io/valkey/valkey:8.0-alpine", False),
         ("valkey/valkey:unstable", True),
         ("registry.example/team/redis:9.1.2", True),
+        ("redis:5000/valkey:9.1.2", True),
     ],
 )
 def test_any_image_but_an_official_release_gets_a_dry_run(image: str, *, is_tested: bool) -> None:
