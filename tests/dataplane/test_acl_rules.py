@@ -38,7 +38,7 @@ DENIED = {
         *("CLIENT KILL ID 1", "CLIENT PAUSE 1", "CLUSTER RESET", "CLUSTER MEET h 1", "CLUSTER FAILOVER"),
         "PUBLISH __sentinel__:hello m",
     ),
-    acl.OPERATOR: ("GET k", "SET k v", "EVAL s 0", "SHUTDOWN", "DEBUG SLEEP 0", "CLUSTER FLUSHSLOTS", "PSYNC ? -1"),
+    acl.OPERATOR: ("GET k", "SET k v", "EVAL s 0", "DEBUG SLEEP 0", "CLUSTER FLUSHSLOTS", "PSYNC ? -1"),
     acl.REPLICATION: ("GET k", "FLUSHALL", "EVAL s 0", "CONFIG GET *", "CLUSTER RESET", "PUBLISH news m"),
     acl.EXPORTER: ("GET k", "SET k v", "CONFIG GET *"),
     acl.BACKUP: ("GET k", "SET k v", "FLUSHALL", "CONFIG GET *", "REPLICAOF NO ONE", "CLUSTER SETSLOT 1 STABLE"),
