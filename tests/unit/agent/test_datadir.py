@@ -220,8 +220,8 @@ def test_empty_aof_is_no_data_while_rewrite_after_full_sync_is_unfinished(
 @pytest.mark.parametrize(
     ("start", "head"),
     [
-        (HEAD + KEYS, RdbHeader(REPLICATION_ID, 760, started_at=RDB_STARTED_AT)),
-        (HEAD + END, RdbHeader(REPLICATION_ID, 760, empty=True, started_at=RDB_STARTED_AT)),
+        (HEAD + KEYS, RdbHeader(REPLICATION_ID, 760, started_at=RDB_STARTED_AT, used_memory=0x2D0128)),
+        (HEAD + END, RdbHeader(REPLICATION_ID, 760, empty=True, started_at=RDB_STARTED_AT, used_memory=0x2D0128)),
         (HEAD_WITHOUT_OFFSET + END, RdbHeader(empty=True)),
         (b"REDIS0011\xfa\x0brepl-offset\x05-7777\xff", RdbHeader("", -7777, empty=True)),
         (b"REDIS0011\xfa\x0brepl-offset\xc0\xff\xff", RdbHeader("", -1, empty=True)),

@@ -18,9 +18,9 @@ def make(*arguments: str) -> subprocess.CompletedProcess[str]:
 def pytest_commands(*arguments: str) -> list[list[str]]:
     result = make(*arguments)
     assert result.returncode == 0, result.stderr
-    return [
-        shlex.split(line.partition(" -m pytest ")[2]) for line in result.stdout.splitlines() if " -m pytest " in line
-    ]
+    # The part `versions` only repeats other tests.
+    lines = [line for line in result.stdout.splitlines() if not line.startswith("TEST_VALKEY_VERSIONS=")]
+    return [shlex.split(line.partition(" -m pytest ")[2]) for line in lines if " -m pytest " in line]
 
 
 def marker_expressions(commands: list[list[str]], file: Path) -> list[str]:

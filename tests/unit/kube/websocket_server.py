@@ -128,13 +128,14 @@ class ForwardServer:
             connection.sendall(response)
             connection.close()
             return
+        # Record the session before the reply, after which the client may inspect it.
+        session = Session(connection, first.split(" ")[1], headers)
+        self.sessions.append(session)
         digest = hashlib.sha1(f"{headers['sec-websocket-key']}{GUID}".encode(), usedforsecurity=False).digest()
         connection.sendall(
             b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
             b"Sec-WebSocket-Protocol: v4.channel.k8s.io\r\n"
             b"Sec-WebSocket-Accept: " + base64.b64encode(digest) + b"\r\n\r\n"
         )
-        session = Session(connection, first.split(" ")[1], headers)
-        self.sessions.append(session)
         self._behave(session)
         connection.close()

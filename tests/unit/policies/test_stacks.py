@@ -254,9 +254,11 @@ def test_typical_mistake_fails_the_prod_profile(mistake: str) -> None:
     found = violations_of("prod", config)
     assert {name for name, _, _ in found} == {rule}
     assert {level for _, level, _ in found} == {"mandatory"}
-    first = found[0][2].splitlines()
+    # The Jobs of `backup` inherit the servers' image and resources, so their CronJobs may be reported too.
+    messages = [message for _, _, message in found if not message.startswith("CronJob ")] or [found[0][2]]
+    first = messages[0].splitlines()
     assert first[0].startswith(f"{kind} ")
-    assert expected in found[0][2]
+    assert expected in messages[0]
     assert first[1] == f"Why: {BY_NAME[rule].reason}"
     assert first[2] == f"Fix: {BY_NAME[rule].remedy}"
     assert "hunter2" not in str(found)

@@ -62,9 +62,10 @@ PROGRAM_ONLY = {
 
 
 #: Instance keys without a default. They are required unless `valkey:defaults` can supply them.
-REQUIRED = ("size", "name", "afterSeconds", "token", "zones", "certificate", "path")
+REQUIRED = ("size", "name", "afterSeconds", "token", "zones", "certificate", "destination")
+REQUIRED += ("path", "bucket", "claimName", "file", "host")
 #: Keys that have one of those names, but a default.
-OPTIONAL = ("/$defs/UserPasswords.name",)
+OPTIONAL = ("/$defs/UserPasswords.name", "/$defs/BootstrapBackup.name", "/$defs/Pvc.path", "/$defs/S3.path")
 
 
 def generator() -> ModuleType:
