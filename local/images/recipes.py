@@ -177,8 +177,10 @@ ALL = (
     _valkey("8.1.8", "trixie"),
     _python("python-3.13", "docker.io/library/python", "3.13-slim", ("{minor}-slim", "{version}-slim")),
     # The public image has no bytecode, so each Pod spends a second or more compiling its imports. Most tests use this
-    # precompiled image instead.
-    _python("python-3.13-bytecode", "localhost/python", "3.13", ("{minor}",), bytecode="usr/lib/python3.13"),
+    # precompiled image instead. Its second tag does not reveal that it is not a Valkey.
+    _python(
+        "python-3.13-bytecode", "localhost/python", "3.13", ("{minor}", "unversioned"), bytecode="usr/lib/python3.13"
+    ),
     Recipe(
         name="redis-exporter",
         repository="docker.io/oliver006/redis_exporter",

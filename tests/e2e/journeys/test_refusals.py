@@ -25,12 +25,17 @@ MISTAKES: dict[str, tuple[dict[str, Any], str, str]] = {
     "wrong-type": (small(shards="many"), "shards", "many"),
     "impossible-value": (small(shards=2), "shards", "allowFewShards"),
     "owned-setting": (small(config={"cluster-enabled": "no"}), "config", "cluster-enabled"),
+    "redis-image": (small(image="redis:7-alpine"), "image", "Redis"),
     "slot-gap": (small(slots={0: "0-5460", 1: "5461-10000", 2: "10923-16383"}), "slots", "10001"),
 }
 #: The refused spec, and facts that the error must contain.
 UNSAFE_CHANGES: dict[str, tuple[dict[str, Any], tuple[str, ...]]] = {
     "other-architecture": ({"architecture": "replica"}, ("cluster", "replica", "copy the data")),
     "restart-of-the-only-copy": ({**SPEC, "restart": "now"}, ("only copy", "allowDataLoss")),
+    "image-without-valkey": (
+        {**SPEC, "image": "localhost/python:unversioned", "allowDataLoss": True},
+        ("not a supported Valkey", "no valkey-server"),
+    ),
     "value-that-the-server-rejects": (
         {**SPEC, "config": {"maxmemory-policy": "allkeys-lru", "locale-collate": "xx_NOWHERE"}},
         ("locale-collate", "CONFIG SET failed"),
