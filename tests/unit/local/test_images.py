@@ -32,7 +32,10 @@ def test_tags_follow_the_installed_version() -> None:
         "docker.io/library/python:3.13-slim",
         "docker.io/library/python:3.13.5-slim",
     )
-    assert _recipe("python-3.13-bytecode").refs_of("3.13.5") == ("localhost/python:3.13",)
+    assert _recipe("python-3.13-bytecode").refs_of("3.13.5") == (
+        "localhost/python:3.13",
+        "localhost/python:unversioned",
+    )
     assert _recipe("redis-exporter").refs_of("1.86.0") == ("docker.io/oliver006/redis_exporter:v1.86.0",)
 
 
