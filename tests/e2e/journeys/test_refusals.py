@@ -63,10 +63,12 @@ def unchanged(deployment: Deployment[Cluster], kube: Kube) -> Generator[None]:
 
     def state() -> tuple[object, ...]:
         namespace = deployment.stack.namespace
+        uids = steps.object_uids(kube, namespace, "statefulsets", "pods", "secrets")
         return (
             steps.process_ids(deployment),
             steps.config_values(deployment, "maxmemory-policy"),
-            steps.object_uids(kube, namespace, "statefulsets", "pods", "secrets"),
+            # Kubernetes deletes the Pod of a dry-run Job in the background.
+            {name: uid for name, uid in uids.items() if "-dry-run-" not in name},
             [item["spec"] for item in kube.items("statefulsets", namespace)],
             (kube.get("configmaps", namespace, f"{INSTANCE}-config") or {})["data"],
         )
