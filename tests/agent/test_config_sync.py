@@ -48,7 +48,7 @@ def test_changed_setting_is_applied_live_and_removed_one_is_reset(env: SyncEnv) 
     assert (pod.config_get(POLICY), pod.config_get("slowlog-max-len")) == ("volatile-ttl", "128")
 
 
-@pytest.mark.parametrize("reference", [":{major}.0.1", f"@sha256:{'a' * 64}"], ids=["other minor version", "digest"])
+@pytest.mark.parametrize("reference", [":{major}.2.1", f"@sha256:{'a' * 64}"], ids=["other minor version", "digest"])
 def test_removed_setting_is_reset_for_unknown_image_version(env: SyncEnv, reference: str) -> None:
     env.start({POLICY: "allkeys-lru", "slowlog-max-len": "77"})
     env.write_config_map({}, image=f"valkey/valkey{reference.format(major=env.line[0])}")
