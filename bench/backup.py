@@ -21,7 +21,7 @@ from tests.integration.restore.harness import PASSWORD, JobPod, info, running, s
 from valkeyctl.backup.connection import encode
 from valkeyctl.dataplane.info import key_count
 
-MAX_SLOWDOWN = 2.0
+TARGET_RATIO = 2.0
 CLI_TIMEOUT_S = 1800.0
 
 
@@ -91,8 +91,8 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
     """Summarize the samples against the targets."""
     rdb, pipe = [sample.cli_rdb_s for sample in samples], [sample.cli_pipe_s for sample in samples]
     return [
-        Row("backup", "s", [sample.backup_s for sample in samples], rdb, min_speedup=1 / MAX_SLOWDOWN),
-        Row("restore", "s", [sample.restore_s for sample in samples], pipe, min_speedup=1 / MAX_SLOWDOWN),
+        Row("backup", "s", [sample.backup_s for sample in samples], rdb, max_ratio=TARGET_RATIO),
+        Row("restore", "s", [sample.restore_s for sample in samples], pipe, max_ratio=TARGET_RATIO),
         Row("import from a server", "s", [sample.import_s for sample in samples], pipe),
     ]
 

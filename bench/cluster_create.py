@@ -20,8 +20,8 @@ from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Spec
 
-#: (shards, replicas) -> minimum speedup over the baseline. Other shapes have no target.
-TARGET_SPEEDUP = {(32, 1): 1 / 0.6}
+#: (shards, replicas) -> target for the ratio of our time to the baseline's. Other shapes have no target.
+TARGET_RATIO = {(32, 1): 0.6}
 TIMEOUT_S = 180.0
 
 
@@ -89,7 +89,7 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
             "s",
             [TIMEOUT_S if run.ours_s is None else run.ours_s for run in runs],
             [TIMEOUT_S if run.baseline_s is None else run.baseline_s for run in runs],
-            min_speedup=TARGET_SPEEDUP.get((shards, replicas)),
+            max_ratio=TARGET_RATIO.get((shards, replicas)),
         )
         for (version, shards, replicas), runs in groups.items()
     ]

@@ -137,13 +137,13 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 
 def _version_rows(version: str, samples: Sequence[Sample]) -> list[Row]:
-    def row(name: str, unit: str, value: Callable[[ScaleOut], float], *, min_speedup: float | None = None) -> Row:
+    def row(name: str, unit: str, value: Callable[[ScaleOut], float], *, max_ratio: float | None = None) -> Row:
         ours, baseline = [value(sample.ours) for sample in samples], [value(sample.baseline) for sample in samples]
-        return Row(f"{version}: {name}", unit, ours, baseline, min_speedup=min_speedup)
+        return Row(f"{version}: {name}", unit, ours, baseline, max_ratio=max_ratio)
 
     return [
         row("join", "s", lambda run: run.join_s),
-        row("migrate", "s", lambda run: run.migrate_s, min_speedup=TARGET_SPEEDUP[version]),
+        row("migrate", "s", lambda run: run.migrate_s, max_ratio=1 / TARGET_SPEEDUP[version]),
         row("total", "s", lambda run: run.join_s + run.migrate_s),
         row("slots moved", "", lambda run: run.slots_moved),
     ]

@@ -10,7 +10,7 @@ class Row:
     """One metric, with one value per run.
 
     `baseline` holds the baseline's values from the same runs, or nothing if there is no baseline. `at_most` is the
-    target for the median of `ours`, or for its maximum if `every_run` is set. `min_speedup` is the target for `ratio`.
+    target for the median of `ours`, or for its maximum if `every_run` is set. `max_ratio` is the target for `ratio`.
     """
 
     name: str
@@ -19,14 +19,14 @@ class Row:
     baseline: Sequence[float] = ()
     at_most: float | None = None
     every_run: bool = False
-    min_speedup: float | None = None
+    max_ratio: float | None = None
 
     @property
     def ratio(self) -> float | None:
-        """The median over all runs of baseline / ours. None if there is no baseline or one of our values is zero."""
-        if not self.baseline or not all(self.ours):
+        """The median over all runs of ours / baseline. None if there is no baseline or one of its values is zero."""
+        if not self.baseline or not all(self.baseline):
             return None
-        return statistics.median(baseline / ours for baseline, ours in zip(self.baseline, self.ours, strict=True))
+        return statistics.median(ours / baseline for ours, baseline in zip(self.ours, self.baseline, strict=True))
 
     @property
     def target(self) -> str:
@@ -34,22 +34,22 @@ class Row:
         parts: list[str] = []
         if self.at_most is not None:
             parts.append(f"≤ {self.at_most:g} {self.unit}".rstrip() + (" in every run" if self.every_run else ""))
-        if self.min_speedup is not None:
-            parts.append(f"≥ {self.min_speedup:.3g} times faster")
+        if self.max_ratio is not None:
+            parts.append(f"ratio ≤ {self.max_ratio:.3g}")
         return ", ".join(parts)
 
     @property
     def missed(self) -> bool:
         """Whether a target is missed."""
         value = max(self.ours) if self.every_run else statistics.median(self.ours)
-        too_slow = self.min_speedup is not None and (self.ratio is None or self.ratio < self.min_speedup)
+        too_slow = self.max_ratio is not None and (self.ratio is None or self.ratio > self.max_ratio)
         return too_slow or (self.at_most is not None and value > self.at_most)
 
 
 def report(rows: Sequence[Row]) -> int:
     """Print the table and return the benchmark's exit code: 1 if a target is missed, otherwise 0."""
     width = max(len(row.name) for row in rows) + 2
-    print(f"{'':<{width}}{'ours':>32}{'baseline':>32}{'baseline / ours':>17}  target")
+    print(f"{'':<{width}}{'ours':>32}{'baseline':>32}{'ours / baseline':>17}  target")
     for row in rows:
         ratio = f"{row.ratio:.2f}" if row.ratio is not None else ""
         target = f"{row.target}: MISSED" if row.missed else row.target
