@@ -311,13 +311,13 @@ def _is_address(text: str) -> bool:
 
 
 # ----------------------------------------------------------------------------------------------------------------------
-# The last status of peers that stop responding while their servers are loading.
+# The last status of peers that stop responding.
 #
-# Loading can take an hour, with several requests per second, so some request will go unanswered because an agent is
-# busy or restarting. A member with older data must not take that as permission to start without the newer data.
+# A wait for a peer can take an hour, with several requests per second, so some request will go unanswered because an
+# agent is busy or restarting. A member with older data must not take that as permission to start.
 
 STATUS_CACHE_S = 15.0
-"""Seconds for which a loading peer's last status stays valid. An agent restarts within that time."""
+"""Seconds for which a peer's last status stays valid. An agent restarts within that time."""
 
 
 _Status = TypeVar("_Status")
@@ -329,22 +329,22 @@ def is_server_loading(status: MemberStatus) -> bool:
 
 
 class RecentStatusCache(Generic[_Status]):
-    """A cache of the last status of each loading peer. Not thread-safe."""
+    """A cache of the last status of each peer. Not thread-safe."""
 
-    def __init__(self, loading: Callable[[_Status], bool], now: Callable[[], float] = time.monotonic) -> None:
-        """Create an empty cache. `loading` returns whether a status describes a loading server."""
-        self._is_loading = loading
+    def __init__(self, keep: Callable[[_Status], bool], now: Callable[[], float] = time.monotonic) -> None:
+        """Create an empty cache. `keep` returns whether to cache a status."""
+        self._keep = keep
         self._now = now
-        self._loading: dict[Member, tuple[float, _Status]] = {}
+        self._cached: dict[Member, tuple[float, _Status]] = {}
 
     def with_cached(self, statuses: Mapping[Member, _Status]) -> Mapping[Member, _Status]:
-        """Return `statuses`, plus the cached status of each loading peer that did not respond.
+        """Return `statuses`, plus the cached status of each peer that did not respond.
 
         Also updates the cache, so call it with the result of every query.
         """
         now = self._now()
         silent = {
-            m: entry for m, entry in self._loading.items() if m not in statuses and now - entry[0] <= STATUS_CACHE_S
+            m: entry for m, entry in self._cached.items() if m not in statuses and now - entry[0] <= STATUS_CACHE_S
         }
-        self._loading = {**silent, **{m: (now, status) for m, status in statuses.items() if self._is_loading(status)}}
+        self._cached = {**silent, **{m: (now, status) for m, status in statuses.items() if self._keep(status)}}
         return {**{member: status for member, (_, status) in silent.items()}, **statuses}

@@ -443,7 +443,8 @@ class ClusterStartPolicy(StartPolicy):
         self._upstream = upstream
         self._log = log
         self._failed_starts = FailedStarts(environment, log)
-        self._recent = RecentStatusCache[MemberStatus](is_server_loading)
+        self._recent = RecentStatusCache[MemberStatus](lambda _: True)
+        """The last status of every peer. One that has reported newer data is still awaited when it stops responding."""
         self._received: dict[Member, tuple[float, MemberStatus]] = {}
         """The peers' statuses since the last start request, each with the monotonic time of the query."""
 

@@ -128,9 +128,12 @@ def test_wait_for_absent_member_times_out(tmp_path: Path) -> None:
     assert "WARNING gate: starting the server" in harness.log.getvalue()
 
 
-def test_loading_replica_is_awaited_while_its_agent_restarts(tmp_path: Path) -> None:
-    """Loading a large dataset takes long enough for the replica's agent to restart."""
-    harness = Harness(tmp_path, primary_status(), {OTHER: replica_status(server=ProcessState.LOADING)})
+@pytest.mark.parametrize("server", ProcessState)
+def test_replica_with_newer_data_is_awaited_after_its_agent_stops_replying(
+    tmp_path: Path, server: ProcessState
+) -> None:
+    """An agent may restart or be short of CPU after the wait for unreachable members has already run out."""
+    harness = Harness(tmp_path, primary_status(), {OTHER: replica_status(server=server)})
     with harness.running():
         harness.request("t1")
         time.sleep(1.5 * harness.timeouts.absent_s)
