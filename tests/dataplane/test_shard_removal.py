@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
-import valkey
 
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.background import Background
+from tests.dataplane.redirecting_client import RedirectingClient
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import parse_layout
@@ -70,34 +72,34 @@ def test_disks_of_removed_members_are_empty(version: str, options: dict[str, str
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-class KeyPoller(Background):
-    """A client that polls one key on one server. `replies` lists the time and the value or error code of each reply."""
+class SlowLearner(Background):
+    """A client that writes to its keys in turn, and learns each slot's new owner from a `MOVED` of its own."""
 
-    def __init__(self, fleet: Fleet, member: Member, key: str) -> None:
+    def __init__(self, fleet: Fleet, keys: Sequence[str]) -> None:
         super().__init__()
-        self._client, self._key = fleet.client(member), key
-        self.replies: list[tuple[float, str]] = []
+        self._client, self._keys = RedirectingClient(fleet), keys
+        self._write(pause_s=0.0)
 
     def _run(self) -> None:
-        with self._client as client:
+        with closing(self._client):
             while not self._ending.is_set():
-                try:
-                    reply = str(client.get(self._key))
-                except valkey.ResponseError as error:
-                    reply = str(error).split(" ")[0]
-                self.replies.append((time.monotonic(), reply))
-                time.sleep(0.005)
+                self._write(pause_s=0.05)
+
+    def _write(self, *, pause_s: float) -> None:
+        for key in self._keys:
+            self._client.execute("SET", key, "written")
+            time.sleep(pause_s)
 
 
 @core_on("9.1")
-def test_leaving_node_redirects_clients_before_reset(version: str) -> None:
-    """After leaving, it replies CLUSTERDOWN, which makes client libraries back off or fail the request."""
+def test_drained_node_is_not_reset_while_it_redirects_clients(version: str) -> None:
+    """A reset node replies CLUSTERDOWN. The client needs 3 s to learn the new owners of its 60 slots."""
     with Fleet(THREE, version) as fleet:
         cluster_helpers.run_fresh(fleet)
-        (key,) = cluster_helpers.write(fleet, Member(2, 0), THREE.layout[2], 1)
+        keys = [cluster_helpers.key_in(THREE.layout[2], number) for number in range(60)]
         spec = replace(TWO, leaving=THREE.shard_members(2))
-        with KeyPoller(fleet, Member(2, 0), key) as poller:
+        with SlowLearner(fleet, keys):
             cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, spec, deadline_s=LONG_TIMEOUT_S), spec)
-        redirected_at = [at for at, reply in poller.replies if reply == "MOVED"]
-        assert redirected_at[-1] - redirected_at[0] > 0.5, [reply for _, reply in poller.replies][-20:]
-        assert poller.replies[-1][1] == "CLUSTERDOWN"
+        errors = str(fleet.execute(Member(2, 0), "INFO", "errorstats"))
+        assert "errorstat_MOVED" in errors
+        assert "errorstat_CLUSTERDOWN" not in errors

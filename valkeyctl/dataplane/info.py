@@ -63,6 +63,11 @@ def key_count(info: Mapping[str, str]) -> int:
     return sum(keys_by_database(info).values())
 
 
+def redirect_count(info: Mapping[str, str]) -> int:
+    """Return the number of `MOVED` replies that a server has sent, from `INFO errorstats`. Raises ValueError."""
+    return int(parse_subfields(info.get("errorstat_MOVED", "")).get("count", "0"))
+
+
 @dataclass(frozen=True)
 class ListedReplica:
     """A replica as its primary lists it in `INFO replication`.

@@ -275,12 +275,12 @@ class MigrateKeys(BaseStep):
 class Leave(BaseStep):
     """`CLUSTER RESET HARD` on a drained member, which leaves it empty, without peers and with a new node ID.
 
-    `confirm_after_s` gives the node time to redirect clients to the new slot owners. After the reset it returns
-    CLUSTERDOWN, on which some client libraries back off before refreshing their slot map and others fail the request.
+    After the reset it returns CLUSTERDOWN, on which some client libraries back off and others fail the request. The
+    step is not planned while the node redirects clients, so `confirm_after_s` is the time without any redirection.
     """
 
     retry_after_s: ClassVar[float] = 1.0
-    confirm_after_s: ClassVar[float] = 0.5
+    confirm_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""

@@ -140,6 +140,8 @@ class NodeView:
         memory: The memory usage, or None if it was not queried.
         client_address: The IP address and port in its own `CLUSTER NODES` entry, which are those that clients get.
         announcement: The live `cluster-announce-*` directives. Empty if they were not queried.
+        redirects: The number of `MOVED` replies that it has sent, or 0 if that was not queried.
+        awaits_clients: It is leaving, and clients still send requests to it. Set by `RedirectTracker`.
     """
 
     endpoint: Endpoint
@@ -170,6 +172,8 @@ class NodeView:
     memory: Memory | None = None
     client_address: tuple[str, int] | None = None
     announcement: Mapping[str, str] = field(default_factory=dict[str, str])
+    redirects: int = 0
+    awaits_clients: bool = False
 
     @property
     def supports_atomic_migration(self) -> bool:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Set
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence, Set
+from dataclasses import replace
 from functools import lru_cache
 from ipaddress import ip_address
 
@@ -11,7 +13,7 @@ from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterS
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Blocked, PlanBuilder
 from valkeyctl.dataplane.steps import Action, Announce, Forget, Leave, LeaveForeignCluster, Meet, SetEpoch
-from valkeyctl.dataplane.view import JobState, NodeView, Role
+from valkeyctl.dataplane.view import JobState, NodeView, Outcome, Role
 
 # ----------------------------------------------------------------------------------------------------------------------
 # CLUSTER MEET: every member must know every other member at its current address.
@@ -153,6 +155,40 @@ def _normalize_ip(address: str) -> str:
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Scale-in: remove the members of a leaving shard once it is drained.
+#
+# A drained node redirects clients that have an outdated slot map, but a reset node replies CLUSTERDOWN. The reset
+# therefore waits until the redirections end.
+
+CLIENT_DRAIN_TIMEOUT_S = 30.0
+"""How long drained members wait for clients. A client that never refreshes its slot map must not block a scale-in."""
+
+
+class RedirectTracker:
+    """A tracker of the `MOVED` replies of leaving members across the observations of one reconcile. Not thread-safe."""
+
+    def __init__(
+        self, leaving: Collection[Member], timeout_s: float, now: Callable[[], float] = time.monotonic
+    ) -> None:
+        """Create the tracker. `timeout_s` limits the wait for clients, and `now` is a monotonic clock in seconds."""
+        self._leaving = leaving
+        self._timeout_s = timeout_s
+        self._now = now
+        self._redirects: dict[Member, int] = {}
+        self._drained_at = now()
+
+    def mark(self, outcomes: Mapping[Member, Outcome]) -> Mapping[Member, Outcome]:
+        """Return the outcomes with `NodeView.awaits_clients` set where the redirections grew since the last call.
+
+        No member is marked once the leaving members have owned no slots for `timeout_s` seconds.
+        """
+        nodes = [node for member in self._leaving if isinstance(node := outcomes.get(member), NodeView)]
+        if any(node.slots for node in nodes):
+            self._drained_at = self._now()
+        in_use = [node for node in nodes if node.redirects > self._redirects.get(node.member, node.redirects)]
+        self._redirects |= {node.member: node.redirects for node in nodes}
+        if self._now() - self._drained_at >= self._timeout_s:
+            return outcomes
+        return {**outcomes, **{node.member: replace(node, awaits_clients=True) for node in in_use}}
 
 
 def remove_drained_members(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
@@ -169,6 +205,7 @@ def remove_drained_members(state: ClusterState, shards: Sequence[Shard], builder
     for stale in state.stale_nodes:
         if _is_drained_and_missing(state, stale):
             _forget_drained(state, stale, builder, election_due=election_due)
+    in_use = {member.shard for member, node in state.released.items() if node.awaits_clients}
     for node in state.released.values():
         aware = [other for other in state.nodes.values() if node.node_id in other.peers]
         if node.role is Role.PRIMARY and node.keys:
@@ -183,6 +220,8 @@ def remove_drained_members(state: ClusterState, shards: Sequence[Shard], builder
             builder.wait(node.member, "its CLUSTER MEET handshakes finish")
         elif any(other.primary_id == node.node_id or _sees_as_owner(other, node) for other in aware):
             builder.wait(node.member, "no node lists it as a slot owner or as its primary")
+        elif node.member.shard in in_use:
+            builder.wait(node.member, "clients stop sending requests to its shard")
         elif aware or node.peers:
             builder.add(Leave(node.member))
 

@@ -22,6 +22,7 @@ from valkeyctl.dataplane.info import (
     parse_config_get,
     parse_info,
     parse_memory,
+    redirect_count,
     server_version,
 )
 from valkeyctl.dataplane.model import Endpoint
@@ -38,8 +39,8 @@ OBSERVATION: tuple[Command, ...] = (
     ("CLUSTER", "INFO"),
     ("INFO", "server", "replication", "persistence", "keyspace"),
 )
-#: `OBSERVATION` plus memory usage, for planning. The agents' frequent polls leave that section out.
-FULL_OBSERVATION: tuple[Command, ...] = (*OBSERVATION[:-1], (*OBSERVATION[-1], "memory"))
+#: `OBSERVATION` plus memory usage and redirections, for planning. The agents' frequent polls leave those out.
+FULL_OBSERVATION: tuple[Command, ...] = (*OBSERVATION[:-1], (*OBSERVATION[-1], "memory", "errorstats"))
 #: The key counts by database. Only Valkey 9.0 and later support `JOBS`, below.
 DATABASES: Command = ("INFO", "keyspace")
 JOBS: Command = ("CLUSTER", "GETSLOTMIGRATIONS")
@@ -96,6 +97,7 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = N
         memory=parse_memory(info),
         client_address=(myself.address, myself.port),
         announcement=announcement,
+        redirects=redirect_count(info),
     )
 
 

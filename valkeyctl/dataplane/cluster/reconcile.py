@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer
 from valkeyctl.dataplane.cluster.apply import apply_all
+from valkeyctl.dataplane.cluster.membership import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
 from valkeyctl.dataplane.cluster.migrate import measure_slots
 from valkeyctl.dataplane.cluster.observe import observe_over
 from valkeyctl.dataplane.cluster.plan import WAIT_FOR_BAN_EXPIRY, ClusterPlan, plan
@@ -60,11 +61,14 @@ def reconcile_cluster(
     `discovery` and `missing_since` are passed to `MemberTracker`, and `planner` is the planner. `deadline` is extended
     while slots migrate. See `dataplane.reconcile.run` for the other arguments and the errors.
     """
+    # The wait for clients is not progress, so it must end well before the deadline.
+    stall_timeout_s = deadline_s if deadline is None else deadline.stall_timeout_s
+    redirects = RedirectTracker(spec.leaving, min(CLIENT_DRAIN_TIMEOUT_S, stall_timeout_s / 2))
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=max_parallel) as pool:
         members = MemberTracker[NodeView](
             discovery, lambda at: observe_over(pool, spec, at).outcomes, missing_since=missing_since
         )
-        work = _ClusterReconciler(spec, pool, members, NewNodeTracker(ping_cycle_s(spec)), planner, deadline)
+        work = _ClusterReconciler(spec, pool, members, NewNodeTracker(ping_cycle_s(spec)), redirects, planner, deadline)
         return run(
             work,
             deadline_s=deadline_s,
@@ -83,6 +87,7 @@ class _ClusterReconciler(Hooks[View, Action]):
     pool: ConnectionPool
     members: MemberTracker[NodeView]
     new_nodes: NewNodeTracker
+    redirects: RedirectTracker
     planner: Callable[[Spec, View], ClusterPlan]
     deadline: Deadline | None
     _migration: MigrationProgress = field(default_factory=MigrationProgress)
@@ -96,7 +101,7 @@ class _ClusterReconciler(Hooks[View, Action]):
         return self.spec.instance
 
     def observe(self) -> View:
-        view = View(self.new_nodes.mark(self.members.observe()))
+        view = View(self.redirects.mark(self.new_nodes.mark(self.members.observe())))
         if self.deadline is not None:
             self.deadline.extend_on_progress(view)
         return view

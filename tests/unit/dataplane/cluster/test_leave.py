@@ -7,16 +7,18 @@ from typing import Any
 
 import pytest
 
+from tests.unit.dataplane.cluster.test_node_reset import drained
 from tests.unit.dataplane.cluster.test_properties import advance, finish
 from tests.unit.dataplane.cluster.test_rebalance import formed, target
 from tests.unit.dataplane.cluster.views import actions, add_peer, change, change_all, change_peers, endpoint
 from tests.unit.dataplane.cluster.world import World
+from valkeyctl.dataplane.cluster.membership import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.slots import EMPTY, planned_layout
-from valkeyctl.dataplane.steps import Detach, Forget, MigrateSlots
+from valkeyctl.dataplane.steps import Detach, Forget, Leave, MigrateSlots
 from valkeyctl.dataplane.view import Role, Unreachable, UnreachableReason, View
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
@@ -150,3 +152,33 @@ def test_replicas_of_drained_member_detach() -> None:
     for member in two.shard_members(1):
         view = change(view, member, role=Role.REPLICA, primary_id=drained.node_id, slots=EMPTY, keys=0, link=link)
     assert Detach(Member(1, 0)) in actions(replace(two, leaving=THREE.shard_members(2)), view)
+
+
+@pytest.mark.parametrize("addressed", THREE.shard_members(2), ids=str)
+def test_drained_shard_leaves_when_redirections_end_or_time_out(addressed: Member) -> None:
+    world, now = drained(THREE), 0.0
+    tracker = RedirectTracker(world.spec.leaving, CLIENT_DRAIN_TIMEOUT_S, lambda: now)
+
+    def leaving(redirects: int) -> set[Member]:
+        view = View(tracker.mark(change(world.view(), addressed, redirects=redirects).outcomes))
+        next_plan = plan(world.spec, view)
+        assert isinstance(next_plan, Steps)
+        return {step.member for step in next_plan.actions if isinstance(step, Leave)}
+
+    shard = set(THREE.shard_members(2))
+    assert leaving(redirects=7) == shard, "earlier redirections do not count"
+    assert leaving(redirects=8) == set()
+    assert leaving(redirects=8) == shard
+    now = CLIENT_DRAIN_TIMEOUT_S - 1
+    assert leaving(redirects=9) == set()
+    now = CLIENT_DRAIN_TIMEOUT_S
+    assert leaving(redirects=10) == shard
+
+
+def test_wait_for_clients_starts_when_the_last_slot_has_migrated() -> None:
+    view, now = formed(THREE).view(), 0.0
+    tracker = RedirectTracker(THREE.shard_members(2), CLIENT_DRAIN_TIMEOUT_S, lambda: now)
+    now = 10 * CLIENT_DRAIN_TIMEOUT_S
+    tracker.mark(view.outcomes)
+    marked = View(tracker.mark(change(view, Member(2, 0), slots=EMPTY, redirects=1).outcomes))
+    assert marked.nodes[Member(2, 0)].awaits_clients
