@@ -376,7 +376,7 @@ def _reserved_cluster(args: ClusterSettings) -> dict[str, str]:
     if is_9_1_or_newer(args.server_image):
         # Otherwise a full disk crashes a server at the next write of nodes.conf, such as when a replica is elected.
         reserved[SAVE_BEHAVIOR] = "best-effort"
-    # A primary fails over to a replica on SIGTERM. Servers before 9.0 would refuse to start with this value.
+    # The fallback if the preStop hook has not switched over. Servers before 9.0 would refuse to start with this value.
     reserved["shutdown-on-sigterm"] = "failover" if is_9_or_newer(args.server_image) else "default"
     return {**reserved, **(_paused_settings(args) if args.paused else {})}
 

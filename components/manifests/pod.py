@@ -27,7 +27,6 @@ from ..args.pod import PodSettings
 from ..args.resources import Amounts, Resources
 from ..args.validation import SecretKey
 from ..config.render import DATA_DIR
-from ..config.versions import is_9_or_newer
 from ..names import Names
 from .customize import customize, restricted_security_context
 from .metadata import AGENT_ANNOTATION, CONFIG_ANNOTATION, RESTART_ANNOTATION, Identity, selector
@@ -352,7 +351,7 @@ def _server_container(pod: ServerPod) -> ContainerArgsDict:
         # Probe the server directly, so that an agent failure does not restart a healthy server. An exec probe costs
         # more than everything else in an idle Pod, so it runs rarely. A hung server is restarted after a minute.
         "liveness_probe": _exec_probe("live", period_s=20, failures=3),
-        "lifecycle": _lifecycle(pod),
+        "lifecycle": _lifecycle(),
         "volume_mounts": [
             {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
             {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},
@@ -363,15 +362,11 @@ def _server_container(pod: ServerPod) -> ContainerArgsDict:
     }
 
 
-def _lifecycle(pod: ServerPod) -> LifecycleArgsDict:
+def _lifecycle() -> LifecycleArgsDict:
     """Return the preStop hook, in which the agent waits for a syncing replica if necessary, and then switches over.
 
-    From Valkey 9.0, a cluster node switches over by itself (`shutdown-on-sigterm failover`), so an HTTP hook that only
-    waits is enough. Otherwise a script requests the switchover from inside the container, because the agent's HTTP port
-    is not restricted to the kubelet.
+    A script requests that from inside the container, because the agent's HTTP port is not restricted to the kubelet.
     """
-    if pod.cluster and is_9_or_newer(pod.image):
-        return {"pre_stop": {"http_get": agent_http_get("/prestop")}}
     return {"pre_stop": {"exec_": {"command": ["sh", f"{CONFIG_DIR}/prestop.sh"]}}}
 
 

@@ -1,8 +1,7 @@
 #!/bin/sh
 # preStop hook: requests a switchover to a replica from the agent, and waits for the result.
 #
-# Used by replication groups, and by clusters before Valkey 9.0, which lack `shutdown-on-sigterm failover`. Always exits
-# with 0, because the server stops in any case. The IPC protocol is described in start.sh.
+# Always exits with 0, because the server stops in any case. The IPC protocol is described in start.sh.
 set -eu
 umask 007
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import time
 
 import pytest
@@ -83,6 +84,25 @@ def test_restarted_primary_cannot_reclaim_slots_with_higher_epoch(version: str, 
         eventually(lambda: not cluster.is_primary(pods, Member(shard, 0)) and cluster.ready(pods), pods)
         assert cluster.has_keys(pods, Member(shard, 1), keys)
         assert cluster.is_primary(pods, Member(other, 0))
+
+
+def test_primary_killed_before_its_agent_has_seen_the_cluster_finds_its_replica(version: str) -> None:
+    """The cluster forms between two polls, so only the `nodes.conf` of the dead server has the replica's address."""
+    primary, replica = Member(0, 0), Member(0, 1)
+    with Pods(SPEC, version) as pods:
+        pods.start()
+        pod = pods.pods[primary]
+        assert pod.agent is not None
+        pod.agent.send_signal(signal.SIGSTOP)
+        dataplane.run(pods)
+        keys = cluster.fill(pods, 0)
+        eventually(lambda: pods.pods[replica].host in (pod.folder / "data" / "nodes.conf").read_text(), pods)
+        pod.kill_server()
+        eventually(lambda: not pod.is_listening(), pods)
+        pod.agent.send_signal(signal.SIGCONT)
+        eventually(lambda: not cluster.is_primary(pods, primary) and cluster.ready(pods), pods)
+        assert "now owns its slots, so it joins as a replica" in pod.log(), pod.log()
+        assert cluster.has_keys(pods, replica, keys)
 
 
 @core_on("9.1")

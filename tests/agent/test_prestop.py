@@ -1,16 +1,19 @@
-"""The preStop switchover in a cluster on Valkey 8.1, which has no failover on shutdown of its own."""
+"""The preStop switchover in a cluster."""
 
 from __future__ import annotations
 
 import subprocess
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
-import pytest
+import valkey
 
 from tests.agent import cluster
 from tests.agent.pods import CHECKOUT, NODE_TIMEOUT_MS, Pod, Pods, eventually
 from tests.agent.writer import Writer
+from tests.core import core_on
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane.model import Member
 
@@ -36,9 +39,9 @@ def epoch(pods: Pods) -> str:
     return next(line for line in str(pods.execute(REPLICA, "CLUSTER", "INFO")).splitlines() if "current_epoch" in line)
 
 
-@pytest.mark.core
-def test_prestop_switchover_loses_no_writes() -> None:
-    with Pods(SPEC, "8.1") as pods:
+@core_on("9.1")
+def test_prestop_switchover_loses_no_writes(version: str) -> None:
+    with Pods(SPEC, version) as pods:
         cluster.form(pods)
         pod = pods.pods[PRIMARY]
         with Writer(pods, 0) as writer:
@@ -54,6 +57,22 @@ def test_prestop_switchover_loses_no_writes() -> None:
         assert cluster.is_primary(pods, REPLICA)
         assert writer.lost(REPLICA) == []
         assert writer.gap_s < TIMEOUT_S, pods.logs()
+
+
+def test_former_primary_redirects_clients_before_it_stops(version: str) -> None:
+    """The client keeps using the former primary, so the hook must end by its own time limit."""
+    with Pods(SPEC, version) as pods, ThreadPoolExecutor(1) as pool:
+        cluster.form(pods)
+        (key,) = cluster.fill(pods, 0, 1)
+        hook = pool.submit(run_prestop_hook, pods.pods[PRIMARY], int(TIMEOUT_S))
+        with pods.client(PRIMARY) as client:
+            while not hook.done():
+                with suppress(valkey.ResponseError):
+                    client.set(key, "written")
+                time.sleep(0.05)
+            redirects = client.info("errorstats")["errorstat_MOVED"]["count"]
+        assert hook.result() == "prestop.sh: switchover complete: the server is a replica now"
+        assert redirects > 15
 
 
 def test_switchover_is_retried_promptly_when_vote_request_is_lost() -> None:
@@ -72,7 +91,7 @@ def test_switchover_is_retried_promptly_when_vote_request_is_lost() -> None:
         cutting = threading.Thread(target=cut_links)
         with Writer(pods, 0) as writer:
             cutting.start()
-            output = run_prestop_hook(pods.pods[PRIMARY])
+            output = run_prestop_hook(pods.pods[PRIMARY], timeout_s=int(TIMEOUT_S))
             cutting.join()
         assert output == "prestop.sh: switchover complete: the server is a replica now"
         assert writer.lost(REPLICA) == []

@@ -13,7 +13,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent import http
 from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S, Environment, Log
 from valkeyctl.agent.ipc import IpcChannel
@@ -21,7 +20,7 @@ from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
 from valkeyctl.dataplane.candidates import Candidate, best_first
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
-from valkeyctl.dataplane.info import ListedReplica
+from valkeyctl.dataplane.info import ListedReplica, redirect_count
 from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Member, pod_name
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 from valkeyctl.dataplane.steps import retry_election
@@ -161,21 +160,36 @@ class ShutdownSwitchover(ABC):
 
 
 class ClusterShutdown(ShutdownSwitchover):
-    """A switchover by `CLUSTER FAILOVER`. Only servers before 9.0 need it; later ones switch over on SIGTERM."""
+    """A switchover by `CLUSTER FAILOVER`, after which the server redirects its clients to the new primary.
+
+    `shutdown-on-sigterm failover` in Valkey 9 is only the fallback. It pauses writes until the replica's next
+    acknowledgment, which takes up to a second, and then closes the connections without a redirection.
+    """
 
     _MEMBERS_ONLY = False  # A foreign replica rejects `CLUSTER FAILOVER`.
     _ATTEMPT_S = 5.5
     """Seconds allowed per replica. The server abandons a manual failover after five seconds."""
     _POLL_S = 0.05
+    _QUIET_S = 0.5
+    """Seconds without a redirection after which the clients are assumed to know the new primary."""
+    _REDIRECT_S = 3.0
+    """Seconds for which the former primary redirects clients at most."""
 
-    def __init__(self, monitor: ServerPoller, connect: Callable[[str, int], ServerConnection], log: Log) -> None:
-        """Create the switchover. `connect` returns an authenticated connection to a server, or raises OSError."""
+    def __init__(
+        self,
+        monitor: ServerPoller,
+        connect_local: Callable[[], ServerConnection],
+        connect: Callable[[str, int], ServerConnection],
+        log: Log,
+    ) -> None:
+        """Create the switchover. `connect_local` and `connect` return authenticated connections, or raise OSError."""
         super().__init__(monitor, log)
+        self._connect_local = connect_local
         self._connect = connect
 
     def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
         host, command = replica.at.host, ("CLUSTER", "FAILOVER")
-        deadline = min(deadline, time.monotonic() + self._ATTEMPT_S)
+        attempt_deadline = min(deadline, time.monotonic() + self._ATTEMPT_S)
         try:
             with self._connect(host, replica.at.port) as link:
                 if failover_disabled(link):
@@ -191,8 +205,21 @@ class ClusterShutdown(ShutdownSwitchover):
         except (OSError, MalformedReplyError) as error:
             self._log.warning(SOURCE, f"cannot send CLUSTER FAILOVER to replica {host}: {error}")
             return
-        while time.monotonic() < deadline and not self._is_over():
+        while time.monotonic() < attempt_deadline and not self._is_over():
             time.sleep(self._POLL_S)
+        if self._monitor.state.is_replica:
+            self._await_clients(min(deadline, time.monotonic() + self._REDIRECT_S))
+
+    def _await_clients(self, deadline: float) -> None:
+        """Wait until the server stops sending `MOVED`. A request to a deleted Pod's address ends only by a timeout."""
+        with suppress(OSError, MalformedReplyError), self._connect_local() as link:
+            previous = None
+            while time.monotonic() < deadline:
+                redirects = redirect_count(info_fields(link.execute(("INFO", "errorstats"))[0]))
+                if redirects == previous:
+                    return
+                previous = redirects
+                time.sleep(self._QUIET_S)
 
     def _is_over(self) -> bool:
         state = self._monitor.refresh(POLL_TIMEOUT_S)
@@ -386,13 +413,6 @@ class LastCopyGuard:
             state = state if latest.phase is ServerPhase.UNRESPONSIVE else latest
         if annotated:
             self._annotate_pod(None)
-
-    def handle_request(self, request: http.Request) -> http.Response:
-        """Run `wait` for the HTTP preStop hook, which the kubelet calls for servers that switch over on SIGTERM."""
-        if request.method != "GET":
-            return http.Response(405, b"method not allowed\n", {"Allow": "GET"})
-        self.wait()
-        return http.Response(200, b"the server may stop\n")
 
     def _annotate_pod(self, text: str | None) -> bool:
         """Annotate the Pod as still serving, or remove the annotation if `text` is None. Return whether that worked.

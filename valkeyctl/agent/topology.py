@@ -186,12 +186,11 @@ class ClusterAgentTopology:
             monitor, self._status, self.peers, log, connect=local.connect, timeouts=files.startup_rules
         )
         self._busy = BusyServerGuard(monitor, local.connect, self._other_copy, log)
-        self._last_copy = LastCopyGuard(environment, monitor.refresh, local.api, log)
         self._pre_stop = PreStop(
             IpcChannel(environment.run / "prestop"),
-            ClusterShutdown(monitor, local.connect_to, log).to_best_replica,
+            ClusterShutdown(monitor, local.connect, local.connect_to, log).to_best_replica,
             log,
-            wait=self._last_copy.wait,
+            wait=LastCopyGuard(environment, monitor.refresh, local.api, log).wait,
         )
         monitor.listeners += [
             self.gate.on_poll,
@@ -204,8 +203,8 @@ class ClusterAgentTopology:
         self.peers.update_from_node_table(files.node_table())
 
     def routes(self) -> Mapping[str, http.Route]:
-        """Return the peer API and the HTTP preStop hook."""
-        return {peers.PATH: _peer_route(self._peer_api, self._status_for), "/prestop": self._last_copy.handle_request}
+        """Return the peer API."""
+        return {peers.PATH: _peer_route(self._peer_api, self._status_for)}
 
     def start(self, threads: Threads) -> None:
         """Start the threads that handle takeover, a busy server and the preStop hook."""
@@ -230,10 +229,10 @@ class ClusterAgentTopology:
         in_shard = [member for member in members if member.shard == me.member.shard]
         return cluster_copy(me, self.peers.query(in_shard, PEER_TIMEOUT_S))
 
-    def _update_peer_addresses(self, state: ServerState) -> None:
-        # Not from `CLUSTER NODES`, which shows the external address of a node that announces one.
-        if state.serving:
-            self.peers.update_from_node_table(self.local.files.node_table())
+    def _update_peer_addresses(self, _state: ServerState) -> None:
+        # Not from `CLUSTER NODES`, which shows the external address of a node that announces one. Also while the server
+        # is down: it may have met its replica after the last poll, and the startup gate must reach that replica.
+        self.peers.update_from_node_table(self.local.files.node_table())
 
 
 def cluster_hooks(environment: Environment) -> ReconcileHooks:

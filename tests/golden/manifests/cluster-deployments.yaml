@@ -31,7 +31,7 @@ data:
     shutdown-on-sigterm "failover"
   memory-limit: '268435456'
   newer.json: '{"8.0": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "8.1": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "9.0": "cluster-config-save-behavior"}'
-  prestop.sh: <sha256:b0a2dba649ddc53b>
+  prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
   start.sh: <sha256:e5cbdad3d96ff944>
@@ -112,7 +112,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 28487a60314061c4
+        valkeyctl/revision: 8355a9431e79c189
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -171,10 +171,10 @@ spec:
         imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
-            httpGet:
-              path: /prestop
-              port: 9379
-              scheme: HTTP
+            exec:
+              command:
+              - sh
+              - /etc/valkey/prestop.sh
         livenessProbe:
           exec:
             command:
@@ -499,7 +499,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 28487a60314061c4
+        valkeyctl/revision: 8355a9431e79c189
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -558,10 +558,10 @@ spec:
         imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
-            httpGet:
-              path: /prestop
-              port: 9379
-              scheme: HTTP
+            exec:
+              command:
+              - sh
+              - /etc/valkey/prestop.sh
         livenessProbe:
           exec:
             command:

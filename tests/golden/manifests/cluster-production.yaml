@@ -34,7 +34,7 @@ data:
     shutdown-on-sigterm "failover"
   memory-limit: '4294967296'
   newer.json: '{"8.0": "cluster-config-save-behavior io-threads shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "8.1": "cluster-config-save-behavior io-threads shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "9.0": "cluster-config-save-behavior"}'
-  prestop.sh: <sha256:b0a2dba649ddc53b>
+  prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
   start.sh: <sha256:e5cbdad3d96ff944>
@@ -1093,7 +1093,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 2ba278924fa29160
-        valkeyctl/revision: 6523f6ad2010a9ce
+        valkeyctl/revision: aa0bc41bbacc1384
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1154,10 +1154,10 @@ spec:
         imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
-            httpGet:
-              path: /prestop
-              port: 9379
-              scheme: HTTP
+            exec:
+              command:
+              - sh
+              - /etc/valkey/prestop.sh
         livenessProbe:
           exec:
             command:

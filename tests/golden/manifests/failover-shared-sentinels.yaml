@@ -26,7 +26,7 @@ data:
     shutdown-timeout "10"
   memory-limit: '268435456'
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
-  prestop.sh: <sha256:b0a2dba649ddc53b>
+  prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
   start.sh: <sha256:e5cbdad3d96ff944>
@@ -95,7 +95,7 @@ data:
     shutdown-timeout "10"
   memory-limit: '268435456'
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
-  prestop.sh: <sha256:b0a2dba649ddc53b>
+  prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
   start.sh: <sha256:e5cbdad3d96ff944>

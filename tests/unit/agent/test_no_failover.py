@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import time
+from unittest.mock import Mock
 
 import pytest
 
@@ -38,6 +39,7 @@ def test_switchover_skips_replica_with_failover_disabled(answer: bytes, attempte
     )
     switchover = ClusterShutdown(
         monitor,  # type: ignore[arg-type]
+        Mock(),
         lambda address, port: ServerConnection(address, port, 5.0),
         Log(to=log),
     )

@@ -16,7 +16,7 @@ from valkeyctl.dataplane.model import Member
 
 def candidates(polled: ServerState) -> list[tuple[str, int, int]]:
     """Return the address, port and offset of each switchover candidate of a cluster primary."""
-    switchover = ClusterShutdown(Mock(), Mock(), Log(to=io.StringIO()))
+    switchover = ClusterShutdown(Mock(), Mock(), Mock(), Log(to=io.StringIO()))
     return [(one.at.host, one.at.port, one.offset) for one in switchover.candidates(polled)]
 
 

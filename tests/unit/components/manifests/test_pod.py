@@ -115,19 +115,10 @@ def test_server_has_startup_readiness_and_liveness_probes() -> None:
     assert container["livenessProbe"]["failureThreshold"] * container["livenessProbe"]["periodSeconds"] >= 60
 
 
-@pytest.mark.parametrize(
-    ("image", "switches_over"),
-    [
-        ("valkey/valkey:8.1.8", True),
-        ("valkey/valkey:9.0.0", False),
-        ("valkey/valkey:9.1.2", False),
-        (f"valkey/valkey@sha256:{'0' * 64}", True),
-    ],
-)
-def test_pre_stop_hook_requests_switchover_before_valkey_9(image: str, switches_over: bool) -> None:  # noqa: FBT001
-    switchover_hook = {"exec": {"command": ["sh", "/etc/valkey/prestop.sh"]}}
-    wait_hook = {"httpGet": {"path": "/prestop", "port": 9379, "scheme": "HTTP"}}
-    assert server(ClusterArgs(image=image))["lifecycle"] == {"preStop": switchover_hook if switches_over else wait_hook}
+@pytest.mark.parametrize("image", ["valkey/valkey:8.1.8", "valkey/valkey:9.1.2"])
+def test_pre_stop_hook_requests_switchover_in_every_version(image: str) -> None:
+    hook = {"exec": {"command": ["sh", "/etc/valkey/prestop.sh"]}}
+    assert server(ClusterArgs(image=image))["lifecycle"] == {"preStop": hook}
 
 
 def test_members_of_shard_prefer_different_nodes_and_zones() -> None:
