@@ -105,22 +105,6 @@ def test_isolated_primary_causes_no_split_brain(groups: GroupPair) -> None:
     groups.assert_nothing_lost()
 
 
-def test_node_drain_loses_no_write(groups: GroupPair) -> None:
-    drained, before = colocate_primaries(groups), groups.ready()
-    groups.write(500, first=9_000_000)
-    kube = groups.instances[0].kube
-    try:
-        with groups.writing():
-            time.sleep(2)
-            more = ("--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT_S}s")
-            kube.kubectl(groups.stack.namespace, "drain", drained, *more, timeout_s=DRAIN_TIMEOUT_S + 30)
-            observed = groups.healed()
-    finally:
-        kube.kubectl(groups.stack.namespace, "uncordon", drained)
-    assert all(observed[name].primary.pod != instance.primary.pod for name, instance in before.items())
-    groups.assert_nothing_lost()
-
-
 def test_groups_serve_during_api_server_outage(groups: GroupPair) -> None:
     before = groups.ready()
     with ExitStack() as stack:
@@ -165,6 +149,23 @@ def test_primaries_lost_during_api_server_outage_fail_over(groups: GroupPair) ->
         monitored.sandbox.log_of(monitored.namespace, pod, "sentinel") for pod in observed[monitored.name].sentinels
     ]
     assert any(when < restored_at for log in logs for when in _failover_times(log)), logs
+
+
+def test_node_drain_loses_no_write(groups: GroupPair) -> None:
+    """Runs last, because it leaves a Kubernetes node without members, which `colocate_primaries` cannot handle."""
+    drained, before = colocate_primaries(groups), groups.ready()
+    groups.write(500, first=9_000_000)
+    kube = groups.instances[0].kube
+    try:
+        with groups.writing():
+            time.sleep(2)
+            more = ("--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT_S}s")
+            kube.kubectl(groups.stack.namespace, "drain", drained, *more, timeout_s=DRAIN_TIMEOUT_S + 30)
+            observed = groups.healed()
+    finally:
+        kube.kubectl(groups.stack.namespace, "uncordon", drained)
+    assert all(observed[name].primary.pod != instance.primary.pod for name, instance in before.items())
+    groups.assert_nothing_lost()
 
 
 def _failover_times(log: str) -> list[datetime]:
