@@ -547,7 +547,7 @@ class Retention(backup.Retention):
     def __init__(self, **args: Unpack[RetentionDict]) -> None: ...
 
 class RolloutDict(TypedDict, total=False):
-    max_parallel_shards: Input[int]
+    max_parallel_shards: Input[int | None]
 
 class Rollout(cluster.Rollout):
     def __init__(self, **args: Unpack[RolloutDict]) -> None: ...

@@ -45,7 +45,7 @@ class InstanceContext:
         preflight: The instance's `Preflight`, which also checks the objects of the Sentinels.
         access: The instance's providers and connection.
         paused: Whether the instance is paused, which also stops its Sentinels.
-        timeout_s: Time limit in seconds for one `pulumi up` of the instance.
+        timeout_s: Seconds for which an update of the instance may make no progress.
         certificate: The resources that provide the instance's certificate, which its Sentinels share.
     """
 
@@ -57,7 +57,7 @@ class InstanceContext:
     certificate: Sequence[pulumi.Resource]
 
 
-#: Time limit in seconds for one `pulumi up` of a standalone set of Sentinels.
+#: Seconds for which an update of a standalone set of Sentinels may make no progress.
 TIMEOUT_S = 600
 
 

@@ -300,8 +300,9 @@ class InstanceSettings(PodSettings):
     )
     timeout_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
         default=600,
-        description="Time limit in seconds for one `pulumi up` of the instance. The timer restarts after each "
-        "migrated slot, so a migration times out only if it stalls. The same holds for `bootstrap`.",
+        description="Seconds for which `pulumi up` waits for the instance without progress. The timer restarts "
+        "whenever a Pod is replaced or starts, data is loaded or synchronized, or a slot migrates, so the total time "
+        "is not limited. The same holds for `bootstrap`.",
     )
     restart: ShortString | None = Field(
         default=None,

@@ -136,7 +136,8 @@ class PodDisruptionBudget(Model):
     mode: Plain[Literal["Cluster", "Shard", "Disabled"]] = Field(
         default="Cluster",
         description="`Cluster` allows one eviction at a time in the whole instance. `Shard` allows one in each shard, "
-        "which drains a large cluster faster; without shards it equals `Cluster`. `Disabled` deletes the budget.",
+        "which drains a large cluster faster; without shards it equals `Cluster`. `Disabled` deletes the budget. "
+        "A rollout updates `rollout.maxParallelShards` shards at a time in every mode.",
     )
 
 

@@ -18,10 +18,10 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.view import NodeView, Phase, View
 

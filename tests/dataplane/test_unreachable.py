@@ -282,6 +282,7 @@ def test_loading_member_reports_node_id_and_is_awaited(version: str) -> None:
         assert isinstance(outcome, Unreachable)
         assert outcome.reason is UnreachableReason.LOADING
         assert outcome.node_id == node_id
+        assert outcome.loaded_bytes > 0
         view = cluster_helpers.run(fleet)
         assert view.nodes[member].keys == 800
 

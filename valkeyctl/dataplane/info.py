@@ -19,9 +19,10 @@ _DATABASE = re.compile(r"db\d+")
 class StillLoadingError(Exception):
     """The server is loading its dataset from disk or from its primary. `node_id` is its cluster node ID, or ""."""
 
-    def __init__(self, node_id: str = "") -> None:
+    def __init__(self, info: Mapping[str, str], node_id: str = "") -> None:
         super().__init__(node_id)
         self.node_id = node_id
+        self.loaded_bytes = int(info.get("loading_loaded_bytes", "0"))
 
 
 def parse_info(reply: object) -> dict[str, str]:

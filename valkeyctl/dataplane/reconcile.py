@@ -8,16 +8,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Generic, Protocol, TypeVar
 
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.plan import Blocked, Done, Plan, Steps, StepT
 from valkeyctl.dataplane.progress import Progress, ProgressEmitter
-from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.steps import CompletedStep
-from valkeyctl.dataplane.view import View
 
 READY = "Ready: Valkey is in the desired state"
 MIN_POLL_S, MAX_POLL_S = 0.02, 0.25
@@ -34,47 +33,6 @@ MIN_RUN_S = 1.0
 _MAX_LISTED = 10
 
 ViewT = TypeVar("ViewT")
-
-
-@dataclass
-class Deadline:
-    """The monotonic deadline `at` that all reconciles of one `pulumi up` share.
-
-    The duration of a slot migration depends on the data, so its progress extends the deadline to `stall_timeout_s` from
-    then. Progress means that a shard owns a slot for the first time, or that the source's key count for an open slot
-    reaches a new low. A flapping member or a migration that keeps restarting therefore does not extend the deadline.
-    """
-
-    at: float
-    stall_timeout_s: float = 0.0
-    _owned: dict[int, SlotSet] = field(default_factory=dict[int, SlotSet])
-    _fewest_keys: dict[int, int] = field(default_factory=dict[int, int])
-
-    def extend_on_progress(self, view: View) -> None:
-        """Extend the deadline if the observation shows migration progress."""
-        progressed = [self._has_gained_slots(view), self._has_fewer_keys(view)]
-        if any(progressed):
-            self.at = max(self.at, time.monotonic() + self.stall_timeout_s)
-
-    def _has_gained_slots(self, view: View) -> bool:
-        owned: dict[int, SlotSet] = {}
-        for member, node in view.nodes.items():
-            owned[member.shard] = owned.get(member.shard, EMPTY) | node.slots
-        # The first observation of a shard is the baseline, not progress.
-        gained = any(slots - self._owned.get(shard, slots) for shard, slots in owned.items())
-        self._owned |= {shard: slots | self._owned.get(shard, EMPTY) for shard, slots in owned.items()}
-        return gained
-
-    def _has_fewer_keys(self, view: View) -> bool:
-        keys = {
-            slot: node.open_slot_keys.get(slot, 0)
-            for node in view.nodes.values()
-            for slot in node.migrating
-            if slot in node.slots
-        }
-        fewer = any(count < self._fewest_keys.get(slot, 0) for slot, count in keys.items())
-        self._fewest_keys |= {slot: min(count, self._fewest_keys.get(slot, count)) for slot, count in keys.items()}
-        return fewer
 
 
 class Reconciler(Protocol[ViewT, StepT]):
@@ -287,8 +245,9 @@ class _Loop(Generic[ViewT, StepT]):
         blocked = remaining.blocked
         parts = ["; ".join((details or remaining.describe())[:_MAX_LISTED]), blocked.reason if blocked else ""]
         pending = ". ".join(part for part in parts if part)
+        shared = self.shared_deadline
         raise errors.DeadlineExceededError(
-            "timed out before reaching the desired state",
+            shared.timeout_message if shared and shared.has_passed else "timed out before reaching the desired state",
             where=self.work.name,
             cause=pending,
             remedy=blocked.remedy if blocked else "",

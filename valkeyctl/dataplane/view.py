@@ -75,12 +75,14 @@ class ReplicaLink:
         syncing: A full synchronization is in progress.
         was_up: The link has been up since the server started, so the replica has a copy of the data, even if empty.
         down_s: Seconds since the link went down, if it was up before.
+        received_bytes: The bytes received so far in the full synchronization.
     """
 
     up: bool
     syncing: bool
     was_up: bool
     down_s: int = field(default=0, compare=False)
+    received_bytes: int = field(default=0, compare=False)
 
     @classmethod
     def from_info(cls, info: Mapping[str, str]) -> ReplicaLink:
@@ -88,7 +90,13 @@ class ReplicaLink:
         up = info["master_link_status"] == "up"
         # The field is present only while the link is down. -1 means that it has not been up since the server started.
         down_s = int(info.get("master_link_down_since_seconds", "-1"))
-        return cls(up, info["master_sync_in_progress"] == "1", was_up=up or down_s >= 0, down_s=max(0, down_s))
+        return cls(
+            up,
+            info["master_sync_in_progress"] == "1",
+            was_up=up or down_s >= 0,
+            down_s=max(0, down_s),
+            received_bytes=int(info.get("master_sync_read_bytes", "0")),
+        )
 
 
 class JobState(StrEnum):
@@ -211,6 +219,7 @@ class Unreachable:
         node_id: The node ID if the server reported it while loading, otherwise "".
         for_s: Seconds for which the member has been missing; 0 in a single observation.
         cause: `detail` without the Pod name and address, or "" if `detail` has none.
+        loaded_bytes: The bytes that a loading server has read so far, otherwise 0.
     """
 
     endpoint: Endpoint
@@ -219,6 +228,7 @@ class Unreachable:
     node_id: str = ""
     for_s: float = 0.0
     cause: str = ""
+    loaded_bytes: int = field(default=0, compare=False)
 
     @property
     def member(self) -> Member:

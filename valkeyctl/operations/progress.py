@@ -13,10 +13,10 @@ from enum import IntEnum, auto
 from typing import Protocol
 
 from valkeyctl.dataplane import steps as cluster
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import DeadlineExceededError, ReconcileInterruptedError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.replication import plan as replication
 from valkeyctl.dataplane.sentinel import steps as sentinel
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
@@ -421,7 +421,7 @@ class ProgressReporter:
         if fixes := as_remedy(suggest_fixes(pods)):
             return f"{fixes} Then run {_RESUME}"
         # Suggest a longer timeout only if the overall deadline passed: per-step timeouts are not configurable.
-        if isinstance(error, DeadlineExceededError) and time.monotonic() >= self.deadline.at:
+        if isinstance(error, DeadlineExceededError) and self.deadline.has_passed:
             syncing = WaitReason.REPLICA_SYNC in error.wait_reasons
             return f"{_REPEATED_SYNC_REMEDY} {TIMEOUT_REMEDY}" if syncing else TIMEOUT_REMEDY
         return f"Fix the cause above and run {_RESUME}"

@@ -130,7 +130,7 @@ class AssignmentInputs(DesiredState):
     Each field is an input of the dynamic resource, and so is each field of the two sections. See `input_keys`.
 
     Attributes:
-        timeout_s: The time limit for one `pulumi up` of the instance, extended while slots migrate (ADR 0003). Pulumi's
+        timeout_s: The seconds for which an update of the instance may make no progress (ADR 0003). Pulumi's
             custom timeouts do not reach a dynamic provider.
         allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes, or choosing a
             primary although a missing member may have newer data.
@@ -144,7 +144,7 @@ class AssignmentInputs(DesiredState):
         spread_primaries: The axes, "zone" or "node", across which to spread the primaries of the other shards. The
             first one has priority. Empty if primaries stay where they are.
         prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
-        parallel_shards: The number of shards whose Pods a rollout replaces at the same time.
+        parallel_shards: The number of shards whose Pods a rollout replaces at the same time, or None for the default.
         handover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
         access: The Services for outside clients, from which an update reads `external`.
         bootstrap: The data with which to fill the instance once.
@@ -170,7 +170,7 @@ class AssignmentInputs(DesiredState):
     primaries: Mapping[int, int] = field(default_factory=dict[int, int], metadata={JSON_KEY: "primary_ordinals"})
     spread_primaries: tuple[str, ...] = ()
     prefer_ordinal_zero: bool = False
-    parallel_shards: int = 1
+    parallel_shards: int | None = None
     handover: SwitchoverSpec | None = None
     access: ExternalAccess | None = None
     bootstrap: BootstrapSpec | None = None

@@ -15,15 +15,16 @@ from typing import Generic, TypeVar
 
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Done, Plan, Steps, StepT
-from valkeyctl.dataplane.reconcile import SETTLE_S, Deadline
+from valkeyctl.dataplane.reconcile import SETTLE_S
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Action as GroupAction
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.steps import Action, CompletedStep, Wait
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import View, join_truncated
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
@@ -144,9 +145,10 @@ class Evictor:
         return EvictionRefusal(f"waiting to evict Pod {pod.pod}: {reason}", now - first)
 
 
-def is_refused_by(reason: str, budget: str) -> bool:
-    """Return whether an eviction was refused by the PodDisruptionBudget `budget`, or by that of one of its shards."""
-    return re.search(rf"disruption budget {re.escape(budget)}(-s\d+)? needs", reason) is not None
+def is_refused_by(reason: str, budget: str, *, or_shard: bool = True) -> bool:
+    """Return whether an eviction was refused by the PodDisruptionBudget `budget`, `or_shard` by one of its shards'."""
+    suffix = r"(-s\d+)?" if or_shard else ""
+    return re.search(rf"disruption budget {re.escape(budget)}{suffix} needs", reason) is not None
 
 
 def describe_replacement(pod: PodState, step: Replace) -> str:
@@ -277,18 +279,20 @@ class PodReplacer:
         self.refresh()
 
     def timeout_error(self, cause: str) -> DeadlineExceededError:
-        """Return the error for a rollout that ran out of time. `cause` is what it was waiting for, or ""."""
+        """Return the error for a rollout that has stalled. `cause` is what it was waiting for, or ""."""
+        outdated = self.outdated
+        names = join_truncated(pod.pod for pod in outdated)
         return DeadlineExceededError(
-            f"the rollout timed out with {len(self.outdated)} of {self._total} Pods still outdated",
+            f"the rollout {self.context.deadline.timeout_message}",
             where=self.ref.instance,
-            cause=cause,
+            cause="; ".join(filter(None, (cause, f"{len(outdated)} of {self._total} Pods are outdated: {names}"))),
             remedy=TIMEOUT_REMEDY,
         )
 
     def replace(self, step: Replace) -> bool:
         """Evict the Pods in `step`, or delete them if they run no server. Return whether any Pod was removed.
 
-        Stops at the first refused eviction without retrying, because the step may no longer be safe by then. Raises
+        Stops at the first Pod that cannot be removed, because the step may no longer be safe by a retry. Raises
         BlockedError if a PodDisruptionBudget has refused for too long, or KubeError.
         """
         pods = {pod.member: pod for pod in self.pods}
@@ -303,6 +307,7 @@ class PodReplacer:
                 self.context.warn(f"DATA LOSS: Pod {pod.pod} had the only copy of its data; `allowDataLoss` is set")
             self.context.record_step(CompletedStep(describe_replacement(pod, step), frozenset({member.shard})))
         if removed:
+            self.context.deadline.record_replaced(removed)
             self.context.on_replaced(removed)
             self._refreshed_at = float("-inf")
         return bool(removed)
@@ -310,15 +315,17 @@ class PodReplacer:
     def _remove(self, pod: PodState, step: Replace, *, is_first: bool) -> bool:
         """Try to remove a Pod, and return whether it was removed. `is_first` is false if `step` already removed one.
 
-        The instance's own PodDisruptionBudget allows one disruption at a time. It is bypassed by deleting the Pod if
-        the step covers several shards, as the user allowed, or if a departing Pod or an outdated Pod's sidecar is not
-        Ready and may never be. This is safe because the planner has already checked everything that this budget
-        protects.
+        The instance's own PodDisruptionBudget allows one disruption at a time, which the first Pod of a batch uses up.
+        The other Pods are deleted instead, unless a node drain has reached their shard in the meantime. The budget is
+        also bypassed if a departing Pod or an outdated Pod's sidecar is not Ready and may never be. This is safe
+        because the planner has already checked everything that this budget protects.
         """
 
         def may_bypass(reason: str) -> bool:
+            if not is_first and is_refused_by(reason, self.ref.instance, or_shard=False):
+                return self._is_shard_undisturbed(pod)
             return is_refused_by(reason, self.ref.instance) and (
-                not is_first or has_failing_sidecar(self.pods) or self._has_unready_departing_pod()
+                has_failing_sidecar(self.pods) or self._has_unready_departing_pod()
             )
 
         if not step.not_running and self._evictor.is_backing_off(pod):
@@ -327,6 +334,15 @@ class PodReplacer:
         if refusal is not None and refusal.duration_s >= REPORT_REFUSAL_AFTER_S:
             self.context.show_progress(f"{self.progress_prefix}{refusal.message}")
         return refusal is None
+
+    def _is_shard_undisturbed(self, pod: PodState) -> bool:
+        """Return whether no other Pod of this Pod's shard has been evicted or deleted since the step was planned."""
+        for other in self.pods:
+            if other.member.shard == pod.member.shard and other.member != pod.member:
+                current = self.api.find(path_of("v1", "pods", self.ref.namespace, other.pod))
+                if current is None or terminating(current) or current["metadata"].get("uid", "") != other.uid:
+                    return False
+        return True
 
     def _has_unready_departing_pod(self) -> bool:
         return bool(self.leaving) and any(not pod.ready for pod in read_pod_states(self.discovery, self.leaving))
@@ -385,7 +401,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
             if isinstance(step, Finished) and isinstance(self._plan(spec, view), Done):
                 return view
             self._execute(step, view)
-            if time.monotonic() >= replacer.context.deadline.at:
+            if replacer.outdated and replacer.context.deadline.has_passed:
                 raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
 
     def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:

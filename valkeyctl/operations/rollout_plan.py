@@ -2,17 +2,18 @@
 
 A rollout moves Pods to the latest template without interrupting service (ADR 17). It first replaces Pods that run no
 server. Then, for each shard, it replaces the replicas one by one, waiting for each to synchronize, switches the primary
-over, and replaces the former primary. A replication group is a single shard with index 0. Every step is planned from
-freshly observed state, so a rollout can be interrupted at any point.
+over, and replaces the former primary. A batch of shards takes these steps together. A replication group is a single
+shard with index 0. Every step is planned from freshly observed state, so a rollout can be interrupted at any point.
 
 `plan_rollout` and `_next_step` define the order. Sentinels have their own planner in `sentinel_rollout`.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from valkeyctl.dataplane.candidates import Candidate, switchover_target
 from valkeyctl.dataplane.cluster.plan import plan
@@ -90,12 +91,17 @@ class RolloutOptions:
     version: tuple[int, int] | None = None
 
 
+def default_parallel_shards(shards: int) -> int:
+    """Return how many shards a rollout updates at a time by default: a quarter, rounded down, and at least one."""
+    return max(1, shards // 4)
+
+
 @dataclass(frozen=True)
 class RolloutPod:
     """A member's Pod, as the planner sees it.
 
     `running` is whether the server process runs, even if it is hung. `keeps_template` is whether the Pod would be
-    recreated from its old template, as under a paused Deployment.
+    recreated from its old template, as under a paused Deployment. `node` is its Kubernetes node, in `zone`.
     """
 
     member: Member
@@ -105,6 +111,8 @@ class RolloutPod:
     terminating: bool = False
     changed_images: tuple[ChangedImage, ...] = ()
     keeps_template: bool = False
+    node: str = ""
+    zone: str = ""
 
     @property
     def replaceable(self) -> bool:
@@ -126,6 +134,8 @@ def rollout_pods(pods: Sequence[PodState], *, revision: str = "") -> Pods:
             terminating=pod.terminating,
             changed_images=pod.changed_images,
             keeps_template=bool(pod.held_by),
+            node=pod.node,
+            zone=pod.zone,
         )
         for pod in pods
     }
@@ -195,6 +205,13 @@ class ObservedInstance(Protocol):
 # The planner.
 
 
+class _OutdatedShard(NamedTuple):
+    """A shard and its outdated members, in the order of replacement."""
+
+    shard: ObservedShard
+    members: Sequence[Member]
+
+
 def plan_rollout(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -> RolloutStep:
     """Return the next rollout step, or Finished if no Pod is outdated. Deterministic.
 
@@ -208,11 +225,19 @@ def plan_rollout(instance: ObservedInstance, pods: Pods, options: RolloutOptions
     pending = instance.pending_work()
     missing = [member for member in instance.spec.members if member not in pods or not pods[member].exists]
     stopping = [member for member, pod in pods.items() if pod.terminating or not pod.running]
+    # A broken template must cost only one Pod, so batches begin once a Pod works with the new template.
+    batch_size = options.parallel_shards if _has_updated_pod(pods) else 1
+    queue = _in_rollout_order(instance, outdated)
+    refusal = _downgrade_refusal(instance, outdated, options.version)
     if unhealthy := pending.members.union(missing, stopping):
-        if replaceable := _replaceable_unhealthy(instance, pods, unhealthy, options.parallel_shards):
-            return Replace(replaceable)
+        if replaceable := _replaceable_unhealthy(instance, pods, unhealthy, batch_size):
+            return Replace(replaceable if refusal else _with_rest_of_batch(instance, replaceable, queue, batch_size))
         return Await(pending.description or _describe_pod_wait(missing))
-    return _downgrade_refusal(instance, outdated, options.version) or _next_step(instance, outdated, options)
+    return refusal or _next_step(instance, _next_batch(instance, pods, queue, batch_size))
+
+
+def _has_updated_pod(pods: Pods) -> bool:
+    return any(pod.exists and not pod.outdated for pod in pods.values())
 
 
 def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
@@ -224,31 +249,37 @@ def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
     return tuple(member for member, pod in pods.items() if pod.replaceable and not pod.running)
 
 
-def _next_step(instance: ObservedInstance, outdated: Collection[Member], options: RolloutOptions) -> RolloutStep:
-    """Return the next step for a healthy instance: replace the shards' replicas, then switch their primaries over."""
-    queue = _in_rollout_order(instance, outdated)
-    shard, members = queue[0]
-    if instance.spec.replicas == 0 and not shard.takes_no_writes and shard.primary in (None, members[0]):
-        return _replace_only_member(instance, shard.servers[members[0]])
-    replicas: list[Member] = []
-    primaries: dict[int, int] = {}
-    for shard, members in queue[: options.parallel_shards]:
-        if shard.primary is None and not shard.takes_no_writes:
-            continue
-        if outdated_replicas := [member for member in members if member != shard.primary]:
-            replicas.append(outdated_replicas[0])
-        elif (candidate := instance.switchover_candidate(shard.index)) is not None:
-            primaries[shard.index] = candidate.ordinal
-    if replicas:
-        return Replace(tuple(replicas))
+def _next_step(instance: ObservedInstance, batch: Sequence[_OutdatedShard]) -> RolloutStep:
+    """Return the next step for a healthy instance: replace the shards' replicas, then switch their primaries over.
+
+    Only replicas are replaced together. They have no vote, so a batch of any size leaves the majority intact.
+    """
+    first, members = batch[0]
+    if instance.spec.replicas == 0 and not first.takes_no_writes and first.primary in (None, members[0]):
+        return _replace_only_member(instance, first.servers[members[0]])
+    if replicas := _next_replicas(batch):
+        return Replace(replicas)
+    primaries = {
+        shard.index: candidate.ordinal
+        for shard, _ in batch
+        if shard.primary is not None and (candidate := instance.switchover_candidate(shard.index)) is not None
+    }
     if primaries:
         return SwitchPrimaries(primaries)
-    return Await(f"no replica is eligible for a switchover from {queue[0][0].primary or 'the primary'}")
+    return Await(f"no replica is eligible for a switchover from {first.primary or 'the primary'}")
 
 
-def _in_rollout_order(
-    instance: ObservedInstance, outdated: Collection[Member]
-) -> list[tuple[ObservedShard, list[Member]]]:
+def _next_replicas(batch: Iterable[_OutdatedShard]) -> tuple[Member, ...]:
+    """Return one outdated replica of each shard that has one, and that has a primary or needs none."""
+    replicas = (
+        next((member for member in members if member != shard.primary), None)
+        for shard, members in batch
+        if shard.primary is not None or shard.takes_no_writes
+    )
+    return tuple(member for member in replicas if member is not None)
+
+
+def _in_rollout_order(instance: ObservedInstance, outdated: Collection[Member]) -> list[_OutdatedShard]:
     """Return each shard that has `outdated` members, with those members, in the order of replacement.
 
     Partly updated shards go first. Within a shard the highest ordinal goes first, as with the StatefulSet controller.
@@ -256,8 +287,53 @@ def _in_rollout_order(
     by_shard: dict[int, list[Member]] = {}
     for member in sorted(outdated, reverse=True):
         by_shard.setdefault(member.shard, []).append(member)
-    order = sorted(by_shard, key=lambda index: (len(by_shard[index]) > instance.spec.replicas, index))
-    return [(instance.shards[index], by_shard[index]) for index in order]
+    queue = (_OutdatedShard(instance.shards[index], members) for index, members in by_shard.items())
+    return sorted(queue, key=lambda entry: (not _is_partly_updated(instance, entry), entry.shard.index))
+
+
+def _is_partly_updated(instance: ObservedInstance, entry: _OutdatedShard) -> bool:
+    return len(entry.members) <= instance.spec.replicas
+
+
+def _next_batch(
+    instance: ObservedInstance, pods: Pods, queue: Sequence[_OutdatedShard], size: int
+) -> list[_OutdatedShard]:
+    """Return at most `size` shards to update now: the partly updated ones, and then others from the `queue`.
+
+    Prefers shards whose primaries are on different Kubernetes nodes, and then in different zones. That spreads the load
+    of the full synchronizations, and limits the shards that one failure can hit while they lack a replica.
+    """
+    per_node, per_zone = Counter[str](), Counter[str]()
+
+    def location(entry: _OutdatedShard) -> tuple[str, str]:
+        pod = pods.get(entry.shard.primary) if entry.shard.primary is not None else None
+        return (pod.node, pod.zone) if pod is not None else ("", "")
+
+    def rank(entry: _OutdatedShard) -> tuple[bool, int, int]:
+        node, zone = location(entry)
+        return (False, 0, 0) if _is_partly_updated(instance, entry) else (True, per_node[node], per_zone[zone])
+
+    batch: list[_OutdatedShard] = []
+    waiting = {entry.shard.index: entry for entry in queue}
+    while waiting and len(batch) < size:
+        batch.append(waiting.pop(min(waiting.values(), key=rank).shard.index))
+        node, zone = location(batch[-1])
+        per_node[node] += 1
+        per_zone[zone] += 1
+    return batch
+
+
+def _with_rest_of_batch(
+    instance: ObservedInstance, unhealthy: tuple[Member, ...], queue: Sequence[_OutdatedShard], size: int
+) -> tuple[Member, ...]:
+    """Return the `unhealthy` members and the next replicas of other partly updated shards, at most `size` in all.
+
+    After a batch's switchovers, only the last former primaries may still be resynchronizing. Replacing those alone
+    would split the batch, and add a round of waiting.
+    """
+    taken = {member.shard for member in unhealthy}
+    others = (entry for entry in queue if entry.shard.index not in taken and _is_partly_updated(instance, entry))
+    return (*unhealthy, *_next_replicas(others))[:size]
 
 
 def _replaceable_unhealthy(
@@ -380,13 +456,17 @@ def migration_waits_for_rollout(spec: Spec, view: View, pods: Pods, version: str
 # Descriptions for previews and errors.
 
 
-def preview_rollout(instance: ObservedInstance, pods: Pods) -> tuple[str, ...]:
-    """Return preview lines: one per shard with outdated Pods, in rollout order, then one per remaining switchover."""
+def preview_rollout(instance: ObservedInstance, pods: Pods, parallel_shards: int = 1) -> tuple[str, ...]:
+    """Return preview lines: the batch size if above 1, one line per outdated shard, and the remaining switchovers."""
     lines = describe_image_drift(pods)
     if stopped := sorted(member for member, pod in pods.items() if pod.outdated and not pod.running):
         lines.append(f"replace Pods that are not running: {', '.join(map(str, stopped))}")
     outdated = {member for member, pod in pods.items() if pod.outdated and pod.running}
-    for shard, members in _in_rollout_order(instance, outdated):
+    queue = _in_rollout_order(instance, outdated)
+    if instance.spec.replicas and (batch_size := min(parallel_shards, len(queue))) > 1:
+        first = "" if _has_updated_pod(pods) else ", after a single Pod has started with the new template"
+        lines.append(f"update {batch_size} of {len(queue)} shards at a time{first}")
+    for shard, members in queue:
         scope = f" of shard {shard.index}" if isinstance(instance.spec, Spec) else ""
         lines.append(f"replace Pods{scope}: {', then '.join(_describe_order(instance, shard, members))}")
     for shard in instance.shards.values():

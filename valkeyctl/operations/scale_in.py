@@ -15,6 +15,7 @@ from valkeyctl.dataplane.cluster.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_scale_in
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, Spec, member_of_host, one_line
 from valkeyctl.dataplane.plan import Done, Plan, Steps
@@ -290,7 +291,7 @@ def _switchover_context(group: LiveGroup, mode: SwitchoverStrategy, context: _Co
         context.progress,
         lambda step: log_step(context.engine, step),
         route_writes_to,
-        time.monotonic() + SCALE_IN_TIMEOUT_S,
+        Deadline.after(SCALE_IN_TIMEOUT_S),
     )
 
 

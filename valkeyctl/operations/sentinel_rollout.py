@@ -11,6 +11,7 @@ from typing import Self
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.acl import DEFAULT, SENTINEL, listed_hashes, password_hash
 from valkeyctl.dataplane.client import Client
+from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member, describe_endpoint
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
@@ -337,20 +338,20 @@ def roll_out_sentinels(props: Props, engine: Engine, show_progress: Callable[[st
     evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name)
     with sentinels.connect() as connections:
         _SentinelRollout(
-            sentinels, connections, evictor, engine, show_progress, time.monotonic() + sentinels.timeout_s
+            sentinels, connections, evictor, engine, show_progress, Deadline.after(sentinels.timeout_s)
         ).run()
 
 
 @dataclass
 class _SentinelRollout:
-    """One rolling update of a Sentinel set. `deadline` is in monotonic time."""
+    """One rolling update of a Sentinel set."""
 
     sentinels: SentinelSet
     connections: SentinelAuthCheck
     evictor: Evictor
     engine: Engine
     show_progress: Callable[[str], None]
-    deadline: float
+    deadline: Deadline
     _start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
     _sidecars: SidecarWatch = field(default_factory=SidecarWatch)
     _last_line: str = ""
@@ -362,6 +363,9 @@ class _SentinelRollout:
             self.engine.require()
             pods = self.sentinels.pods()
             reports, stale_password = self.connections.query()
+            for pod in pods:
+                if pod.member in reports and not pod.terminating:
+                    self.deadline.record(pod.member, Milestone.RESPONDING)
             self._start_deadline.reset_responding(reports)
             self._start_deadline.check([pod for pod in pods if pod.member not in reports])
             self._update_ignored_names(reports)
@@ -402,18 +406,20 @@ class _SentinelRollout:
             return is_refused_by(reason, self.sentinels.discovery.set_name) and has_failing_sidecar(pods)
 
         for member in step.members:
-            if refusal := self.evictor.remove(by_member[member], step, deadline=self.deadline, may_bypass=may_bypass):
+            pod = by_member[member]
+            if refusal := self.evictor.remove(pod, step, deadline=self.deadline.at, may_bypass=may_bypass):
                 # Retry only after observing the other Sentinels again, because one may fail in the meantime.
                 self._wait(refusal.message, pods)
                 return
-            self.engine.info(describe_replacement(by_member[member], step))
+            self.engine.info(describe_replacement(pod, step))
         self._start_deadline.reset_replaced(step.members)
+        self.deadline.record_replaced(step.members)
 
     def _wait(self, reason: str, pods: list[PodState]) -> None:
         line = with_pod_problems(reason, describe_pod_problems(pods))
-        if time.monotonic() >= self.deadline:
+        if self.deadline.has_passed:
             raise DeadlineExceededError(
-                "the Sentinel rollout timed out",
+                f"the Sentinel rollout {self.deadline.timeout_message}",
                 where=self.sentinels.discovery.set_name,
                 cause=line,
                 remedy=f"{fix[0].upper()}{fix[1:]}. {TIMEOUT_REMEDY}"

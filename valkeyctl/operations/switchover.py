@@ -10,6 +10,7 @@ from typing import Protocol
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.plan import Done, Plan, Steps
@@ -90,7 +91,7 @@ class SwitchoverContext:
         progress: Receives progress reports.
         record_step: Records a completed step.
         on_primary_changed: Receives the new primary as soon as it is confirmed.
-        deadline: The caller's deadline, in monotonic time.
+        deadline: The caller's deadline.
     """
 
     reconcile: ReconcileCall
@@ -98,11 +99,11 @@ class SwitchoverContext:
     progress: Callable[[Progress], None]
     record_step: Callable[[CompletedStep], None]
     on_primary_changed: Callable[[Member], None]
-    deadline: float
+    deadline: Deadline
 
     def remaining_s(self, at_most_s: float) -> float:
         """Return the seconds until the deadline, counted as at least one, and capped at `at_most_s`."""
-        return min(at_most_s, max(self.deadline - time.monotonic(), 1.0))
+        return min(at_most_s, max(self.deadline.at - time.monotonic(), 1.0))
 
 
 class SwitchoverStrategy(Protocol):
@@ -516,9 +517,12 @@ def reconcile_sentinels(sentinels: SentinelStrategy, context: SwitchoverContext)
     Afterward they monitor the primary with the desired parameters, know each other, and have forgotten removed members.
     Raises BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`.
     """
-    remaining_s = context.remaining_s(float("inf"))
     return run_loop(
-        sentinels.work(), deadline_s=remaining_s, progress=context.progress, check_interrupted=context.check_interrupted
+        sentinels.work(),
+        deadline_s=float("inf"),
+        deadline=context.deadline,
+        progress=context.progress,
+        check_interrupted=context.check_interrupted,
     )
 
 

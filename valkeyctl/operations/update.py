@@ -8,9 +8,9 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import Any
 
+from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
-from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status, View
 from valkeyctl.kube.client import Api, Object
@@ -60,7 +60,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         KubeError: A Kubernetes request failed.
     """
     desired, ref = topology.desired, topology.desired.ref
-    deadline = Deadline(time.monotonic() + desired.timeout_s, desired.timeout_s)
+    deadline = Deadline.after(desired.timeout_s)
     engine.require()
     api = kube_client(ref, retry_s=API_RETRY_S)
     # Wait before taking the Lease, so that the agents keep repairing the instance meanwhile.
@@ -229,9 +229,11 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
 
 def _await_pods_gone(context: UpdateContext, discovery: MemberDiscovery, shards: int) -> None:
     """Wait for the Pods of the desired shards. Pulumi deletes leftover Pods of removed shards only after this step."""
+    deadline = context.reporter.deadline
     while pods := [pod for pod in discovery.pods() if (member := discovery.member_of(pod)) and member.shard < shards]:
         context.check_interrupted()
-        if time.monotonic() >= context.reporter.deadline.at:
+        deadline.record(discovery.instance, Milestone.PODS_STOPPED, -len(pods))
+        if deadline.has_passed:
             raise _pause_timed_out(discovery, pods)
         # No total is shown, because some Pods may have stopped before the first poll.
         context.engine.waiting(f"{pluralize(len(pods), 'Pod')} still stopping")

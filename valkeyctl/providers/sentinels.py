@@ -88,7 +88,7 @@ class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor")
         Args:
             set_name: Name of the StatefulSet, whose update strategy must be `OnDelete`.
             credentials: `{"user", "secretName", "key"}` to authenticate to the Sentinels.
-            timeout_s: Time limit in seconds for one `pulumi up` of the set.
+            timeout_s: Seconds for which an update of the set may make no progress.
             workload_revision: Any string that changes when the Pod template does.
             paused: Whether the set is scaled to zero, in which case nothing is awaited.
         """

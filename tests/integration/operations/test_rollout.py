@@ -356,9 +356,29 @@ def test_parallel_shards_overrides_own_pdb(env: RolloutEnv) -> None:
     env.sets.declare("r2")
     env.update(workload_revision="r2", parallel_shards=3.0)
     lines = env.rollout_steps()
-    assert lines[:3] == [f"s{shard}-1: replaced Pod" for shard in range(3)]
+    assert sorted(lines[:3]) == [f"s{shard}-1: replaced Pod" for shard in range(3)]
     assert all("switch over" in line for line in lines[3:6])
     assert set(env.sets.revisions().values()) == {"r2"}
+
+
+@pytest.fixture
+def eight_shards(fake: FakeApi) -> Iterator[RolloutEnv]:
+    yield from rollout_envs(fake, 8, 1)
+
+
+def test_default_rollout_of_eight_shards_updates_two_at_a_time(
+    eight_shards: RolloutEnv, capsys: pytest.CaptureFixture[str]
+) -> None:
+    env = eight_shards
+    SlotAssignmentProvider().diff("id", env.outs, env.inputs(workload_revision="r2"))
+    assert "update 2 of 8 shards at a time" in capsys.readouterr().err
+    env.sets.declare("r2")
+    with Writer(env.fleet) as writer:
+        assert env.update(workload_revision="r2")["phase"] == "Ready"
+    assert writer.lost() == []
+    assert sorted(env.sets.made) == sorted(env.fleet.spec.members)
+    lines = env.rollout_steps()
+    assert ["switch over" in line for line in lines] == [False, False, True, True, False, False] * 4, lines
 
 
 def test_rollout_fails_if_controller_does_not_observe_generation(

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.kube.desired_state import KEY, parse_desired_state, render_desired_state
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError, refuse_access_change
 from valkeyctl.operations.preview import describe_access_changes

@@ -8,9 +8,9 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.steps import AssignSlots
 from valkeyctl.dataplane.view import Phase

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 
 from valkeyctl.dataplane import steps
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.operations.progress import PhaseLog, ProgressReporter
 from valkeyctl.operations.props import InstanceRef

@@ -18,12 +18,12 @@ from tests.unit.kube.pod_builders import PODS, SETS, pod, waiting, workload
 from valkeyctl.agent.reconcile.heal import ReconcileReporter
 from valkeyctl.cli import collect
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.plan import PlanLine, Steps
 from valkeyctl.dataplane.pool import unreachable
 from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.steps import AssignSlots, CompletedStep, DropSlots, TakeOver, Wait
 from valkeyctl.dataplane.view import Phase

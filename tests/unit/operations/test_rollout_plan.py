@@ -8,13 +8,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.unit.dataplane.cluster.views import absent, change, formed, unreachable
+from tests.unit.dataplane.cluster.views import DOWN, absent, change, formed, unreachable
 from tests.unit.operations.rollout_world import Rollout, simulate_rollout, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Steps
-from valkeyctl.dataplane.slots import SlotSet, planned_layout
+from valkeyctl.dataplane.slots import SlotSet, describe_layout, planned_layout
 from valkeyctl.dataplane.view import View
+from valkeyctl.operations.props import parse_inputs
 from valkeyctl.operations.rollout_plan import (
     Await,
     Finished,
@@ -29,8 +30,9 @@ from valkeyctl.operations.rollout_plan import (
     preview_rollout,
     restart_warning,
 )
+from valkeyctl.operations.topology.cluster import ClusterTopology
 
-S00, S01, S10, S11, S20, S21 = spec_of(3, 1).members
+S00, S01, S10, S11, S20, S21, S30, S31 = spec_of(4, 1).members
 
 
 def next_step(rollout: Rollout, view: View | None = None, **changes: object) -> RolloutStep:
@@ -88,16 +90,64 @@ def test_switchover_targets_pinned_primary() -> None:
     )
 
 
-def test_parallel_shards_option_limits_batch_size() -> None:
-    rollout = simulate_rollout(spec_of(5, 1), parallel=2)
-    assert next_step(rollout) == Replace((Member(0, 1), Member(1, 1)))
-    steps = rollout.run()
-    assert steps[:3] == [
-        Replace((Member(0, 1), Member(1, 1))),
-        SwitchPrimaries({0: 1, 1: 1}),
-        Replace((Member(0, 0), Member(1, 0))),
+# --- Batches ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("shards", "expected"), [(1, 1), (3, 1), (7, 1), (8, 2), (12, 3), (128, 32)])
+def test_default_batch_is_a_quarter_of_the_shards(shards: int, expected: int) -> None:
+    layout = describe_layout(planned_layout(shards))
+    props = {"instance": "t", "namespace": "n", "shards": shards, "replicas": 1, "layout": layout}
+    desired = parse_inputs({**props, "parallel_shards": None})
+    assert ClusterTopology(desired).rollout_options.parallel_shards == expected
+    assert ClusterTopology(replace(desired, parallel_shards=5)).rollout_options.parallel_shards == 5
+
+
+def test_batches_follow_a_single_first_pod() -> None:
+    assert simulate_rollout(spec_of(5, 1), parallel=2).run() == [
+        *(Replace((S01,)), Replace((S11,)), SwitchPrimaries({0: 1, 1: 1}), Replace((S00, S10))),
+        *(Replace((S21, S31)), SwitchPrimaries({2: 1, 3: 1}), Replace((S20, S30))),
+        *(Replace((Member(4, 1),)), SwitchPrimaries({4: 1}), Replace((Member(4, 0),))),
     ]
-    assert len(steps) == 9
+
+
+def test_batch_prefers_primaries_on_different_nodes_and_then_zones() -> None:
+    rollout = simulate_rollout(spec_of(5, 1), parallel=3)
+    for shard, (node, zone) in enumerate([("n1", "a"), ("n1", "a"), ("n2", "a"), ("n3", "b"), ("n3", "b")]):
+        rollout.pods[Member(shard, 0)] = RolloutPod(Member(shard, 0), outdated=True, node=node, zone=zone)
+    assert next_step(rollout, s0_1={"outdated": False}) == Replace((S31, S21))
+
+
+def test_resumed_rollout_continues_with_its_partly_updated_shards() -> None:
+    rollout = simulate_rollout(spec_of(4, 1), parallel=2)
+    rollout.take(Replace((S21, S31)))
+    rollout.take(SwitchPrimaries({2: 1}))
+    assert rollout.next() == Replace((S20,))
+    rollout.run()
+    assert sorted(rollout.replaced) == sorted(rollout.spec.members)
+
+
+def test_resynchronizing_former_primary_does_not_split_its_batch() -> None:
+    rollout = simulate_rollout(spec_of(4, 1), parallel=3)
+    rollout.take(Replace((S01, S11)))
+    rollout.take(SwitchPrimaries({0: 1, 1: 1}))
+    view = change(rollout.world.view(), S10, link=DOWN)
+    assert next_step(rollout, view) == Replace((S10, S00))
+    rollout.options = replace(rollout.options, version=(8, 1))
+    assert next_step(rollout, view) == Replace((S10,)), "a downgrade must not reach a healthy Pod"
+
+
+def test_preview_states_batch_size() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    cluster = ObservedCluster(rollout.spec, rollout.world.view())
+    serial = preview_rollout(cluster, rollout.pods)
+    first, *rest = preview_rollout(cluster, rollout.pods, 2)
+    assert first.startswith("update 2 of 3 shards at a time, after a single Pod")
+    assert tuple(rest) == serial
+    resumed = {**rollout.pods, S01: RolloutPod(S01)}
+    assert preview_rollout(cluster, resumed, 8)[0] == "update 3 of 3 shards at a time"
+    only_copies = simulate_rollout(spec_of(3, 0, persistent=True))
+    lines = preview_rollout(ObservedCluster(only_copies.spec, only_copies.world.view()), only_copies.pods, 2)
+    assert not any("at a time" in line for line in lines)
 
 
 # --- Unhealthy Pods --------------------------------------------------------------------------------------------------
@@ -135,6 +185,8 @@ def test_unreachable_replicas_respect_parallel_limit() -> None:
     view = unreachable(unreachable(unreachable(rollout.world.view(), S11), s12), s22)
     assert next_step(rollout, view) == Replace((s12,))
     rollout.options = RolloutOptions(parallel_shards=2)
+    assert next_step(rollout, view) == Replace((s12,)), "no Pod has started with the new template yet"
+    rollout.pods[S01] = RolloutPod(S01)
     assert next_step(rollout, view) == Replace((s12, s22))
     terminating = {"terminating": True}
     assert isinstance(next_step(rollout, view, s1_2=terminating, s2_2=terminating), Await), (

@@ -84,7 +84,7 @@ def _query_node(session: Client, *, with_settings: bool) -> Outcome:
         node = replace(node, disk_problem=confirm_disk_problem(session, node.disk_problem))
         return replace(node, jobs=parse.jobs(jobs_reply)) if supports_jobs else node
     except parse.StillLoadingError as e:
-        return replace(still_loading(session.endpoint), node_id=e.node_id)
+        return replace(still_loading(session.endpoint), node_id=e.node_id, loaded_bytes=e.loaded_bytes)
     except (ValueError, LookupError) as e:
         raise errors.InvalidReplyError(
             "the reply is not that of a Valkey cluster node", where=describe_endpoint(session.endpoint)

@@ -67,7 +67,7 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = N
     cluster, info = parse_info(replies[1]), parse_info(replies[2])
     myself = nodes.myself
     if is_loading(info):
-        raise StillLoadingError(myself.node_id)
+        raise StillLoadingError(info, myself.node_id)
     replica = info["role"] == "slave"
     databases = keys_by_database(info)
     announcement = parse_config_get(cast("list[object]", settings)) if isinstance(settings, list) else {}

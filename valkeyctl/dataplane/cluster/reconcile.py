@@ -14,11 +14,12 @@ from valkeyctl.dataplane.cluster.observe import observe_over
 from valkeyctl.dataplane.cluster.plan import WAIT_FOR_BAN_EXPIRY, ClusterPlan, plan
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import EndpointSource, Member, Spec, describe_endpoint
 from valkeyctl.dataplane.plan import Steps
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.progress import MigrationProgress, Progress, format_migration
-from valkeyctl.dataplane.reconcile import Deadline, Hooks, run
+from valkeyctl.dataplane.reconcile import Hooks, run
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
 from valkeyctl.dataplane.steps import (
     Action,
@@ -58,8 +59,8 @@ def reconcile_cluster(
 ) -> View:
     """Reconcile a cluster to the desired state and return the final observation.
 
-    `discovery` and `missing_since` are passed to `MemberTracker`, and `planner` is the planner. `deadline` is extended
-    while slots migrate. See `dataplane.reconcile.run` for the other arguments and the errors.
+    `discovery` and `missing_since` are passed to `MemberTracker`, and `planner` is the planner. Observed progress
+    extends `deadline`. See `dataplane.reconcile.run` for the other arguments and the errors.
     """
     # The wait for clients is not progress, so it must end well before the deadline.
     stall_timeout_s = deadline_s if deadline is None else deadline.stall_timeout_s
@@ -103,7 +104,7 @@ class _ClusterReconciler(Hooks[View, Action]):
     def observe(self) -> View:
         view = View(self.redirects.mark(self.new_nodes.mark(self.members.observe())))
         if self.deadline is not None:
-            self.deadline.extend_on_progress(view)
+            self.deadline.observe_cluster(self.spec, view)
         return view
 
     def plan(self, view: View) -> ClusterPlan:

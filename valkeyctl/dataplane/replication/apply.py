@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from valkeyctl.dataplane import errors, reconcile
 from valkeyctl.dataplane.client import Client, Command, Dialer
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK, ROLE, is_primary
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member
 from valkeyctl.dataplane.plan import Plan, StepT
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
@@ -141,6 +142,7 @@ def reconcile_replication(
     dialer: Dialer,
     *,
     deadline_s: float,
+    deadline: Deadline | None = None,
     progress: Callable[[Progress], None],
     check_interrupted: Callable[[], None],
     timeout_s: float = TIMEOUT_S,
@@ -151,15 +153,20 @@ def reconcile_replication(
     """Reconcile the replication group to `spec`, and return the observation that shows the desired state.
 
     `discovery` supplies the endpoints for the observations, `missing_since` is passed to `MemberTracker`, and `planner`
-    is the planner. See `reconcile.run` for the other arguments and the errors.
+    is the planner. Observed progress extends `deadline`. See `reconcile.run` for the other arguments and the errors.
     """
     with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as pool:
         tracker = MemberTracker[ServerView](
             discovery, lambda at: query_members(pool, spec, at), missing_since=missing_since
         )
-        work = _ReplicationReconciler(spec, pool, tracker, planner)
+        work = _ReplicationReconciler(spec, pool, tracker, planner, deadline)
         return reconcile.run(
-            work, deadline_s=deadline_s, progress=progress, check_interrupted=check_interrupted, settle_s=settle_s
+            work,
+            deadline_s=deadline_s,
+            deadline=deadline,
+            progress=progress,
+            check_interrupted=check_interrupted,
+            settle_s=settle_s,
         )
 
 
@@ -171,13 +178,17 @@ class _ReplicationReconciler:
     pool: ConnectionPool
     tracker: MemberTracker[ServerView]
     planner: Planner
+    deadline: Deadline | None
 
     @property
     def name(self) -> str:
         return self.spec.instance
 
     def observe(self) -> ReplicationView:
-        return ReplicationView(self.spec.instance, self.tracker.observe(), external=self.spec.external)
+        outcomes = self.tracker.observe()
+        if self.deadline is not None:
+            self.deadline.observe_servers(outcomes.values())
+        return ReplicationView(self.spec.instance, outcomes, external=self.spec.external)
 
     def plan(self, view: ReplicationView) -> Plan[Action]:
         return self.planner(self.spec, view)

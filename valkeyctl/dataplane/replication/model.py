@@ -308,7 +308,7 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
         raise ValueError("unexpected reply type")  # noqa: TRY004  (bad input, not a programming error)
     fields = parse_info(info)
     if is_loading(fields):
-        raise StillLoadingError
+        raise StillLoadingError(fields)
     replica = fields["role"] == "slave"
     words = [_text(word) for word in cast("list[object]", announced)]
     settings = dict(zip(words[::2], words[1::2], strict=True))

@@ -16,13 +16,13 @@ from valkeyctl.dataplane.pool import (
     confirm_disk_problem,
     observe_with_retry,
     outcome_of,
+    still_loading,
 )
 from valkeyctl.dataplane.replication.model import (
     FULL_OBSERVATION,
     Outcome,
     ReplicationSpec,
     ReplicationView,
-    ServerView,
     server_view,
 )
 
@@ -57,7 +57,7 @@ def query_members(
     return {member: outcome_of(member, wanted, results) for member in spec.all_members}
 
 
-def _query(session: Client) -> ServerView:
+def _query(session: Client) -> Outcome:
     info, announced = session.execute(FULL_OBSERVATION)
     for reply in (info, announced):
         if isinstance(reply, errors.ValkeyctlError):
@@ -65,9 +65,7 @@ def _query(session: Client) -> ServerView:
     try:
         node = server_view(session.endpoint, info, announced)
     except StillLoadingError as e:
-        raise errors.LoadingError(
-            "the server is still loading its dataset", where=describe_endpoint(session.endpoint)
-        ) from e
+        return replace(still_loading(session.endpoint), loaded_bytes=e.loaded_bytes)
     except (ValueError, LookupError) as e:
         raise errors.InvalidReplyError(
             "the reply to INFO or CONFIG GET is not from a Valkey server", where=describe_endpoint(session.endpoint)

@@ -39,6 +39,7 @@ from valkeyctl.operations.rollout import ClusterPlanner, ClusterRollout
 from valkeyctl.operations.rollout_plan import (
     ObservedCluster,
     RolloutOptions,
+    default_parallel_shards,
     migration_waits_for_rollout,
     preview_rollout,
     restart_warning,
@@ -67,6 +68,13 @@ class ClusterTopology:
     """The `Topology` of a Valkey cluster."""
 
     desired: AssignmentInputs
+
+    @property
+    def rollout_options(self) -> RolloutOptions:
+        """The options of a rollout to the desired state."""
+        desired = self.desired
+        parallel_shards = desired.parallel_shards or default_parallel_shards(desired.shards)
+        return RolloutOptions(parallel_shards, minor_version_tuple(desired.version))
 
     def with_desired(self, desired: AssignmentInputs) -> ClusterTopology:
         """Return the same topology with another desired state."""
@@ -121,7 +129,7 @@ class ClusterTopology:
         return Observation(
             up_to_date=isinstance(planned, Done) and not outdated and not drained,
             todo=(*_plan_lines(planned, migration), *scale_downs),
-            rollout=preview_rollout(ObservedCluster(spec, view), pods),
+            rollout=preview_rollout(ObservedCluster(spec, view), pods, self.rollout_options.parallel_shards),
             data_loss=data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view)),
             migration=replace(
                 migration,
@@ -198,8 +206,7 @@ class ClusterUpdater:
         self.watch, self._pods = context.track_pods(session, self.check_continue)
         self._topology, self._desired = topology, topology.desired
         self._context, self._reporter = context, context.reporter
-        options = RolloutOptions(self._desired.parallel_shards, minor_version_tuple(self._desired.version))
-        self._rollout = ClusterRollout(session, options, self._pods, self._run_loop)
+        self._rollout = ClusterRollout(session, topology.rollout_options, self._pods, self._run_loop)
         self._capacity = CapacityCheck(session.dialer, session.live_settings, context.engine.warn)
         self._migrate_after_rollout = False
         self._pods_lack_capacity = False
@@ -265,10 +272,7 @@ class ClusterUpdater:
         return observe(self.session.spec, self.session.discovery(), self.session.dialer)
 
     def _run_loop(self, spec: Spec, decide: ClusterPlanner, timeout_s: float) -> View:
-        """Run the reconcile loop for at most `timeout_s` seconds, within the update's deadline.
-
-        Progress in a slot migration extends the deadline.
-        """
+        """Run the reconcile loop for at most `timeout_s` seconds, within the update's deadline."""
         return reconcile_cluster(
             spec,
             self.session.discovery,

@@ -10,8 +10,8 @@ import time
 from collections.abc import Mapping
 from dataclasses import replace
 
+from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.model import ExternalAddress, pluralize
-from valkeyctl.dataplane.reconcile import Deadline
 from valkeyctl.dataplane.view import join_truncated
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.labels import CLUSTER, INSTANCE_LABEL, external_service_name
@@ -44,7 +44,8 @@ def await_external_addresses(topology: Topology, api: Api, engine: Engine, deadl
         if not pending:
             break
         engine.require()
-        if time.monotonic() >= deadline.at:
+        deadline.record(desired.instance, Milestone.ADDRESSES_ASSIGNED, len(addresses))
+        if deadline.has_passed:
             raise UpdateFailedError(
                 f"Service {join_truncated(pending)} has no external address",
                 where=desired.instance,

@@ -267,7 +267,7 @@ class ReplicationUpdater:
             self._on_progress,
             lambda step: self._reporter.record_steps((step,)),
             self._on_new_primary,
-            self._reporter.deadline.at,
+            self._reporter.deadline,
         )
         options = RolloutOptions(version=minor_version_tuple(self._desired.version))
         self._rollout = GroupRollout(session.spec, options, self._pods, self._mode, self._switchover)
@@ -376,7 +376,8 @@ class ReplicationUpdater:
             spec,
             self.session.discovery,
             self.session.dialer,
-            deadline_s=self._switchover.remaining_s(at_most_s),
+            deadline_s=at_most_s,
+            deadline=self._reporter.deadline,
             progress=self._on_progress,
             check_interrupted=self.check_continue,
             planner=plan_and_keep_view,

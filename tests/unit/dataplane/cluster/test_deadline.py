@@ -1,24 +1,29 @@
-"""Tests for the reconcile deadline, which is extended while a slot migration makes progress."""
+"""Tests for the reconcile deadline, which is extended while the instance makes progress."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from importlib import import_module
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from tests.unit.dataplane.cluster.test_rebalance import formed, target
-from tests.unit.dataplane.cluster.views import absent, change
+from tests.unit.dataplane.cluster.views import absent, change, endpoint
 from tests.unit.dataplane.cluster.world import World
+from valkeyctl.dataplane import deadline as deadline_module
 from valkeyctl.dataplane import errors, pool, progress, reconcile
 from valkeyctl.dataplane.cluster import rebalance, shards
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.plan import Steps
-from valkeyctl.dataplane.reconcile import Deadline
+from valkeyctl.dataplane.replication import apply as group_apply
+from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.slots import EMPTY, SlotSet, planned_layout
-from valkeyctl.dataplane.steps import Action, ClusterSwitchover, MigrateSlots
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.steps import Action, ClusterSwitchover, MigrateSlots, Wait
+from valkeyctl.dataplane.view import ReplicaLink, Unreachable, View
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
 S00, S10, S11 = Member(0, 0), Member(1, 0), Member(1, 1)
@@ -43,7 +48,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     fake = Clock()
-    for module in (reconcile, progress, pool, shards):
+    for module in (reconcile, deadline_module, progress, pool, shards):
         monkeypatch.setattr(module, "time", fake)
     return fake
 
@@ -53,18 +58,24 @@ def view() -> View:
     return formed(THREE).view()
 
 
-def extends(deadline: Deadline, clock: Clock, view: View) -> bool:
+def started(view: View) -> Deadline:
+    """Return a deadline that has observed `view`."""
+    deadline = Deadline.after(STALL_TIMEOUT_S)
+    deadline.observe_cluster(THREE, view)
+    return deadline
+
+
+def extends(deadline: Deadline, clock: Clock, view: View, spec: Spec = THREE) -> bool:
     """Return whether observing `view` 100 s later extends the deadline."""
     clock.now += 100
     before = deadline.at
-    deadline.extend_on_progress(view)
+    deadline.observe_cluster(spec, view)
     assert deadline.at in (before, clock.now + STALL_TIMEOUT_S)
     return deadline.at != before
 
 
 def test_migrated_slots_extend_deadline(clock: Clock, view: View) -> None:
-    deadline = Deadline(clock.now + STALL_TIMEOUT_S, STALL_TIMEOUT_S)
-    assert not extends(deadline, clock, view), "the first observation is not progress"
+    deadline = started(view)
     assert not extends(deadline, clock, view)
     slots = view.nodes[S00].slots
     moved = change(change(view, S00, slots=slots - SlotSet.of([7])), S10, slots=view.nodes[S10].slots | SlotSet.of([7]))
@@ -75,13 +86,13 @@ def test_migrated_slots_extend_deadline(clock: Clock, view: View) -> None:
 
 
 def test_keys_migrated_from_open_slot_extend_deadline(clock: Clock, view: View) -> None:
-    deadline = Deadline(clock.now + STALL_TIMEOUT_S, STALL_TIMEOUT_S)
+    deadline = started(view)
 
     def holding(keys: int) -> View:
         return change(view, S00, migrating={7: "x"}, open_slot_keys={7: keys})
 
     assert [extends(deadline, clock, holding(keys)) for keys in (900, 900, 800, 850, 800, 0)] == [
-        False,
+        True,
         False,
         True,
         False,
@@ -91,10 +102,86 @@ def test_keys_migrated_from_open_slot_extend_deadline(clock: Clock, view: View) 
 
 
 def test_outage_and_failover_do_not_extend_deadline(clock: Clock, view: View) -> None:
-    deadline = Deadline(clock.now + STALL_TIMEOUT_S, STALL_TIMEOUT_S)
+    deadline = started(view)
     taken_over = change(change(view, S10, slots=EMPTY), S11, slots=view.nodes[S10].slots)
     for observed in (view, absent(view, S10, S11), view, taken_over, view):
         assert not extends(deadline, clock, observed)
+
+
+def test_planned_switchover_extends_deadline_once(clock: Clock, view: View) -> None:
+    deadline, spec = started(view), replace(THREE, primaries={1: 1})
+    switched = change(change(view, S10, slots=EMPTY), S11, slots=view.nodes[S10].slots)
+    observations = (view, switched, view, switched)
+    assert [extends(deadline, clock, observed, spec) for observed in observations] == [False, True, False, False]
+
+
+def test_each_new_member_extends_deadline_as_it_starts_and_joins(clock: Clock, view: View) -> None:
+    deadline = started(absent(view, S10, S11))
+    isolated = change(view, S11, peers={}, link=None)
+    stages = (absent(view, S11), isolated, change(view, S11, link=None), view)
+    for stage in stages:
+        assert extends(deadline, clock, stage)
+        assert not extends(deadline, clock, stage)
+    assert not any(extends(deadline, clock, stage) for stage in (absent(view, S11), *stages)), "a crash loop"
+
+
+def test_new_pod_counts_again_only_after_first_replacement(clock: Clock, view: View) -> None:
+    deadline = started(view)
+    deadline.record_replaced([S11])
+    terminating = change(view, S11, endpoint=replace(view.nodes[S11].endpoint, terminating=True))
+    assert not extends(deadline, clock, terminating)
+    assert extends(deadline, clock, view)
+    before = deadline.at
+    clock.now += 100
+    deadline.record_replaced([S11])
+    assert not extends(deadline, clock, view)
+    assert deadline.at == before
+
+
+def syncing(view: View, received_bytes: int) -> View:
+    info = {"master_link_status": "down", "master_sync_in_progress": "1", "master_sync_read_bytes": str(received_bytes)}
+    return change(view, S11, link=ReplicaLink.from_info(info))
+
+
+def loading(view: View, loaded_bytes: int) -> View:
+    outcome = replace(pool.still_loading(view.nodes[S11].endpoint), loaded_bytes=loaded_bytes)
+    return View({**view.outcomes, S11: outcome})
+
+
+@pytest.mark.parametrize("transferring", [syncing, loading])
+def test_data_transfer_extends_deadline_unless_it_starts_over(
+    clock: Clock, view: View, transferring: Callable[[View, int], View]
+) -> None:
+    deadline = started(view)
+    extended = [extends(deadline, clock, transferring(view, size)) for size in (10, 20, 20, 5, 20, 30)]
+    assert extended == [True, True, False, False, False, True]
+
+
+def test_replication_group_outlasts_timeout_only_while_it_progresses(
+    clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A replica loads one more byte every 100 s, and stalls after 2,000 s."""
+    spec, replica, started_at = ReplicationSpec("t", 1), Member(0, 1), clock.now
+
+    def query_members(*_: object) -> Mapping[Member, Unreachable]:
+        clock.now += 100
+        loaded_bytes = int(min(clock.now - started_at, 2000) // 100)
+        return {replica: replace(pool.still_loading(endpoint(replica, "10.0.0.1")), loaded_bytes=loaded_bytes)}
+
+    monkeypatch.setattr(group_apply, "query_members", query_members)
+    with pytest.raises(errors.DeadlineExceededError, match="600 s without progress") as raised:
+        group_apply.reconcile_replication(
+            spec,
+            dict,
+            Mock(),
+            deadline_s=float("inf"),
+            deadline=Deadline.after(STALL_TIMEOUT_S),
+            progress=lambda _: None,
+            check_interrupted=lambda: None,
+            planner=lambda *_: Steps((), (Wait(replica, "it responds"),)),
+        )
+    assert "s0-1" in raised.value.cause
+    assert clock.now - started_at == pytest.approx(2000 + STALL_TIMEOUT_S, abs=110)
 
 
 class SlowCluster:

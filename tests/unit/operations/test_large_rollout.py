@@ -1,0 +1,206 @@
+"""The rollout loop, its evictions and its deadline in a cluster of 128 shards, on a simulated clock.
+
+The servers are reduced to "up or down", because the full cluster model is too slow at this size.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, cast
+from unittest.mock import Mock
+
+import pytest
+
+from tests.unit.dataplane.cluster.views import endpoint, formed
+from tests.unit.operations.rollout_world import spec_of
+from valkeyctl.dataplane import deadline, reconcile
+from valkeyctl.dataplane.errors import DeadlineExceededError
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.plan import Done, Plan, Steps
+from valkeyctl.dataplane.steps import Action, Wait
+from valkeyctl.dataplane.view import Absent, ReplicaLink, View
+from valkeyctl.kube.pods import PodState
+from valkeyctl.operations import rollout
+from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.rollout import PodReplacer, Rollout, RolloutContext
+from valkeyctl.operations.rollout_plan import (
+    ObservedInstance,
+    ObservedShard,
+    PendingWork,
+    Replace,
+    RolloutOptions,
+    default_parallel_shards,
+)
+
+SPEC = spec_of(128, 1)
+TIMEOUT_S = 600.0
+POD_START_S = 100.0
+TICK_S = 50.0
+IN_SYNC = ReplicaLink(up=True, syncing=False, was_up=True)
+SYNCING = ReplicaLink(up=False, syncing=True, was_up=False)
+
+
+class LargeCluster(Rollout[Spec, View, Action]):
+    """The real rollout on simulated Pods, with a PodDisruptionBudget that allows one eviction at a time.
+
+    `link_of` returns a new Pod's link from the seconds since it was created, or None while its server is down.
+    """
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, parallel_shards: int) -> None:
+        self.now = 0.0
+        self.link_of: Callable[[Member, float], ReplicaLink | None] = starts_normally
+        self.budget = "t"
+        self.primaries = dict.fromkeys(range(SPEC.shards), 0)
+        self.replaced_at: dict[Member, float] = {}
+        self.drained: set[Member] = set()
+        self.most_down = 0
+        server = formed(spec_of(1, 0)).view().nodes[Member(0, 0)]
+        self._servers = {m: replace(server, endpoint=endpoint(m, "10.0.0.1"), link=IN_SYNC) for m in SPEC.members}
+        self._members = {f"t-{member}": member for member in SPEC.members}
+        for module in (deadline, reconcile, rollout):
+            monkeypatch.setattr(module, "time", self)
+        monkeypatch.setattr(rollout, "read_pod_states", self._read_pods)
+        monkeypatch.setattr(rollout, "evict", self._evict)
+        monkeypatch.setattr(rollout, "delete_pod", self._delete)
+        self.deadline = deadline.Deadline.after(TIMEOUT_S)
+        context = RolloutContext(Mock(), Mock(), Mock(), Mock(), Mock(), self.deadline)
+        api = Mock(find=self._find_pod)
+        self.replacer = PodReplacer(api, InstanceRef("valkey", "t", "owner"), Mock(), SPEC.members, (), context)
+        self.replacer.refresh()
+        super().__init__(self.replacer, RolloutOptions(parallel_shards))
+
+    def run(self) -> None:
+        self._replace_outdated_pods()
+
+    # --- The clock ---
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def sleep(self, _seconds: float) -> None:
+        self.now += TICK_S
+
+    # --- Kubernetes ---
+
+    def _link(self, member: Member) -> ReplicaLink | None:
+        return self.link_of(member, self.now - self.replaced_at[member]) if member in self.replaced_at else IN_SYNC
+
+    def _down(self) -> list[Member]:
+        return [member for member in self.replaced_at if self._link(member) != IN_SYNC]
+
+    def _read_pods(self, _discovery: object, members: Sequence[Member]) -> list[PodState]:
+        return [
+            PodState(m, f"t-{m}", "Running", outdated=m not in self.replaced_at, server_running=bool(self._link(m)))
+            for m in members
+        ]
+
+    def _find_pod(self, path: str) -> dict[str, Any] | None:
+        return None if self._members[path.rpartition("/")[2]] in self.drained else {"metadata": {}}
+
+    def _evict(self, api: object, namespace: str, pod: str, **_: object) -> str:
+        if self._down():
+            return f"The disruption budget {self.budget} needs 255 healthy pods and has 255 currently"
+        self._delete(api, namespace, pod)
+        return ""
+
+    def _delete(self, _api: object, _namespace: str, pod: str, **_: object) -> None:
+        member = self._members[pod]
+        assert self.primaries[member.shard] != member.ordinal, "a primary is never replaced"
+        assert member.shard not in {other.shard for other in self._down()}
+        self.replaced_at[member] = self.now
+        self.most_down = max(self.most_down, len(self._down()))
+
+    # --- The topology ---
+
+    def observe(self) -> View:
+        links = {member: self._link(member) for member in SPEC.members}
+        view = View({m: replace(self._servers[m], link=link) if link else Absent(m) for m, link in links.items()})
+        self.deadline.observe_cluster(SPEC, view)
+        return view
+
+    def _reconcile(self, planner: Callable[[Spec, View], Plan[Action]]) -> View:
+        def plan(view: View) -> Plan[Action]:
+            return planner(SPEC, view)
+
+        work = Mock(observe=self.observe, plan=plan)
+        return reconcile.run(
+            work, deadline_s=float("inf"), deadline=self.deadline, progress=Mock(), check_interrupted=Mock()
+        )
+
+    def _current_spec(self) -> Spec:
+        return SPEC
+
+    def _plan(self, spec: Spec, view: View) -> Plan[Action]:  # noqa: ARG002
+        waits = tuple(Wait(member, "it is in sync") for member in self._down())
+        return Steps((), waits) if waits else Done()
+
+    def _observed(self, spec: Spec, view: View) -> ObservedInstance:  # noqa: ARG002
+        def other_member(shard: int) -> Member:
+            return Member(shard, 1 - self.primaries[shard])
+
+        instance = Mock(spec=["spec", "shards", "has_lost_slots", "pending_work", "switchover_candidate"])
+        instance.spec, instance.has_lost_slots, instance.switchover_candidate = spec, False, other_member
+        instance.shards = {i: ObservedShard(i, {}, Member(i, ordinal), None) for i, ordinal in self.primaries.items()}
+        instance.pending_work.return_value = PendingWork(frozenset(self._down()))
+        return cast("ObservedInstance", instance)
+
+    def _switch_over(self, primaries: Mapping[int, int], view: View) -> None:  # noqa: ARG002
+        self.primaries.update(primaries)
+
+
+def starts_normally(_member: Member, age_s: float) -> ReplicaLink | None:
+    return IN_SYNC if age_s >= POD_START_S else None
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> LargeCluster:
+    return LargeCluster(monkeypatch, default_parallel_shards(SPEC.shards))
+
+
+def test_rollout_outlasts_timeout_in_batches_of_a_quarter(cluster: LargeCluster) -> None:
+    cluster.run()
+    assert cluster.replaced_at.keys() == set(SPEC.members)
+    assert cluster.now > TIMEOUT_S
+    assert cluster.most_down == 32
+    assert len(set(cluster.replaced_at.values())) == 9, "the first Pod, and two rounds for each of four batches"
+
+
+def test_broken_template_costs_one_pod(cluster: LargeCluster) -> None:
+    cluster.link_of = lambda _member, _age_s: None
+    with pytest.raises(DeadlineExceededError, match="600 s without progress"):
+        cluster.run()
+    assert list(cluster.replaced_at) == [Member(0, 1)]
+    assert cluster.now == TIMEOUT_S
+
+
+def test_crash_looping_pod_times_out_and_is_named(cluster: LargeCluster) -> None:
+    flapping = Member(100, 0)
+
+    def link_of(member: Member, age_s: float) -> ReplicaLink | None:
+        if member != flapping:
+            return starts_normally(member, age_s)
+        return SYNCING if age_s % POD_START_S else None
+
+    cluster.link_of = link_of
+    with pytest.raises(DeadlineExceededError, match="600 s without progress") as raised:
+        cluster.run()
+    assert raised.value.cause == Wait(flapping, "it is in sync").describe()
+    assert cluster.replaced_at[flapping] > TIMEOUT_S
+    assert cluster.now == cluster.replaced_at[flapping] + POD_START_S + TIMEOUT_S
+
+
+BATCH = Replace((Member(0, 1), Member(1, 1), Member(2, 1)))
+
+
+def test_batch_stops_at_shard_whose_primary_was_evicted_meanwhile(cluster: LargeCluster) -> None:
+    cluster.drained.add(Member(2, 0))
+    assert cluster.replacer.replace(BATCH)
+    assert list(cluster.replaced_at) == [Member(0, 1), Member(1, 1)]
+
+
+@pytest.mark.parametrize("budget", ["t-s1", "someone-elses"])
+def test_batch_bypasses_only_the_budget_of_the_whole_instance(cluster: LargeCluster, budget: str) -> None:
+    cluster.budget = budget
+    assert cluster.replacer.replace(BATCH)
+    assert list(cluster.replaced_at) == [Member(0, 1)]

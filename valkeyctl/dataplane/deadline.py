@@ -1,0 +1,119 @@
+"""The deadline of one `pulumi up`, which limits the time without progress instead of the total time (ADR 0003).
+
+Progress is a milestone that a member reaches for the first time, or a measurement that exceeds all earlier ones. Both
+are finite, so an operation that only repeats itself, such as a crash-looping Pod, cannot keep extending the deadline.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Hashable, Iterable
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Protocol
+
+from valkeyctl.dataplane.model import Endpoint, Member, Spec
+from valkeyctl.dataplane.slots import EMPTY, SlotSet
+from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, View
+
+
+class Milestone(Enum):
+    """A kind of progress. The comments name the subject if it is not a member, and the value if there is one."""
+
+    ADDRESSES_ASSIGNED = auto()  # An instance, and the number of its external addresses.
+    POD_REMOVED = auto()
+    PODS_STOPPED = auto()  # An instance, and the negated number of its remaining Pods.
+    DATA_LOADED = auto()  # The bytes read from an AOF or RDB file.
+    RESPONDING = auto()
+    PEERS_MET = auto()  # The number of known nodes.
+    DATA_RECEIVED = auto()  # The bytes received in a full synchronization.
+    IN_SYNC = auto()
+    SWITCHED_OVER = auto()
+    SLOTS_OWNED = auto()  # A shard, and the number of slots that it has ever owned.
+    KEYS_MIGRATED = auto()  # An open slot, and the negated number of keys on its source.
+
+
+class _Server(Protocol):
+    """A reachable server of any topology."""
+
+    @property
+    def endpoint(self) -> Endpoint: ...
+
+    @property
+    def link(self) -> ReplicaLink | None: ...
+
+
+@dataclass
+class Deadline:
+    """A monotonic time `at`, which progress postpones to `stall_timeout_s` seconds from then."""
+
+    at: float
+    stall_timeout_s: float = 0.0
+    _best: dict[tuple[Hashable, Milestone], int] = field(default_factory=dict[tuple[Hashable, Milestone], int])
+    _owned: dict[int, SlotSet] = field(default_factory=dict[int, SlotSet])
+
+    @classmethod
+    def after(cls, stall_timeout_s: float) -> Deadline:
+        """Return a deadline that starts now."""
+        return cls(time.monotonic() + stall_timeout_s, stall_timeout_s)
+
+    @property
+    def has_passed(self) -> bool:
+        """Whether nothing has progressed for `stall_timeout_s` seconds."""
+        return time.monotonic() >= self.at
+
+    @property
+    def timeout_message(self) -> str:
+        """The summary for the error of an operation that this deadline ends."""
+        return f"timed out after {self.stall_timeout_s:g} s without progress"
+
+    def record(self, subject: Hashable, milestone: Milestone, value: int = 0) -> None:
+        """Extend the deadline unless `subject` has reached `milestone` with at least this value before. Idempotent."""
+        best = self._best.get((subject, milestone))
+        if best is None or value > best:
+            self._best[subject, milestone] = value
+            self.at = max(self.at, time.monotonic() + self.stall_timeout_s)
+
+    def record_replaced(self, members: Iterable[Member]) -> None:
+        """Record that a rollout has removed these members' Pods, so that the new Pods' milestones count again.
+
+        Only a member's first replacement counts, because a Pod may come back outdated every time.
+        """
+        for member in members:
+            if (member, Milestone.POD_REMOVED) not in self._best:
+                for milestone in Milestone:
+                    self._best.pop((member, milestone), None)
+                self.record(member, Milestone.POD_REMOVED)
+
+    def observe_servers(self, outcomes: Iterable[_Server | Unreachable | Absent]) -> None:
+        """Record the progress of servers that start, load their data and synchronize."""
+        for outcome in outcomes:
+            if isinstance(outcome, Absent) or outcome.endpoint.terminating:
+                continue  # A terminating Pod must not use up the milestones of its replacement.
+            member = outcome.endpoint.member
+            if isinstance(outcome, Unreachable):
+                if outcome.loaded_bytes:
+                    self.record(member, Milestone.DATA_LOADED, outcome.loaded_bytes)
+                continue
+            self.record(member, Milestone.RESPONDING)
+            if outcome.link is not None and outcome.link.syncing:
+                self.record(member, Milestone.DATA_RECEIVED, outcome.link.received_bytes)
+            elif outcome.link is not None and outcome.link.up:
+                self.record(member, Milestone.IN_SYNC)
+
+    def observe_cluster(self, spec: Spec, view: View) -> None:
+        """Record the progress of a cluster's servers, membership, planned switchovers and slot migrations."""
+        self.observe_servers(view.outcomes.values())
+        for member, node in view.nodes.items():
+            if not node.endpoint.terminating:
+                # The limit excludes the stale entries that accumulate if a node keeps restarting with a new ID.
+                self.record(member, Milestone.PEERS_MET, min(len(node.peers), len(view.outcomes) - 1))
+            if not node.slots:
+                continue
+            if spec.primaries.get(member.shard) == member.ordinal:
+                self.record(member, Milestone.SWITCHED_OVER)
+            owned = self._owned[member.shard] = self._owned.get(member.shard, EMPTY) | node.slots
+            self.record(member.shard, Milestone.SLOTS_OWNED, len(owned))
+            for slot in node.migrating:
+                if slot in node.slots:
+                    self.record(slot, Milestone.KEYS_MIGRATED, -node.open_slot_keys.get(slot, 0))
