@@ -1,16 +1,17 @@
 """Recovery of a cluster from faults without `pulumi up`, and the resource usage of idle agents.
 
-Each scenario deploys three shards with one replica each and injects a fault while a client writes every 5 ms. It
-reports lost writes, the write gap, and the time until the cluster is healthy again. The baseline is the same cluster
-with all agents frozen.
+The scenarios inject faults into three shards with one replica each, while a client writes every 5 ms. Each reports
+lost writes, the write gap, and the time until the cluster is healthy again. The baseline of a kill is Valkey's own
+failover, with all agents frozen. The baseline of a Pod deletion is a planned switchover.
 """
 
+import statistics
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 
+from bench.baseline import cluster as baseline_cluster
 from bench.namespaces import temporary_sandbox
 from bench.record import argument_parser, print_sample, save
 from bench.table import Row, report
@@ -25,29 +26,35 @@ NODE_TIMEOUT_MS = 2000
 FAILOVER_GAP_MS = NODE_TIMEOUT_MS + 1500.0
 TARGET_IDLE_MEMORY_MIB, TARGET_IDLE_CPU_PERCENT = 48.0, 0.5
 RECOVERY_TIMEOUT_S = 90.0
-#: Without agents, a cluster recovers either quickly or never.
-BASELINE_RECOVERY_TIMEOUT_S = 20.0
-#: How long the client writes after the fault. This is long enough for Valkey's own election.
-AFTER_S = 8.0
+#: How long the client writes before a fault. This is long enough for an RDB snapshot with `save 1 1`.
+BEFORE_S = 2.0
+#: How long the agents stay frozen in the baseline. This is long enough for Valkey's own election.
+FROZEN_S = 6.0
 
 
 @dataclass(frozen=True)
 class Scenario:
     """A fault and its targets, where None means no target.
 
-    `spec` overrides keys of the instance spec. `wait_replicas` is the argument of the `WAIT` after each write, or 0 for
-    no `WAIT`. `before_s` is how long the client writes before the fault. If `under_load` is false, the client writes a
-    fixed set of keys before the fault and nothing during it.
+    Attributes:
+        spec: Overrides keys of the instance spec. Consecutive scenarios with the same overrides share a cluster.
+        baseline: The action that is measured in place of `inject` for comparison, right after the scenario.
+        wait_replicas: The argument of the `WAIT` after each write, or 0 for no `WAIT`.
+        min_age_s: How long the cluster must have been running before the fault.
+        under_load: If false, the client writes a fixed set of keys before the fault and nothing during it.
+        or_gap_ratio: A gap above `max_gap_ms` is accepted up to this multiple of the baseline's median gap.
     """
 
     name: str
     spec: dict[str, object]
     inject: Callable[[FaultInjector], None]
+    baseline: Callable[[FaultInjector], None] | None = None
     wait_replicas: int = 0
-    before_s: float = 3.0
+    min_age_s: float = 0.0
     under_load: bool = True
     max_lost_writes: int | None = None
     max_gap_ms: float | None = None
+    or_gap_ratio: float = 0.0
     max_recovery_s: float | None = None
 
 
@@ -70,8 +77,20 @@ class IdleUsage:
     cpu_percent: float
 
 
-def _kill_primary(cluster: FaultInjector) -> None:
-    cluster.kill(cluster.primaries()[:1])
+def _kill_primary(shard: int) -> Callable[[FaultInjector], None]:
+    return lambda cluster: cluster.kill([cluster.primaries()[shard]])
+
+
+def _kill_primary_without_agents(cluster: FaultInjector) -> None:
+    primary, agents = cluster.primaries()[0], pod_processes.find(cluster.namespace, AGENT).values()
+    try:
+        for agent in agents:
+            agent.freeze()
+        cluster.kill([primary])
+        time.sleep(FROZEN_S)
+    finally:
+        for agent in agents:
+            agent.thaw()
 
 
 def _kill_all_primaries(cluster: FaultInjector) -> None:
@@ -80,6 +99,10 @@ def _kill_all_primaries(cluster: FaultInjector) -> None:
 
 def _delete_primary_pod(cluster: FaultInjector) -> None:
     cluster.delete(cluster.primaries()[:1])
+
+
+def _switch_over(cluster: FaultInjector) -> None:
+    baseline_cluster.switchover(cluster.kube, cluster.namespace, 0)
 
 
 def _delete_all_pods(cluster: FaultInjector) -> None:
@@ -91,79 +114,95 @@ _IN_MEMORY: dict[str, object] = {"config": _CONFIG}
 _AOF: dict[str, object] = {**_IN_MEMORY, "persistence": {"size": "64Mi"}}
 _RDB: dict[str, object] = {**_AOF, "config": {**_CONFIG, "appendonly": "no", "save": "1 1"}}
 
+#: The order and the shards ensure that no container is killed twice, because the kubelet delays a second restart.
 SCENARIOS = (
-    Scenario("kill a primary", _IN_MEMORY, _kill_primary, max_lost_writes=5, max_gap_ms=FAILOVER_GAP_MS),
     Scenario(
-        "kill a primary after 60 s",
+        "kill a primary",
         _IN_MEMORY,
-        _kill_primary,
-        before_s=60,
+        _kill_primary(0),
+        baseline=_kill_primary_without_agents,
         max_lost_writes=5,
         max_gap_ms=FAILOVER_GAP_MS,
     ),
-    Scenario("kill a primary with RDB", _RDB, _kill_primary, max_lost_writes=5, max_gap_ms=FAILOVER_GAP_MS),
+    Scenario(
+        "delete a primary's Pod",
+        _IN_MEMORY,
+        _delete_primary_pod,
+        baseline=_switch_over,
+        max_lost_writes=0,
+        max_gap_ms=300,
+        or_gap_ratio=3,
+        max_recovery_s=8,
+    ),
     Scenario(
         "kill a primary with WAIT 1",
         _IN_MEMORY,
-        _kill_primary,
+        _kill_primary(1),
         wait_replicas=1,
         max_lost_writes=0,
         max_gap_ms=FAILOVER_GAP_MS,
     ),
-    Scenario("kill all primaries", _IN_MEMORY, _kill_all_primaries),
     Scenario(
-        "delete a primary's Pod", _IN_MEMORY, _delete_primary_pod, max_lost_writes=0, max_gap_ms=300, max_recovery_s=8
+        "kill a primary after 60 s",
+        _IN_MEMORY,
+        _kill_primary(2),
+        min_age_s=60,
+        max_lost_writes=5,
+        max_gap_ms=FAILOVER_GAP_MS,
     ),
+    Scenario("kill all primaries", _IN_MEMORY, _kill_all_primaries),
     Scenario("delete all Pods", _IN_MEMORY, _delete_all_pods, under_load=False, max_recovery_s=12),
+    Scenario("kill a primary with RDB", _RDB, _kill_primary(0), max_lost_writes=5, max_gap_ms=FAILOVER_GAP_MS),
     Scenario(
         "delete all Pods with AOF", _AOF, _delete_all_pods, under_load=False, max_lost_writes=0, max_recovery_s=15
     ),
 )
 
 
-def measure(kube: Kube, scenario: Scenario, *, baseline: bool) -> Sample:
-    """Run one scenario on a new cluster. For the baseline, freeze the agents first."""
-    with temporary_sandbox(kube, "agent") as sandbox:
-        stack = sandbox.stack(config=small(agent={}, **scenario.spec))
-        stack.up()
-        client = sandbox.client(stack)
-        frozen = list(pod_processes.find(sandbox.namespace, AGENT).values()) if baseline else []
-        try:
-            for process in frozen:
-                process.freeze()
-            return _inject(scenario, FaultInjector(kube, sandbox.namespace), client, baseline=baseline)
-        finally:
-            for process in frozen:
-                process.thaw()
+def measure(kube: Kube, scenarios: Sequence[Scenario]) -> Iterator[Sample]:
+    """Run each scenario and its baseline once. Deploy a new cluster for another spec, or if one does not recover."""
+    pending = list(scenarios)
+    while pending:
+        spec = pending[0].spec
+        with temporary_sandbox(kube, "agent") as sandbox:
+            stack = sandbox.stack(config=small(agent={}, **spec))
+            stack.up()
+            deployed_at = time.monotonic()
+            cluster, client = FaultInjector(kube, sandbox.namespace), sandbox.client(stack)
+            while pending and pending[0].spec == spec:
+                scenario = pending.pop(0)
+                time.sleep(max(0.0, deployed_at + scenario.min_age_s - time.monotonic()))
+                yield _inject(scenario, cluster, client, baseline=False)
+                if scenario.baseline is not None and cluster.is_healthy():
+                    yield _inject(replace(scenario, inject=scenario.baseline), cluster, client, baseline=True)
+                if not cluster.is_healthy():
+                    break
 
 
 def _inject(scenario: Scenario, cluster: FaultInjector, client: Client, *, baseline: bool) -> Sample:
-    timeout_s = BASELINE_RECOVERY_TIMEOUT_S if baseline else RECOVERY_TIMEOUT_S
     if scenario.under_load:
-        writer = client.writing(INSTANCE, wait=scenario.wait_replicas, every_ms=5, max_gap_ms=None)
-        with ThreadPoolExecutor(1) as pool, writer as writes:
-            time.sleep(scenario.before_s)
+        with client.writing(INSTANCE, wait=scenario.wait_replicas, every_ms=5, max_gap_ms=None) as writes:
+            time.sleep(BEFORE_S)
             started = time.monotonic()
             scenario.inject(cluster)
             # Probe late and rarely, because probing competes with the writer for CPU.
-            recovery = pool.submit(_recovery_s, cluster, started, timeout_s, delay_s=2.5, interval_s=0.5)
-            time.sleep(max(0.0, AFTER_S - (time.monotonic() - started)))
-        recovery_s, acknowledged, gap_ms = recovery.result(), list(writes.acknowledged), writes.gap_ms
+            recovery_s = _recovery_s(cluster, started, delay_s=2.5, interval_s=0.5)
+        acknowledged, gap_ms = list(writes.acknowledged), writes.gap_ms
     else:
         acknowledged = client.write(INSTANCE, 3000)
         started = time.monotonic()
         scenario.inject(cluster)
-        recovery_s, gap_ms = _recovery_s(cluster, started, timeout_s), 0.0
+        recovery_s, gap_ms = _recovery_s(cluster, started), 0.0
     lost = len(client.lost(INSTANCE, acknowledged)) if recovery_s is not None else None
     return Sample(scenario.name, baseline, lost, gap_ms, recovery_s)
 
 
 def _recovery_s(
-    cluster: FaultInjector, started: float, timeout_s: float, *, delay_s: float = 0.2, interval_s: float = 0.1
+    cluster: FaultInjector, started: float, *, delay_s: float = 0.2, interval_s: float = 0.1
 ) -> float | None:
     """Return the seconds from `started` until the cluster is healthy, or None on timeout."""
-    time.sleep(delay_s)
-    while time.monotonic() - started < timeout_s:
+    time.sleep(max(0.0, started + delay_s - time.monotonic()))
+    while time.monotonic() - started < RECOVERY_TIMEOUT_S:
         if cluster.is_healthy():
             return round(time.monotonic() - started, 1)
         time.sleep(interval_s)
@@ -196,16 +235,19 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 def _scenario_rows(scenario: Scenario, samples: Sequence[Sample]) -> Iterator[Row]:
     name = scenario.name
-    ours, baseline = [s for s in samples if not s.baseline], [s for s in samples if s.baseline]
+    ours = [s for s in samples if not s.baseline]
     if scenario.under_load:
-        gaps = [s.gap_ms for s in ours], [s.gap_ms for s in baseline]
-        yield Row(f"{name}: write gap", "ms", *gaps, at_most=scenario.max_gap_ms)
+        gaps, baseline = [s.gap_ms for s in ours], [s.gap_ms for s in samples if s.baseline]
+        max_gap_ms = scenario.max_gap_ms
+        if baseline and max_gap_ms is not None:
+            max_gap_ms = max(max_gap_ms, round(scenario.or_gap_ratio * statistics.median(baseline)))
+        # A run in which the cluster did not recover has no baseline, so the runs cannot be paired.
+        yield Row(f"{name}: write gap", "ms", gaps, baseline if len(baseline) == len(gaps) else (), at_most=max_gap_ms)
     if lost := [s.lost_writes for s in ours if s.lost_writes is not None]:
         yield Row(f"{name}: lost writes", "", lost, at_most=scenario.max_lost_writes, every_run=True)
     recovery = [RECOVERY_TIMEOUT_S if s.recovery_s is None else s.recovery_s for s in ours]
     yield Row(f"{name}: recovery time", "s", recovery, at_most=scenario.max_recovery_s)
-    timeouts = [int(s.recovery_s is None) for s in ours], [int(s.recovery_s is None) for s in baseline]
-    yield Row(f"{name}: did not recover", "", *timeouts, at_most=0, every_run=True)
+    yield Row(f"{name}: did not recover", "", [int(s.recovery_s is None) for s in ours], at_most=0, every_run=True)
 
 
 def _idle_rows(idle: Sequence[IdleUsage]) -> list[Row]:
@@ -222,20 +264,21 @@ def main() -> int:
     """Run the benchmark. Returns 1 if a target is missed."""
     parser = argument_parser("agent", __doc__)
     parser.add_argument("--only", default="", help="run the scenarios that contain this text, and skip the idle agents")
-    parser.add_argument("--no-baseline", action="store_true", help="skip the runs with frozen agents")
+    parser.add_argument(
+        "--no-baseline", action="store_true", help="skip the kill with frozen agents and the switchover"
+    )
     arguments = parser.parse_args()
     kube, samples = Kube(), list[Sample]()
     scenarios = [scenario for scenario in SCENARIOS if arguments.only in scenario.name]
+    if arguments.no_baseline:
+        scenarios = [replace(scenario, baseline=None) for scenario in scenarios]
     idle = [] if arguments.only else measure_idle(kube)
     for usage in idle:
         print_sample(usage)
     for _ in range(arguments.runs):
-        for scenario in scenarios:
-            # The scenarios with a recovery target delete Pods. New Pods start new agents, so they have no baseline.
-            with_baseline = not arguments.no_baseline and scenario.max_recovery_s is None
-            for baseline in (False, True) if with_baseline else (False,):
-                samples.append(measure(kube, scenario, baseline=baseline))
-                print_sample(samples[-1])
+        for sample in measure(kube, scenarios):
+            samples.append(sample)
+            print_sample(sample)
     if arguments.keep:
         save("agent", samples, idle=[asdict(usage) for usage in idle])
     return report([*rows(samples), *_idle_rows(idle)])

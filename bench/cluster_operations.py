@@ -41,7 +41,8 @@ class Sample:
     """One operation, performed by the product or by the baseline.
 
     `lost_writes` includes the initial keys. `gap_ms` is the longest interval between two acknowledged writes.
-    `net_gap_ms` is the same without the time during which the client process was not scheduled.
+    `net_gap_ms` is the same without the time during which the client process was not scheduled. `client_errors`
+    is counted only while scaling, for a client that follows `MOVED` and `ASK` but retries nothing else by itself.
     """
 
     scenario: str
@@ -51,6 +52,7 @@ class Sample:
     gap_ms: float
     net_gap_ms: float
     slots_moved: int
+    client_errors: int | None = None
     core_ms: float = field(default_factory=core_ms)
 
 
@@ -73,7 +75,8 @@ class Workload:
     ) -> Sample:
         """Run an operation under a writer. It must return its duration and leave `shards` healthy shards."""
         before = self._layout()
-        with self.client.writing(INSTANCE, every_ms=5) as writes:
+        scaling = scenario in (SCALE_OUT, SCALE_IN)
+        with self.client.writing(INSTANCE, every_ms=5, strict=scaling) as writes:
             seconds = operation()
         # Probe only after the writer has stopped, because probing competes with it for CPU.
         if baseline:
@@ -85,7 +88,10 @@ class Workload:
         lost += max(0, self.expected_keys - self.client.count(INSTANCE))
         after = self._layout()
         moved = sum(len(slots - after.get(shard, frozenset())) for shard, slots in before.items())
-        sample = Sample(scenario, baseline, round(seconds, 2), lost, writes.gap_ms, writes.waited_ms, moved)
+        errors = sum((writes.errors or {}).values()) if scaling else None
+        if errors:
+            print(f"{scenario}: client errors: {writes.errors}", flush=True)
+        sample = Sample(scenario, baseline, round(seconds, 2), lost, writes.gap_ms, writes.waited_ms, moved, errors)
         print_sample(sample)
         return sample
 
@@ -203,6 +209,8 @@ def _scenario_rows(scenario: str, samples: Sequence[Sample]) -> Iterator[Row]:
     yield row("lost writes", "", lambda sample: sample.lost_writes, at_most=0, every_run=True)
     if scenario in (SCALE_OUT, SCALE_IN):
         yield row("slots moved", "", lambda sample: sample.slots_moved, at_most=MIN_SLOTS_MOVED, every_run=True)
+    if all(sample.client_errors is not None for sample in samples):
+        yield row("client errors", "", lambda sample: sample.client_errors or 0, at_most=0, every_run=True)
 
 
 def main() -> int:

@@ -12,11 +12,11 @@ Commands (`python client.py COMMAND ...`):
   verify HOST: Read numbers from stdin, and print those whose value is missing or wrong.
   count HOST: Print the number of keys on all primaries.
   connect HOST PORT: Print whether a TCP connection opens within two seconds.
-  record HOST FIRST EVERY_MS STOP WAIT RECOVERY_S: Set k<n> = v<n> sequentially until the file STOP exists, retrying
-      failed writes. Unless WAIT is 0, a write that fewer than WAIT replicas confirm within 1 s is listed as
+  record HOST FIRST EVERY_MS STOP WAIT RECOVERY_S [strict]: Set k<n> = v<n> sequentially until the file STOP exists,
+      retrying failed writes. Unless WAIT is 0, a write that fewer than WAIT replicas confirm within 1 s is listed as
       "unconfirmed". Unless RECOVERY_S is 0, keep trying for that many seconds after STOP, until one more write
-      succeeds ("recovered"). Print "started" on stderr after the first write, and the statistics at the end (see
-      `writer.Record`).
+      succeeds ("recovered"). With "strict", a cluster client follows redirections but hides no error by retrying. Print
+      "started" on stderr after the first write, and the statistics at the end (see `writer.Record`).
   direct HOST,HOST,... FIRST EVERY_MS STOP: Write to all these servers directly and concurrently until the file STOP
       exists. Print "started" on stderr at once, and [[number, sent, acknowledged], ...] for each HOST at the end.
       Times are seconds on the monotonic clock, which all Pods of the local cluster share.
@@ -49,10 +49,10 @@ VERIFY_BATCH = 1000
 TICK_S = 0.005
 
 
-def client_of(host: str) -> Any:
+def client_of(host: str, *, strict: bool = False) -> Any:
     kind, colon, rest = host.partition(":")
     if not colon:
-        return cluster(host)
+        return cluster(host, strict=strict)
     return via_sentinels(*rest.split("/")) if kind == "sentinel" else single(rest)
 
 
@@ -90,10 +90,11 @@ def _tls() -> dict[str, Any]:
     return {"ssl": True, "ssl_ca_certs": str(CA_CERTIFICATE), "ssl_check_hostname": True, **own}
 
 
-def cluster(host: str) -> Any:
+def cluster(host: str, *, strict: bool) -> Any:
     from valkey.cluster import ValkeyCluster  # noqa: PLC0415 - only needed by some commands
 
-    return ValkeyCluster(host=host, port=6379, **_options())
+    retries: dict[str, Any] = {"cluster_error_retry_attempts": 0} if strict else {}
+    return ValkeyCluster(host=host, port=6379, **retries, **_options())
 
 
 def write(host: str, first: int, count: int) -> list[int]:
@@ -195,11 +196,13 @@ def interrupted_after(stop: str, seconds: float) -> Generator[None]:
         signal.signal(signal.SIGUSR1, signal.SIG_IGN)
 
 
-def record(host: str, first: int, every_ms: float, stop: str, wait: int, *, recovery_s: float) -> dict[str, Any]:
+def record(
+    host: str, first: int, every_ms: float, stop: str, wait: int, *, recovery_s: float, strict: bool
+) -> dict[str, Any]:
     # Neither is a subclass of the other.
     from valkey.exceptions import ValkeyClusterException, ValkeyError  # noqa: PLC0415
 
-    client = client_of(host)
+    client = client_of(host, strict=strict)
     number, errors, unconfirmed = first, dict[str, int](), list[int]()
     started = last = time.monotonic()
     gap_ms, gap_at_s, pauses, gaps = 0.0, 0.0, Pauses(), list[tuple[float, float]]()
@@ -215,7 +218,7 @@ def record(host: str, first: int, every_ms: float, stop: str, wait: int, *, reco
                 # Reconnect as an application would: the library raises AttributeError on an ASK to an unknown node,
                 # and the server behind a single connection may have become a replica.
                 if (":" in host and not host.startswith("kept:")) or isinstance(error, AttributeError):
-                    client = client_of(host)
+                    client = client_of(host, strict=strict)
                 time.sleep(0.005)
                 continue
             now = time.monotonic()
@@ -299,8 +302,8 @@ COMMANDS: dict[str, Callable[..., object]] = {
     "verify": lambda host: verify(host, json.load(sys.stdin)),
     "count": count,
     "connect": lambda host, port: connect(host, int(port)),
-    "record": lambda host, first, every_ms, stop, wait, recovery_s: record(
-        host, int(first), float(every_ms), stop, int(wait), recovery_s=float(recovery_s)
+    "record": lambda host, first, every_ms, stop, wait, recovery_s, mode="": record(
+        host, int(first), float(every_ms), stop, int(wait), recovery_s=float(recovery_s), strict=mode == "strict"
     ),
     "direct": lambda hosts, first, every_ms, stop: write_directly(hosts.split(","), int(first), float(every_ms), stop),
 }

@@ -89,13 +89,15 @@ def writing(
     wait: int = 0,
     detached: bool = False,
     must_recover: bool = False,
+    strict: bool = False,
     max_gap_ms: float | None = STALL_TIMEOUT_MS,
 ) -> Generator[Record]:
     """Write one key every `every_ms` during the block. The record is complete when the block has ended.
 
     `wait` is the number of replicas that must confirm a write (WAIT) before it counts as acknowledged. With `detached`,
     the writer survives an outage of the API server. With `must_recover`, the writer ends only after one more
-    acknowledged write, which proves that a long-lived client recovers from whatever happened in the block.
+    acknowledged write, which proves that a long-lived client recovers from whatever happened in the block. With
+    `strict`, `Record.errors` also counts the CLUSTERDOWN and connection errors that a cluster client would retry.
 
     Raises AssertionError if no write was acknowledged at all, or none for longer than `max_gap_ms` (None: no limit).
     """
@@ -103,6 +105,8 @@ def writing(
     run = _run_detached if detached else _run_attached
     recovery_s = END_S if must_recover else 0
     command, options = ["record", host, str(first), str(every_ms)], [str(wait), str(recovery_s)]
+    if strict:
+        options.append("strict")
     with run(namespace, pod, command, options, END_S + recovery_s) as result:
         yield record
     missing = frozenset(result["unconfirmed"])
