@@ -32,6 +32,8 @@ HEARTBEAT_S = 10.0
 """The heartbeat timeout, in seconds, of the monitor, the startup gate and the HTTP server."""
 API_HEARTBEAT_S = 120.0
 """The heartbeat timeout, in seconds, of the threads that use the API server."""
+STARTUP_CHECK_S = 0.1
+"""Seconds between checks for parts to start, until the server is serving and the reconcile loop runs."""
 FAILURE_CHECK_S = 1.0
 """Seconds between checks for a failed thread, which ends the process."""
 LEASE_RELEASE_S = 2.0
@@ -76,13 +78,16 @@ class Agent:
         self._start_metrics()
         self._log.info("agent", f"started for {env.member} of {env.instance}", cpu_s=round(time.process_time(), 3))
         config_sync_at: float | None = None
-        while not shutdown.wait(0.1):
+        pause_s = STARTUP_CHECK_S
+        while not shutdown.wait(pause_s):
             if config_sync_at is None and (lacks_passwords or self._needs_api_parts()):
                 self._start_reconcile_parts()
                 config_sync_at = time.monotonic() + (0.0 if lacks_passwords else CONFIG_SYNC_DELAY_S)
             if config_sync_at is not None and (time.monotonic() >= config_sync_at or self._appendonly_differs()):
                 self._start_config_sync()
                 break
+            is_settled = config_sync_at is not None and self._local.monitor.state.serving
+            pause_s = FAILURE_CHECK_S if is_settled else STARTUP_CHECK_S
         while not shutdown.wait(FAILURE_CHECK_S):
             pass
         self._local.monitor.request_poll()

@@ -9,7 +9,7 @@ that use the API server only when `Topology.reconcile_parts` is called.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from typing import TYPE_CHECKING, Protocol
 
 from valkeyctl.agent import client, http, peers
@@ -196,6 +196,7 @@ class ClusterAgentTopology:
             self.gate.on_poll,
             self._status.record_poll,
             self._promotion.on_poll,
+            self._busy.on_poll,
             self._update_peer_addresses,
             PromotionCounter(bus_silence_s).on_poll,
         ]
@@ -245,7 +246,9 @@ def cluster_hooks(environment: Environment) -> ReconcileHooks:
 
         return heal(context, ClusterHealer)
 
-    return ReconcileHooks(partial(check_cluster, environment), heal_cluster, labels_own_pod=environment.may_patch_pods)
+    # The loop sees the same poll repeatedly, and a large node table is slow to check.
+    check_health = lru_cache(maxsize=1)(partial(check_cluster, environment))
+    return ReconcileHooks(check_health, heal_cluster, labels_own_pod=environment.may_patch_pods)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -297,9 +300,11 @@ class ReplicationAgentTopology:
             before=self._before_switchover,
             after=self._after_switchover,
         )
+        self._busy = BusyServerGuard(monitor, local.connect, self._other_copy, log)
         monitor.listeners += [
             self.gate.on_poll,
             self._status.record_poll,
+            self._busy.on_poll,
             self._track_role,
             PromotionCounter(self._primary_silence_s).on_poll,
         ]
@@ -317,7 +322,7 @@ class ReplicationAgentTopology:
         env, local = self._environment, self.local
         loops: dict[str, Loop] = {
             "failover": self._mode.run,
-            "busy": BusyServerGuard(local.monitor, local.connect, self._other_copy, self._log).run,
+            "busy": self._busy.run,
             "prestop": self._pre_stop.run,
         }
         if self._sentinel_mode is not None:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import io
 import socket
+import threading
 import time
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Self
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +18,7 @@ from valkeyctl.agent.client import Command, RawErrorReply, Reply, ServerConnecti
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.monitor import ServerPhase, ServerState
+from valkeyctl.agent.recovery import busy
 from valkeyctl.agent.recovery.busy import BUSY_LIMIT_S, BusyServerGuard, cluster_copy, has_group_copy
 from valkeyctl.agent.recovery.reserve import ReservedConnection
 from valkeyctl.dataplane.candidates import DataKind, DataState
@@ -91,6 +94,26 @@ def test_busy_server_is_shut_down_only_as_a_last_resort(
     server: Any = ScriptedServer(replies)
     BusyServerGuard(monitor, lambda: server, lambda: copy, Log(to=io.StringIO())).check()
     assert server.received[-1:] == last_command
+
+
+def test_busy_guard_checks_only_while_the_server_is_unresponsive(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(busy, "CHECK_INTERVAL_S", 0.0)
+    monkeypatch.setattr(busy, "HEARTBEAT_INTERVAL_S", 0.0)
+    monitor: Any = FakeMonitor()
+    guard = BusyServerGuard(monitor, Mock(), Mock(), Log(to=io.StringIO()))
+    monkeypatch.setattr(guard, "check", check := Mock())
+    polls = [ServerPhase.SERVING, ServerPhase.UNRESPONSIVE, ServerPhase.UNRESPONSIVE, ServerPhase.SERVING]
+    stopping, checks = threading.Event(), list[int]()
+
+    def next_poll() -> None:
+        checks.append(check.call_count)
+        if polls:
+            guard.on_poll(monitor.set_phase(polls.pop(0)))
+        else:
+            stopping.set()
+
+    guard.run(stopping, next_poll)
+    assert checks == [0, 0, 1, 2, 2]
 
 
 class FullServer:

@@ -15,13 +15,16 @@ from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerCon
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_startup import is_replica_of
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.agent.monitor import ServerPhase, ServerPoller
+from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
 from valkeyctl.dataplane.candidates import DataKind
 from valkeyctl.dataplane.model import Member
 
 BUSY_LIMIT_S = 20.0
 """Seconds for which a script may block the server. It is shorter than `repl-timeout`, so replicas are still in sync."""
 CHECK_INTERVAL_S = 1.0
+"""Seconds between checks while the server is unresponsive."""
+HEARTBEAT_INTERVAL_S = 10.0
+"""Seconds between heartbeats while the server responds. The loop does nothing else then."""
 SOURCE = "busy"
 
 
@@ -67,12 +70,21 @@ class BusyServerGuard:
             other_copy: Queries the peers, and returns a member that can serve the data instead, or None.
         """
         self._monitor, self._connect, self._other_copy, self._log = monitor, connect, other_copy, log
+        self._unresponsive = threading.Event()
+
+    def on_poll(self, state: ServerState) -> None:
+        """Wake the loop while the server is unresponsive. Call this after every poll."""
+        if state.phase is ServerPhase.UNRESPONSIVE:
+            self._unresponsive.set()
+        else:
+            self._unresponsive.clear()
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `check` periodically until `stopping` is set."""
-        while not stopping.wait(CHECK_INTERVAL_S):
+        """Call `check` periodically while the server is unresponsive, until `stopping` is set."""
+        while not stopping.is_set():
             beat()
-            self.check()
+            if self._unresponsive.wait(HEARTBEAT_INTERVAL_S) and not stopping.wait(CHECK_INTERVAL_S):
+                self.check()
 
     def check(self) -> None:
         """Kill a script that has exceeded the limit, or shut the server down if the script has written. Idempotent."""

@@ -15,6 +15,8 @@ from valkeyctl.agent.monitor import ServerPoller
 
 BORROW_TIMEOUT_S = 0.5
 """Seconds to wait while another thread uses the reserved connection."""
+POLL_WAIT_S = 5.0
+"""Seconds to wait for the next poll. It exceeds the poll interval, so that each poll wakes the thread only once."""
 
 
 class ReservedConnection:
@@ -47,7 +49,7 @@ class ReservedConnection:
         state = self._monitor.state
         while not stopping.is_set():
             beat()
-            state = self._monitor.wait(after=state.number, timeout_s=1.0)
+            state = self._monitor.wait(after=state.number, timeout_s=POLL_WAIT_S)
             if state.serving:
                 self.refresh()
 
