@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, group_pods
@@ -73,6 +74,8 @@ def test_lease_group_reports_status_renewals_drift_and_promotions() -> None:
         pods.pods[SECOND].stopped = True
         eventually(lambda: promotions(pods) == (1, 0), pods)
         assert total(pods, "failover_duration_seconds_sum") > LEASE_DURATION_S / 2
+        # An attempt is counted when it ends, and this one would wait a minute for the missing member.
+        pods.publish_state(replace(pods.desired, heal=False))
         eventually(lambda: total(pods, "reconciles_total") > 0, pods)
         assert not pods.forbidden_requests()
 
