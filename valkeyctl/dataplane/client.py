@@ -257,8 +257,8 @@ class Client:
     def __init__(self, endpoint: Endpoint, dialer: Dialer, timeout_s: float) -> None:
         """Connect and authenticate. Raises `errors.UnreachableError` or `errors.AccessDeniedError`."""
         self.endpoint = endpoint
-        #: Whether the server is known to support `CLUSTER MIGRATESLOTS`. The caller sets it after reading the version.
-        self.supports_atomic_migration = False
+        #: Whether the server supports `CLUSTER MIGRATESLOTS`. None until the caller has read the version.
+        self.supports_atomic_migration: bool | None = None
         self._closed = False
         with translating_errors(endpoint):
             self._client: valkey.Valkey = dialer.dial(endpoint, timeout_s)

@@ -49,6 +49,11 @@ def server_version(info: Mapping[str, str]) -> str:
     return info.get("valkey_version") or info["redis_version"]
 
 
+def supports_atomic_migration(version: str) -> bool:
+    """Return whether a server of this version supports `CLUSTER MIGRATESLOTS` (Valkey 9.0 and later)."""
+    return int(version.partition(".")[0] or 0) >= 9
+
+
 def is_database(name: str) -> bool:
     """Return whether an `INFO` field name is a keyspace entry (`db<n>`), which only non-empty databases have."""
     return _DATABASE.fullmatch(name) is not None

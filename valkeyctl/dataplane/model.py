@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Literal
 
 from valkeyctl.dataplane.errors import InvalidSlotsError
@@ -240,6 +240,7 @@ def service_of_host(host: str) -> str:
     return ".".join(host.split(".")[1:4])
 
 
+@lru_cache(maxsize=1 << 11)  # Each poll of an agent maps every host name in its node table.
 def member_of_host(instance: str, host: str) -> Member | None:
     """Return the member whose Pod has the DNS name `host`, or None if it is not a Pod name of this instance.
 

@@ -52,6 +52,7 @@ def fan_out(
                 if key in done:  # timed out, and another worker has replaced this one
                     return
                 done[key] = result
+                del started[key]
                 lock.notify()
 
     def start() -> None:
@@ -62,14 +63,13 @@ def fan_out(
     with lock:
         while len(done) < len(wanted):
             now = time.monotonic()
-            running = {key: start_time for key, start_time in started.items() if key not in done}
-            for key in [key for key, start_time in running.items() if now - start_time >= timeout_s]:
+            for key in [key for key, start_time in started.items() if now - start_time >= timeout_s]:
                 done[key] = on_timeout(key)
-                del running[key]
+                del started[key]
                 if waiting:
                     start()
             if len(done) < len(wanted):
-                lock.wait(max(0.001, min(running.values(), default=now) + timeout_s - now))
+                lock.wait(max(0.001, min(started.values(), default=now) + timeout_s - now))
     return {key: done[key] for key in wanted}
 
 

@@ -6,9 +6,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
+from itertools import islice
 from typing import Protocol
 
-from valkeyctl.dataplane.info import Memory
+from valkeyctl.dataplane.info import Memory, supports_atomic_migration
 from valkeyctl.dataplane.model import Endpoint, Member, service_of_host
 from valkeyctl.dataplane.slots import SlotSet
 
@@ -185,8 +186,8 @@ class NodeView:
 
     @property
     def supports_atomic_migration(self) -> bool:
-        """Return whether the server supports `CLUSTER MIGRATESLOTS` (Valkey 9.0 and later)."""
-        return int(self.version.partition(".")[0] or 0) >= 9
+        """Return whether the server supports `CLUSTER MIGRATESLOTS`."""
+        return supports_atomic_migration(self.version)
 
     @property
     def is_migrating_slots(self) -> bool:
@@ -274,6 +275,18 @@ class View:
         return {n.node_id: m for m, n in self.nodes.items()}
 
     @cached_property
+    def entries(self) -> Mapping[str, Sequence[Peer]]:
+        """Return the entries of each node ID in all node tables, without most duplicates.
+
+        The parser returns one object for equal lines. A rule that checks these entries instead of every table
+        therefore checks about one per node, not one per pair of nodes.
+        """
+        entries: dict[str, list[Peer]] = {}
+        for peer in {id(peer): peer for node in self.nodes.values() for peer in node.peers.values()}.values():
+            entries.setdefault(peer.node_id, []).append(peer)
+        return entries
+
+    @cached_property
     def endpoints(self) -> Mapping[Member, Endpoint]:
         """Return the endpoints of all members that have a Pod with an IP."""
         return {m: o.endpoint for m, o in self.outcomes.items() if not isinstance(o, Absent)}
@@ -348,6 +361,6 @@ def not_ready(unhealthy: Sequence[Condition]) -> Condition:
 
 def join_truncated(texts: Iterable[str]) -> str:
     """Join the first five texts and count the rest, to keep the status short."""
-    items = list(texts)
-    more = f"; and {len(items) - 5} more" if len(items) > 5 else ""
-    return "; ".join(items[:5]) + more
+    remaining = iter(texts)
+    first, more = "; ".join(islice(remaining, 5)), sum(1 for _ in remaining)
+    return f"{first}; and {more} more" if more else first

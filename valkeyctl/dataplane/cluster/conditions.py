@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 
-from valkeyctl.dataplane.cluster.membership import agrees, knows
+from valkeyctl.dataplane.cluster.membership import agrees, missing_links
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards
@@ -150,19 +151,17 @@ def _members_present(state: ClusterState) -> Condition:
 
 
 def _members_known(state: ClusterState) -> Condition:
-    nodes = list(state.nodes.values())
-    unknown = [
-        f"{a.member} is not connected to {b.member}" for a in nodes for b in nodes if a is not b and not knows(a, b)
-    ]
+    missing = list(missing_links(state.view, list(state.nodes.values())))
+    unknown = (f"{node.member} is not connected to {other.member}" for node, others in missing for other in others)
     stale = [
         f"{', '.join(map(str, sorted(g.entries)))} still {'lists' if len(g.entries) == 1 else 'list'} {g}"
         for g in state.stale_nodes
         # A node that may return is not a stale entry.
         if g.kind is not StaleKind.AWAY
     ]
-    if unknown or stale:
-        reason = "DiscoveryPending" if unknown else "StaleEntries"
-        return Condition("MembersKnown", Status.FALSE, reason, join_truncated([*unknown, *stale]))
+    if missing or stale:
+        reason = "DiscoveryPending" if missing else "StaleEntries"
+        return Condition("MembersKnown", Status.FALSE, reason, join_truncated(chain(unknown, stale)))
     return _unless_missing(state, "MembersKnown", "AllKnown")
 
 
@@ -177,14 +176,14 @@ def _slots_covered(state: ClusterState, shards: Sequence[Shard]) -> Condition:
         status = Status.UNKNOWN if unowned and state.awaited else Status.FALSE
         return Condition("SlotsCovered", status, reason, join_truncated(messages))
     primaries = [shard.primary for shard in shards if shard.primary is not None]
-    disagreements = [
+    disagreements = join_truncated(
         f"{node.member} disagrees about the slots of {primary.member}"
         for node in state.nodes.values()
         for primary in primaries
         if not agrees(state, node, primary)
-    ]
+    )
     if disagreements:
-        return Condition("SlotsCovered", Status.FALSE, "ViewsDiffer", join_truncated(disagreements))
+        return Condition("SlotsCovered", Status.FALSE, "ViewsDiffer", disagreements)
     return Condition("SlotsCovered", Status.TRUE, "AllAssigned")
 
 

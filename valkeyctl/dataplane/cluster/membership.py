@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import lru_cache
 from ipaddress import ip_address
+from itertools import islice
 
 from valkeyctl.dataplane.cluster.shards import Shard
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState, StaleKind, StaleNode
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.plan import Blocked, PlanBuilder
 from valkeyctl.dataplane.steps import Action, Announce, Forget, Leave, LeaveForeignCluster, Meet, SetEpoch
-from valkeyctl.dataplane.view import JobState, NodeView, Outcome, Role
+from valkeyctl.dataplane.view import JobState, NodeView, Outcome, Peer, Role, View
 
 # ----------------------------------------------------------------------------------------------------------------------
 # CLUSTER MEET: every member must know every other member at its current address.
@@ -41,27 +42,49 @@ def meet_members(
     postponed = bool(state.conflicts) or any(isinstance(step, SetEpoch) for step in builder.actions)
     handshakes = {node.member: _handshake_addresses(node) for node in nodes}
     primaries = frozenset(shard.primary.member for shard in shards if shard.primary is not None)
-    for i, node in enumerate(nodes):
-        unknown = [other for other in (*nodes[i + 1 :], *nodes[:i]) if not knows(node, other)]
-        if unknown:
-            names = ", ".join(str(other.member) for other in unknown[:3])
-            more = f" and {len(unknown) - 3} more" if len(unknown) > 3 else ""
-            # While a conflict postpones the MEET, waiting cannot help.
-            (builder.symptom if state.conflicts else builder.wait)(node.member, f"it is connected to {names}{more}")
+
+    def should_meet(node: NodeView, other: NodeView) -> bool:
         # The server reconnects by itself if it has the right address.
-        to_meet = [
-            other
-            for other in unknown
-            if not has_address(node, other)
+        return (
+            not has_address(node, other)
+            and (has_address(other, node) or _initiates_meet(node.member, other.member, primaries))
             and _address_of(other) not in handshakes[node.member]
             and _address_of(node) not in handshakes[other.member]
-            and (has_address(other, node) or _initiates_meet(node.member, other.member, primaries))
-        ]
+        )
+
+    for node, unknown in missing_links(state.view, nodes):
+        names = ", ".join(str(other.member) for other in unknown[:3])
+        more = f" and {len(unknown) - 3} more" if len(unknown) > 3 else ""
+        # While a conflict postpones the MEET, waiting cannot help.
+        (builder.symptom if state.conflicts else builder.wait)(node.member, f"it is connected to {names}{more}")
+        if postponed:
+            continue
+        to_meet: Iterable[NodeView] = (other for other in unknown if should_meet(node, other))
         if len(nodes) > LARGE_CLUSTER_NODES:
-            to_meet = [other for other in to_meet if other.node_id in node.peers] or to_meet[:1]
-        if not postponed:
-            for other in to_meet:
-                builder.add(Meet(node.member, other.member))
+            moved = [other for other in unknown if other.node_id in node.peers and should_meet(node, other)]
+            to_meet = moved or islice(to_meet, 1)
+        for other in to_meet:
+            builder.add(Meet(node.member, other.member))
+
+
+def missing_links(view: View, nodes: Sequence[NodeView]) -> Iterator[tuple[NodeView, list[NodeView]]]:
+    """Yield each of `nodes` that does not know all the others (see `knows`), with those that it does not know.
+
+    Each list starts after the node's own position and wraps around, so that the nodes meet different peers first.
+    """
+    in_doubt = {
+        node.node_id
+        for node in nodes
+        if not all(_is_healthy_entry(peer, node) for peer in view.entries.get(node.node_id, ()))
+    }
+    for i, node in enumerate(nodes):
+        unknown = [
+            other
+            for other in (*nodes[i + 1 :], *nodes[:i])
+            if other.node_id not in node.peers or (other.node_id in in_doubt and not knows(node, other))
+        ]
+        if unknown:
+            yield node, unknown
 
 
 def announce_slots(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> bool:
@@ -69,13 +92,14 @@ def announce_slots(state: ClusterState, shards: Sequence[Shard], builder: PlanBu
 
     Otherwise the peer would be updated only by the next ping, which may take half the node timeout.
     """
-    agreed = True
+    disagreeing: set[Member] = set()
     for primary in (shard.primary for shard in shards if shard.primary is not None):
         for node in state.nodes.values():
             if agrees(state, node, primary):
                 continue
-            agreed = False
-            builder.symptom(node.member, f"it agrees about the slots of {primary.member}")
+            if node.member not in disagreeing:
+                disagreeing.add(node.member)
+                builder.symptom(node.member, f"it agrees about the slots of {primary.member}")
             if (
                 node is not primary
                 and primary.slots
@@ -86,7 +110,7 @@ def announce_slots(state: ClusterState, shards: Sequence[Shard], builder: PlanBu
                 and knows(primary, node)
             ):
                 builder.add(Announce(primary.member, node.member))
-    return agreed
+    return not disagreeing
 
 
 def agrees(state: ClusterState, node: NodeView, primary: NodeView) -> bool:
@@ -116,9 +140,11 @@ def has_handshake(node: NodeView, other: NodeView) -> bool:
 def knows(node: NodeView, other: NodeView) -> bool:
     """Return whether `node` has a healthy cluster bus link to the current address of `other`."""
     peer = node.peers.get(other.node_id)
-    if peer is None or not peer.linked or peer.failed or peer.suspect:
-        return False
-    return has_address(node, other)
+    return peer is not None and _is_healthy_entry(peer, other)
+
+
+def _is_healthy_entry(peer: Peer, node: NodeView) -> bool:
+    return peer.linked and not peer.failed and not peer.suspect and _has_current_address(peer, node)
 
 
 def has_address(node: NodeView, other: NodeView) -> bool:
@@ -128,11 +154,15 @@ def has_address(node: NodeView, other: NodeView) -> bool:
     That address then counts as current while the link works.
     """
     peer = node.peers.get(other.node_id)
-    if peer is None or peer.handshake or peer.bus_port != other.endpoint.bus_port:
+    return peer is not None and _has_current_address(peer, other)
+
+
+def _has_current_address(peer: Peer, node: NodeView) -> bool:
+    if peer.handshake or peer.bus_port != node.endpoint.bus_port:
         return False
-    if other.client_address not in (None, _address_of(other)) and (peer.address, peer.port) == other.client_address:
+    if node.client_address not in (None, _address_of(node)) and (peer.address, peer.port) == node.client_address:
         return peer.linked and not peer.unanswered
-    return (_normalize_ip(peer.address), peer.port) == _address_of(other)
+    return (_normalize_ip(peer.address), peer.port) == _address_of(node)
 
 
 def _address_of(node: NodeView) -> tuple[str, int]:

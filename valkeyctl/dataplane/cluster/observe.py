@@ -8,6 +8,7 @@ from dataclasses import replace
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Client, Dialer, Reply
 from valkeyctl.dataplane.cluster import parse
+from valkeyctl.dataplane.info import parse_info, server_version, supports_atomic_migration
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, describe_endpoint, member_of_host
 from valkeyctl.dataplane.pool import (
     MAX_PARALLEL,
@@ -66,7 +67,7 @@ def _query_node(session: Client, *, with_settings: bool) -> Outcome:
     commands = [*parse.FULL_OBSERVATION, *((parse.SETTINGS,) if with_settings else ())]
     # Query the migrations before the slots, so that the slots reflect every migration reported as finished. In the
     # other order, a migration that finished in between would show its slots on the source with no job running.
-    supports_jobs = session.supports_atomic_migration
+    supports_jobs = _supports_jobs(session)
     jobs_reply, *replies = (
         session.execute([parse.JOBS, *commands]) if supports_jobs else [None, *session.execute(commands)]
     )
@@ -77,18 +78,30 @@ def _query_node(session: Client, *, with_settings: bool) -> Outcome:
     _check_identity(session.endpoint, parse.own_host(texts[0]) if texts else "")
     try:
         node = parse.node_view(session.endpoint, texts, replies[len(parse.OBSERVATION)] if with_settings else None)
-        session.supports_atomic_migration = node.supports_atomic_migration
-        if node.supports_atomic_migration and not supports_jobs:
-            # The server supports GETSLOTMIGRATIONS, so repeat the queries in the order above.
-            return _query_node(session, with_settings=with_settings)
         node = replace(node, disk_problem=confirm_disk_problem(session, node.disk_problem))
         return replace(node, jobs=parse.jobs(jobs_reply)) if supports_jobs else node
     except parse.StillLoadingError as e:
         return replace(still_loading(session.endpoint), node_id=e.node_id, loaded_bytes=e.loaded_bytes)
     except (ValueError, LookupError) as e:
-        raise errors.InvalidReplyError(
-            "the reply is not that of a Valkey cluster node", where=describe_endpoint(session.endpoint)
-        ) from e
+        raise _invalid_reply(session) from e
+
+
+def _supports_jobs(session: Client) -> bool:
+    """Return whether the server supports `parse.JOBS`. Queries its version once per connection."""
+    if session.supports_atomic_migration is None:
+        (reply,) = session.execute([parse.VERSION])
+        if isinstance(reply, errors.ValkeyctlError):
+            raise reply
+        try:
+            session.supports_atomic_migration = supports_atomic_migration(server_version(parse_info(reply)))
+        except (ValueError, LookupError) as e:
+            raise _invalid_reply(session) from e
+    return session.supports_atomic_migration
+
+
+def _invalid_reply(session: Client) -> errors.InvalidReplyError:
+    where = describe_endpoint(session.endpoint)
+    return errors.InvalidReplyError("the reply is not that of a Valkey cluster node", where=where)
 
 
 def _check_identity(endpoint: Endpoint, host: str) -> None:

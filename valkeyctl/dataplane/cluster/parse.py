@@ -7,7 +7,7 @@ reply raises ValueError, KeyError or IndexError, which the caller converts to `e
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, cast
 
@@ -47,6 +47,7 @@ JOBS: Command = ("CLUSTER", "GETSLOTMIGRATIONS")
 DATASET: Command = ("INFO", "memory", "keyspace")
 #: Makes a replica send its offset to its primary at once. The client gets no reply.
 REQUEST_ACK: Command = ("REPLCONF", "GETACK", "*")
+VERSION: Command = ("INFO", "server")
 ROLE: Command = ("INFO", "replication")
 SETTINGS: Command = ("CONFIG", "GET", "cluster-node-timeout", "cluster-announce-*")
 _FINAL_JOB_STATES = {
@@ -103,7 +104,7 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = N
 
 def own_host(nodes: bytes) -> str:
     """Return the server's own host name from its `CLUSTER NODES` reply, or "" if it is missing or malformed."""
-    rows = (line.split(" ", 3) for line in nodes.decode(errors="replace").splitlines())
+    rows = (line.split(" ", 3) for line in nodes.decode(errors="replace").split("\n") if "myself" in line)
     address = next((words[1] for words in rows if len(words) > 2 and "myself" in words[2].split(",")), "")
     names = address.split(",")[1:2]
     return names[0] if names and "=" not in names[0] else ""
@@ -216,21 +217,15 @@ def _nodes(text: str) -> _Nodes:
     peers: dict[str, Peer] = {}
     migrating: dict[int, str] = {}
     importing: dict[int, str] = {}
-    for line in text.splitlines():
-        if not line:
-            continue
-        head = line.split(" ", 8)
-        node_id, address, flags, primary, ping, _pong, epoch, link = head[:8]
-        slots = head[8] if len(head) > 8 else ""
+    for line in filter(None, text.split("\n")):
+        node_id, address, flags, primary, ping, _pong, rest = line.split(" ", 6)
         if "myself" not in flags:
-            peer = _peer((node_id, address, flags, primary, epoch, link, slots))
-            if (peer.failed or peer.suspect) and ping != "0":
-                peer = replace(peer, unanswered=True)
+            peer = _peer(node_id, address, flags, primary, rest, "fail" in flags and ping != "0")
             peers[peer.node_id] = peer
             continue
-        stable = [part for part in slots.split() if not part.startswith("[")]
-        myself = _peer((node_id, address, flags, primary, epoch, link, " ".join(stable)))
-        for part in slots.split():
+        stable = [part for part in rest.split() if not part.startswith("[")]
+        myself = _peer(node_id, address, flags, primary, " ".join(stable), unanswered=False)
+        for part in rest.split():
             if part.startswith("["):
                 arrow = "->-" if "->-" in part else "-<-"
                 slot, _, other = part.strip("[]").partition(arrow)
@@ -246,10 +241,10 @@ _TLS_PORT = "tls-port="
 
 
 # Most entries are identical across nodes and observations, so they are cached. The cache is bounded because entries
-# change constantly during a migration: each takes about 3 KB, and an agent has 96 MiB in total.
+# change constantly during a migration: each takes about 3 KB, which counts against the agent's memory limit.
 @lru_cache(maxsize=1 << 12)
-def _peer(reply: tuple[str, str, str, str, str, str, str]) -> Peer:
-    node_id, address, flags, primary, epoch, link, slots = reply
+def _peer(node_id: str, address: str, flags: str, primary: str, rest: str, unanswered: bool) -> Peer:  # noqa: FBT001, PLR0917
+    epoch, link, *slots = rest.split()
     if len(node_id) != 40:
         raise ValueError("a node ID must have 40 characters")
     socket_address, *names = address.split(",")
@@ -268,11 +263,12 @@ def _peer(reply: tuple[str, str, str, str, str, str, str]) -> Peer:
         bus_port=int(bus or 0),
         host=names[0] if names and "=" not in names[0] else "",
         config_epoch=int(epoch),
-        slots=union(_span(part) for part in slots.split()) if slots else EMPTY,
+        slots=union(_span(part) for part in slots) if slots else EMPTY,
         linked=link == "connected",
         failed="fail" in flag_set,
         suspect="fail?" in flag_set,
         handshake="handshake" in flag_set,
+        unanswered=unanswered and not flag_set.isdisjoint(("fail", "fail?")),
     )
 
 

@@ -103,8 +103,9 @@ def adjust_node_timeout(state: ClusterState, builder: PlanBuilder[Action], *, se
 
 def announce_to_clients(state: ClusterState, builder: PlanBuilder[Action]) -> None:
     """Plan for each desired member to announce its external address, or else its Pod's, and wait for the gossip."""
+    desired = frozenset(state.spec.members)
     for node in state.nodes.values():
-        if not node.announcement or node.member not in state.spec.members:
+        if not node.announcement or node.member not in desired:
             continue
         external = state.spec.external.get(node.member)
         if external is not None and external.node_port and CLIENT_PORT_DIRECTIVE not in node.announcement:
@@ -116,17 +117,17 @@ def announce_to_clients(state: ClusterState, builder: PlanBuilder[Action]) -> No
         changes = tuple((name, value) for name, value in wanted.items() if node.announcement.get(name, value) != value)
         if changes:
             builder.add(SetClientAddress(node.member, changes))
-        elif any(_has_outdated_entry(other, node, external=external is not None) for other in state.nodes.values()):
+        elif _has_outdated_entry(state, node, external=external is not None):
             builder.symptom(node.member, "all nodes know the address that it announces to clients")
 
 
-def _has_outdated_entry(other: NodeView, node: NodeView, *, external: bool) -> bool:
-    """Return whether `other` gives clients a former address of `node`. `meet_members` repairs a former Pod IP."""
-    entry = other.peers.get(node.node_id)
-    if entry is None:
-        return False
-    renamed = entry.host not in ("", node.announcement.get(HOSTNAME_DIRECTIVE))
-    return renamed or (external and (entry.address, entry.port) != node.client_address)
+def _has_outdated_entry(state: ClusterState, node: NodeView, *, external: bool) -> bool:
+    """Return whether any node gives clients a former address of `node`. `meet_members` repairs a former Pod IP."""
+    return any(
+        entry.host not in ("", node.announcement.get(HOSTNAME_DIRECTIVE))
+        or (external and (entry.address, entry.port) != node.client_address)
+        for entry in state.view.entries.get(node.node_id, ())
+    )
 
 
 # ----------------------------------------------------------------------------------------------------------------------

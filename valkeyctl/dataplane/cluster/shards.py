@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
+from itertools import chain
 
 from valkeyctl.dataplane.cluster.state import ClusterState, StaleKind, StaleNode
 from valkeyctl.dataplane.model import Member, Spec
@@ -54,15 +55,14 @@ class NewNodeTracker:
         because it was reset rather than sent a FORGET.
         """
         nodes = [outcome for outcome in outcomes.values() if isinstance(outcome, NodeView)]
-        known_to = {
-            node.node_id: frozenset(peer_id for peer_id, peer in node.peers.items() if not peer.handshake)
-            for node in nodes
-        }
-        before = self._known_to
-        forgotten = _union(before.get(reporter, frozenset()) - known for reporter, known in known_to.items() if known)
+        known_to = _known_ids(nodes)
+        joined = {reporter: known for reporter, known in known_to.items() if known != {reporter}}
+        self._alone |= known_to.keys() - joined.keys()
+        changes = {(self._known_to.get(reporter, known), known) for reporter, known in joined.items()}
+        forgotten = _union(before - known for before, known in changes)
         self._new -= forgotten
         self._settled -= forgotten
-        known_to_any = _union(known_to.values())
+        known_to_any = _union(set(joined.values()))
         # A soft reset keeps both the ID and the epoch, so a nonzero epoch shows that the ID is not new.
         self._new |= {
             node.node_id
@@ -70,7 +70,8 @@ class NewNodeTracker:
             if not node.peers and not node.current_epoch and node.node_id not in known_to_any
         }
         recently_unknown = self._recently_unknown(known_to, forgotten)
-        self._settled |= {node.node_id for node in nodes if node.slots and _all_agree(node, nodes)} - recently_unknown
+        owners = (node for node in nodes if node.slots and node.node_id not in self._settled)
+        self._settled |= {node.node_id for node in owners if _all_agree(node, nodes)} - recently_unknown
         self._known_to |= known_to
         fresh = self._new | self._settled
         return {
@@ -86,14 +87,22 @@ class NewNodeTracker:
         """Return the IDs that some node does not know, or did not know within the last ping cycle."""
         # A node that had no peers is still joining, so it has not forgotten the nodes that it lacks. Nor can any node
         # have forgotten a new ID.
-        self._alone |= {reporter for reporter, known in known_to.items() if not known}
         old = known_to.keys() - self._new
-        unknown = _union(
-            old - {reporter} - known for reporter, known in known_to.items() if reporter not in self._alone
-        )
+        tables = {known for reporter, known in known_to.items() if reporter not in self._alone}
+        unknown = _union(old - known for known in tables)
         now = time.monotonic()
         self._unknown_at |= dict.fromkeys(forgotten | unknown, now)
         return {node_id for node_id, at in self._unknown_at.items() if now - at < self._pings_take_s}
+
+
+def _known_ids(nodes: Iterable[NodeView]) -> dict[str, frozenset[str]]:
+    """Return the IDs that each node knows, including its own, by its ID. Equal sets are one object, to save memory."""
+    distinct: dict[frozenset[str], frozenset[str]] = {}
+    known_to: dict[str, frozenset[str]] = {}
+    for node in nodes:
+        known = frozenset([node.node_id, *[peer_id for peer_id, peer in node.peers.items() if not peer.handshake]])
+        known_to[node.node_id] = distinct.setdefault(known, known)
+    return known_to
 
 
 def _all_agree(owner: NodeView, nodes: Sequence[NodeView]) -> bool:
@@ -103,7 +112,7 @@ def _all_agree(owner: NodeView, nodes: Sequence[NodeView]) -> bool:
 
 
 def _union(ids: Iterable[Set[str]]) -> frozenset[str]:
-    return frozenset[str]().union(*ids)
+    return frozenset(chain.from_iterable(ids))
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -95,9 +95,10 @@ class StaleNode:
 def find_stale_nodes(spec: Spec, view: View) -> tuple[StaleNode, ...]:
     """Return all stale nodes, sorted by ID. Ignores the temporary entries of handshakes."""
     entries: dict[str, dict[Member, Peer]] = defaultdict(dict)
+    stale_ids = view.entries.keys() - view.member_of_id.keys()
     for member, node in view.nodes.items():
-        for node_id, peer in node.peers.items():
-            if node_id not in view.member_of_id and not peer.handshake:
+        for node_id in node.peers.keys() & stale_ids:
+            if not (peer := node.peers[node_id]).handshake:
                 entries[node_id][member] = peer
     return tuple(_classify(spec, view, node_id, entries[node_id]) for node_id in sorted(entries))
 
@@ -498,7 +499,7 @@ class ClusterState:
     @cached_property
     def newest_epoch(self) -> int:
         """Return the highest epoch that any node knows."""
-        peers = (peer.config_epoch for node in self.nodes.values() for peer in node.peers.values())
+        peers = (peer.config_epoch for entries in self.view.entries.values() for peer in entries)
         return max(max((n.current_epoch for n in self.nodes.values()), default=0), max(peers, default=0))
 
     @cached_property

@@ -25,7 +25,7 @@ class MigrationSource:
 
     def __init__(self, ends_after: int) -> None:
         self.endpoint = endpoint(S00, "10.0.0.1")
-        self.supports_atomic_migration = False
+        self.supports_atomic_migration = None
         self._left = ends_after
 
     def execute(self, commands: Sequence[Command]) -> list[Reply]:

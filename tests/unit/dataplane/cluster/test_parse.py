@@ -144,4 +144,4 @@ def test_node_line_cache_is_bounded() -> None:
         kept, _peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert kept < 16 << 20, "the agent's total memory limit is 96 MiB"
+    assert kept < 16 << 20, "the cache counts against the agent's memory limit"
