@@ -204,6 +204,7 @@ class Peers:
         self._lock = threading.Lock()
         self._known: dict[Member, str] = {}
         self._table: dict[Member, str] = {}
+        self._table_text = b""
         self._rejected: dict[Member, str] = {}
         self._unanswered_at: dict[Member, float] = {}
 
@@ -224,10 +225,12 @@ class Peers:
 
         An unchanged entry is ignored, because the API server may have reported a newer address since.
         """
+        if nodes == self._table_text:
+            return
         table = _addresses(nodes, self._environment)
         with self._lock:
             self._known |= {member: address for member, address in table.items() if self._table.get(member) != address}
-            self._table = table
+            self._table, self._table_text = table, nodes
 
     def query(self, members: Iterable[Member], timeout_s: float) -> Mapping[Member, MemberStatus]:
         """Query the members concurrently, and return the statuses that arrive within `timeout_s` seconds.

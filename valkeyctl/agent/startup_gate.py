@@ -502,7 +502,7 @@ class ClusterStartPolicy(StartPolicy):
             # An unreadable disk is not an empty one, and the next read may succeed.
             reason = f"cannot read the data directory ({error})"
             return Hold(reason, rules.disk_s) if waited_s < rules.disk_s else Start(f"{reason}; see the server's log")
-        statuses = self._query_peers(me)
+        statuses = self._query_peers(me, waited_s)
         with_cached = self._recent.with_cached(statuses)
         membership = classify_membership(me, statuses)
         if membership is MembershipState.FORMER:
@@ -517,12 +517,15 @@ class ClusterStartPolicy(StartPolicy):
             return verdict
         return replace(verdict, without_data=verdict.release_slots or _has_serving_primary(me, statuses))
 
-    def _query_peers(self, me: MemberStatus) -> Mapping[Member, MemberStatus]:
+    def _query_peers(self, me: MemberStatus, waited_s: float) -> Mapping[Member, MemberStatus]:
         """Query the relevant peers, and return the statuses received for this request that are still valid.
 
         Besides the shard's replicas, this queries the primaries of other shards, which know whether this node is still
         a member and whether its slots have newer owners. Those owners are queried too, even if the local `nodes.conf`
         does not list them.
+
+        A replica only needs one peer to confirm its membership, so its first query is limited to its own shard.
+        Otherwise each Pod of a rollout would query every shard.
         """
         has_no_claim = me.role is Role.REPLICA or not me.may_hold_keys
         if has_no_claim and not knows_other_shards(me) and not self._failed_starts.may_set_aside:
@@ -531,6 +534,8 @@ class ClusterStartPolicy(StartPolicy):
         replicas = {node.member for node in me.shard_replicas}
         claimants = {node.member for _, status in received.values() for node in status.claims if node.slots & me.slots}
         others = {node.member for node in me.owners} | claimants - {me.member}
+        if me.role is Role.REPLICA and waited_s < RETRY_S:
+            others = {member for member in others if member and member.shard == me.member.shard}
         fresh = {member for member, (at, _) in received.items() if requested_at - at <= STATUS_MAX_AGE_S / 2}
         to_query = [member for member in replicas | (others - fresh) if member]
         for member, status in self._peers.query(to_query, PEER_TIMEOUT_S).items():

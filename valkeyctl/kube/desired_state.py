@@ -248,7 +248,7 @@ class DesiredState:
             return ()
         return (Condition(CONFIGURATION_WARNING, Status.TRUE, min(self.warnings), "; ".join(self.warnings.values())),)
 
-    @property
+    @cached_property
     def members(self) -> tuple[Member, ...]:
         """The desired members, ordered by shard and ordinal."""
         return tuple(Member(shard, ordinal) for shard in range(self.shards) for ordinal in range(self.replicas + 1))

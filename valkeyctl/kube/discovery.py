@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from http import HTTPStatus
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, Spec, member_of_host, pod_name
@@ -278,6 +279,7 @@ class NamedMemberDiscovery(MemberDiscovery):
         self._pods: dict[Member, Object | None] = {}
         self._addressed: set[Member] = set()
         self._read_at: dict[Member, float] = {}
+        self._first_of_kind: dict[object, Object] = {}
 
     def pods(self) -> list[Object]:
         """Read each Pod that is not cached or whose cache entry has expired, and return the Pods in any state."""
@@ -340,7 +342,8 @@ class NamedMemberDiscovery(MemberDiscovery):
         """List the Pods of the members' shards in parallel, and return each member's Pod, or None if it has none."""
         selectors = {f"{selector(self.instance)},{SHARD_LABEL}={member.shard}" for member in members}
         with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
-            pods = {self.member_of(pod): pod for listed in pool.map(self._list_pods, selectors) for pod in listed}
+            by_shard = pool.map(self._list_pods, selectors)
+            pods = {self.member_of(pod): self._compact(pod) for listed in by_shard for pod in listed}
         return [pods.get(member) for member in members]
 
     def _find_all(self, paths: Sequence[str]) -> list[Object | None]:
@@ -360,7 +363,25 @@ class NamedMemberDiscovery(MemberDiscovery):
             self._forbidden[path] = error
             return None
         self._forbidden.pop(path, None)
-        return found
+        return None if found is None else self._compact(found)
+
+    def _compact(self, item: Object) -> Object:
+        """Return an equal object that shares memory with the first one of its kind. Callers must not modify it."""
+        return _sharing(item, self._first_of_kind.setdefault(item.get("kind"), item))
+
+
+def _sharing(value: Any, other: Any) -> Any:
+    """Return a copy of the JSON `value` in which every part that equals the same part of `other` is that part.
+
+    A parsed Pod takes about 100 KB, and the Pods of an instance differ in only a few fields.
+    """
+    if value == other:
+        return other
+    if isinstance(value, dict) and isinstance(other, dict):
+        return {sys.intern(key): _sharing(item, other.get(key)) for key, item in value.items()}
+    if isinstance(value, list) and isinstance(other, list):
+        return [*map(_sharing, value, other), *value[len(other) :]]
+    return value
 
 
 # ----------------------------------------------------------------------------------------------------------------------

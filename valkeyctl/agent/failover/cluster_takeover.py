@@ -332,8 +332,7 @@ class TakeoverLoop:
         """Query the peers, decide and act. Return False if the primary is still running."""
         queried_at = time.monotonic()
         me = self._reporter.current_or_placeholder()
-        members = {node.member for node in (*me.owners, *me.shard_replicas)}
-        statuses = self._peers.query([member for member in members if member], PEER_TIMEOUT_S)
+        statuses = self._query_peers(me)
         primary = next((status for status in statuses.values() if status.node_id == me.primary_id), None)
         if primary is not None and primary.running:
             # The primary is running. If a poll made after its answer still shows the link down, writes are missed.
@@ -358,6 +357,20 @@ class TakeoverLoop:
         else:
             self._act(decision, queried_at)
         return True
+
+    def _query_peers(self, me: MemberStatus) -> Mapping[Member, MemberStatus]:
+        """Query the primary's agent and, once that has reported its server as down, all primaries and the shard.
+
+        The link is also down during every full sync. No takeover is possible while the primary runs or its agent is
+        silent, so the replicas of a large cluster do not query every shard then.
+        """
+        if self._down_at is None:
+            primary = [node.member for node in me.owners if node.node_id == me.primary_id and node.member]
+            statuses = self._peers.query(primary, PEER_TIMEOUT_S)
+            if all(status.running and status.node_id == me.primary_id for status in statuses.values()):
+                return statuses
+        members = {node.member for node in (*me.owners, *me.shard_replicas)}
+        return self._peers.query([member for member in members if member], PEER_TIMEOUT_S)
 
     def _record_primary_answer(self, me: MemberStatus, peers: Mapping[Member, MemberStatus], queried_at: float) -> None:
         """Record when the primary's agent first answers. After `SILENT_S` of silence, mark this replica out of sync."""

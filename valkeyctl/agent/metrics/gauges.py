@@ -20,6 +20,11 @@ if TYPE_CHECKING:
     from valkeyctl.kube.status import InstanceStatus
 
 SOURCE = "metrics"
+STATUS_SHARDS = 8
+"""The number of shards whose agents report the instance's status.
+
+The status grows with the number of shards, so sending each change to every agent would grow with its square.
+"""
 
 
 class AgentCollector(Collector):
@@ -40,7 +45,7 @@ class AgentCollector(Collector):
         """Yield the current values."""
         yield from self._member_gauges()
         yield from self._certificate_gauges()
-        if (status := self._status()) is not None:
+        if self._environment.member.shard < STATUS_SHARDS and (status := self._status()) is not None:
             yield from _status_gauges(status)
 
     def _member_gauges(self) -> Iterator[GaugeMetricFamily]:

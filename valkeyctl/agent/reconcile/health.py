@@ -6,6 +6,7 @@ reconcile observes all members before it acts.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 
@@ -113,12 +114,12 @@ def _peer_problems(peer: Peer, member: Member | None) -> Iterator[str]:
 
 
 def _membership_problems(known: Collection[Member], desired: Collection[Member]) -> Iterator[str]:
-    for member in sorted(set(known)):
-        if sum(1 for other in known if other == member) > 1:
-            yield f"{member} has two node IDs"
-        if desired and member not in desired:
-            yield f"{member} is not in the spec"
-    for member in sorted(set(desired) - set(known)):
+    node_counts, in_spec = Counter(known), set(desired)
+    for member in sorted(member for member, count in node_counts.items() if count > 1):
+        yield f"{member} has two node IDs"
+    for member in sorted(node_counts.keys() - in_spec) if desired else ():
+        yield f"{member} is not in the spec"
+    for member in sorted(in_spec - node_counts.keys()):
         yield f"{member} is missing from CLUSTER NODES"
 
 
@@ -237,11 +238,15 @@ class HealthDebouncer:
     """The schedule of reconciles: soon after a problem appears, then with exponential backoff.
 
     If a reported problem resolves by itself, one more reconcile runs to update the instance's status.
+
+    All agents of a cluster see the same problems. An agent therefore waits at least its stagger before every attempt,
+    not only before the first. The total rate of attempts then grows with the logarithm of the number of agents.
     """
 
     _problems: tuple[str, ...] = ()
     _due_at: float = float("inf")
     _backoff_s: float = MIN_BACKOFF_S
+    _stagger_s: float = 0.0
     _attempted_at: float = float("-inf")
     first_attempt: bool = True
     """Whether no reconcile was attempted since the problems last changed."""
@@ -257,7 +262,8 @@ class HealthDebouncer:
         if health.problems != self._problems:
             had_none, self._problems = not self._problems, health.problems
             self._backoff_s, self.first_attempt = MIN_BACKOFF_S, True
-            due_at = now + DEBOUNCE_S + STAGGER_S * health.rank(member)
+            self._stagger_s = STAGGER_S * health.rank(member)
+            due_at = now + DEBOUNCE_S + self._stagger_s
             # Problems that keep changing, as during another agent's reconcile, must not postpone this one forever.
             self._due_at = (
                 due_at
@@ -269,10 +275,10 @@ class HealthDebouncer:
     def record_attempt(self, now: float, *, settled: bool) -> None:
         """Record an attempt and back off. `settled` is whether the attempt left nothing to fix or report."""
         self._report_pending = not settled
-        self._attempted_at, self._due_at, self.first_attempt = now, now + self._backoff_s, False
+        self._attempted_at, self._due_at, self.first_attempt = now, now + max(self._backoff_s, self._stagger_s), False
         self._backoff_s = min(MAX_BACKOFF_S, 2 * self._backoff_s)
 
     def postpone(self, now: float, seconds: float) -> None:
-        """Retry after `seconds`, because another process is reconciling."""
+        """Retry after `seconds` at the earliest, because another process is reconciling."""
         self._report_pending = True
-        self._due_at = now + seconds
+        self._due_at = now + max(seconds, self._stagger_s)

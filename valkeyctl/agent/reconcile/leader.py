@@ -8,7 +8,7 @@ none gets the Lease. An API server outage prevents reconciles, but the servers k
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
@@ -122,7 +122,7 @@ class ReconcileHooks:
         on_desired_state: Receives each desired state that is read from the API server. May raise KubeError.
     """
 
-    check_health: Callable[[ServerState, Collection[Member]], HealthResult]
+    check_health: Callable[[ServerState, tuple[Member, ...]], HealthResult]
     heal: Callable[[ReconcileContext], ReconcileResult]
     labels_own_pod: bool
     on_desired_state: Callable[[Api, DesiredState | None], None] = lambda _api, _state: None
