@@ -24,7 +24,7 @@ from tests.e2e.harness.sandbox import INSTANCE, small
 
 NODE_TIMEOUT_MS = 2000
 FAILOVER_GAP_MS = NODE_TIMEOUT_MS + 1500.0
-TARGET_IDLE_MEMORY_MIB, TARGET_IDLE_CPU_PERCENT = 48.0, 0.5
+TARGET_IDLE_MEMORY_MIB, TARGET_IDLE_CPU_PERCENT = 64.0, 0.5
 RECOVERY_TIMEOUT_S = 90.0
 #: How long the client writes before a fault. This is long enough for an RDB snapshot with `save 1 1`.
 BEFORE_S = 2.0

@@ -153,8 +153,9 @@ class Agent(Model):
         "is mounted from a ConfigMap.",
     )
     resources: AgentResources = Field(
-        default=AgentResources(requests=Amounts(cpu="10m", memory="32Mi"), limits=Amounts(memory="96Mi")),
-        description="CPU and memory of each agent. A value replaces the whole default.",
+        default=AgentResources(requests=Amounts(cpu="10m", memory="64Mi"), limits=Amounts(memory="192Mi")),
+        description="CPU and memory of each agent. A value replaces the whole default. The default request covers an "
+        "idle agent, and the default limit covers one that repairs a cluster of the largest size.",
     )
     heal: bool = Field(
         default=True,
