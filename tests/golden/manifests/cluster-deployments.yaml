@@ -112,7 +112,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 8355a9431e79c189
+        valkeyctl/revision: e9e01932911ec8f5
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -339,10 +339,10 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 96Mi
+            memory: 192Mi
           requests:
             cpu: 10m
-            memory: 32Mi
+            memory: 64Mi
         restartPolicy: Always
         securityContext:
           allowPrivilegeEscalation: false
@@ -499,7 +499,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 8355a9431e79c189
+        valkeyctl/revision: e9e01932911ec8f5
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -726,10 +726,10 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 96Mi
+            memory: 192Mi
           requests:
             cpu: 10m
-            memory: 32Mi
+            memory: 64Mi
         restartPolicy: Always
         securityContext:
           allowPrivilegeEscalation: false

@@ -385,7 +385,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 526ad8f340a37f77
+        valkeyctl/revision: 3fe3035dbd1b0d67
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -605,10 +605,10 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 96Mi
+            memory: 192Mi
           requests:
             cpu: 10m
-            memory: 32Mi
+            memory: 64Mi
         restartPolicy: Always
         securityContext:
           allowPrivilegeEscalation: false

@@ -1093,7 +1093,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 2ba278924fa29160
-        valkeyctl/revision: aa0bc41bbacc1384
+        valkeyctl/revision: 56e4ff7484aa0ead
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1360,10 +1360,10 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 96Mi
+            memory: 192Mi
           requests:
             cpu: 10m
-            memory: 32Mi
+            memory: 64Mi
         restartPolicy: Always
         securityContext:
           allowPrivilegeEscalation: false

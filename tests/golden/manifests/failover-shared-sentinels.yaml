@@ -889,7 +889,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: aa2ac032b0a541a4
-        valkeyctl/revision: a46410ee29ca1d12
+        valkeyctl/revision: 0109cea7e8fdaea9
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1121,10 +1121,10 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 96Mi
+            memory: 192Mi
           requests:
             cpu: 10m
-            memory: 32Mi
+            memory: 64Mi
         restartPolicy: Always
         securityContext:
           allowPrivilegeEscalation: false
@@ -1280,7 +1280,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: aa2ac032b0a541a4
-        valkeyctl/revision: 4d23f801d76a81b2
+        valkeyctl/revision: 5c1a62f28a0c2848
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1512,10 +1512,10 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 96Mi
+            memory: 192Mi
           requests:
             cpu: 10m
-            memory: 32Mi
+            memory: 64Mi
         restartPolicy: Always
         securityContext:
           allowPrivilegeEscalation: false

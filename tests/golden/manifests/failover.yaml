@@ -1422,7 +1422,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 3ba67882e2e734e3
-        valkeyctl/revision: 6ae4dfb10a68dfeb
+        valkeyctl/revision: 1060164850843aec
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1674,10 +1674,10 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 96Mi
+            memory: 192Mi
           requests:
             cpu: 10m
-            memory: 32Mi
+            memory: 64Mi
         restartPolicy: Always
         securityContext:
           allowPrivilegeEscalation: false

@@ -673,7 +673,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: aa2ac032b0a541a4
-        valkeyctl/revision: f11335f937904977
+        valkeyctl/revision: 367d020bcfaf47b0
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -901,10 +901,10 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 96Mi
+            memory: 192Mi
           requests:
             cpu: 10m
-            memory: 32Mi
+            memory: 64Mi
         restartPolicy: Always
         securityContext:
           allowPrivilegeEscalation: false

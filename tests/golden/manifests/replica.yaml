@@ -876,7 +876,7 @@ spec:
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: aa2ac032b0a541a4
         valkeyctl/restart: first
-        valkeyctl/revision: 352dc40f0585ffdc
+        valkeyctl/revision: 29c7a0b170cbe0f4
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1104,10 +1104,10 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 96Mi
+            memory: 192Mi
           requests:
             cpu: 10m
-            memory: 32Mi
+            memory: 64Mi
         restartPolicy: Always
         securityContext:
           allowPrivilegeEscalation: false

@@ -776,7 +776,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: aa2ac032b0a541a4
-        valkeyctl/revision: 1ae51736892dc353
+        valkeyctl/revision: 6516085f5417e72a
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -1004,10 +1004,10 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 96Mi
+            memory: 192Mi
           requests:
             cpu: 10m
-            memory: 32Mi
+            memory: 64Mi
         restartPolicy: Always
         securityContext:
           allowPrivilegeEscalation: false
