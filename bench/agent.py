@@ -176,6 +176,7 @@ def measure(kube: Kube, scenarios: Sequence[Scenario]) -> Iterator[Sample]:
                 if scenario.baseline is not None and cluster.is_healthy():
                     yield _inject(replace(scenario, inject=scenario.baseline), cluster, client, baseline=True)
                 if not cluster.is_healthy():
+                    print(f"not healthy after {scenario.name!r}; see {sandbox.keep(scenario.name)}", flush=True)
                     break
 
 

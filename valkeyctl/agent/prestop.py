@@ -173,7 +173,7 @@ class ClusterShutdown(ShutdownSwitchover):
     _QUIET_S = 0.5
     """Seconds without a redirection after which the clients are assumed to know the new primary."""
     _REDIRECT_S = 3.0
-    """Seconds for which the former primary redirects clients at most."""
+    """The time limit, in seconds, of the wait for clients."""
 
     def __init__(
         self,
