@@ -56,7 +56,7 @@ class NewNodeTracker:
         """
         nodes = [outcome for outcome in outcomes.values() if isinstance(outcome, NodeView)]
         known_to = _known_ids(nodes)
-        joined = {reporter: known for reporter, known in known_to.items() if known != {reporter}}
+        joined = {reporter: known for reporter, known in known_to.items() if len(known) > 1}
         self._alone |= known_to.keys() - joined.keys()
         changes = {(self._known_to.get(reporter, known), known) for reporter, known in joined.items()}
         forgotten = _union(before - known for before, known in changes)
