@@ -153,7 +153,7 @@ class Agent(Model):
         "is mounted from a ConfigMap.",
     )
     resources: AgentResources = Field(
-        default=AgentResources(requests=Amounts(cpu="10m", memory="64Mi"), limits=Amounts(memory="192Mi")),
+        default=AgentResources(requests=Amounts(cpu="10m", memory="64Mi"), limits=Amounts(memory="256Mi")),
         description="CPU and memory of each agent. A value replaces the whole default. The default request covers an "
         "idle agent, and the default limit covers one that repairs a cluster of the largest size.",
     )

@@ -162,7 +162,7 @@ def test_role_is_bound_to_agent_service_account() -> None:
 
 
 def test_agent_resources_and_image_can_be_overridden() -> None:
-    assert agent()["resources"] == {"requests": {"cpu": "10m", "memory": "64Mi"}, "limits": {"memory": "192Mi"}}
+    assert agent()["resources"] == {"requests": {"cpu": "10m", "memory": "64Mi"}, "limits": {"memory": "256Mi"}}
     custom = Agent(image="mirror.example/python:3.12", resources=AgentResources(limits=Amounts(memory="128Mi")))
     container = agent(ClusterArgs(agent=custom))
     assert container["resources"] == {"requests": {}, "limits": {"memory": "128Mi"}}
