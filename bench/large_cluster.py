@@ -4,11 +4,12 @@ The product's code runs against simulated nodes and a fake API server (tests/lar
 baseline of each metric is its value at the next smaller size, so the ratio shows how it grows.
 """
 
+import multiprocessing
 import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,7 +29,7 @@ CONSTANT, LINEAR, QUADRATIC = 1.0, 5.0, 20.0
 ROLLOUT_MINUTES = 7
 IDLE_S = 4.0
 KIB, MIB = 2**10, 2**20
-REQUEST_MIB, LIMIT_MIB = 64.0, 192.0
+REQUEST_MIB, LIMIT_MIB = 64.0, 256.0
 
 
 @dataclass(frozen=True)
@@ -126,6 +127,9 @@ def measure_agent(agent: AgentProcess) -> dict[str, float]:
 def measure() -> list[Sample]:
     """Return one sample per size."""
     with ExitStack() as stack:
+        # The planner gets its own process, so that its CPU time excludes the other measurements.
+        planner = stack.enter_context(ProcessPoolExecutor(1, multiprocessing.get_context("spawn")))
+        times = planner.map(measure_planning, SHARDS)
         processes: list[AgentProcess] = []
         for shards in SHARDS:
             instance = stack.enter_context(simulated_instance(shards))
@@ -135,7 +139,7 @@ def measure() -> list[Sample]:
         traffic = [measure_traffic(shards) for shards in SHARDS]
         with ThreadPoolExecutor(len(processes)) as pool:
             usage = list(pool.map(measure_agent, processes))
-    values = [one | other | measure_planning(shards) for shards, one, other in zip(SHARDS, traffic, usage, strict=True)]
+    values = [one | two | three for one, two, three in zip(times, traffic, usage, strict=True)]
     return [
         Sample(shards, {name: round(float(one[name]), 3) for name in METRICS}, core_ms())
         for shards, one in zip(SHARDS, values, strict=True)

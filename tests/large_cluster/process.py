@@ -18,7 +18,6 @@ from urllib.parse import parse_qs, urlsplit
 from tests.large_cluster.instance import Instance
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, formed, with_failed
 from tests.passwords import mount_secret
-from tests.timeouts import LONG_WAIT_S
 from valkeyctl.agent.env import METRICS_PORT
 from valkeyctl.kube.labels import secret_name
 from valkeyctl.providers.agent_bundle import agent_bundle
@@ -27,6 +26,7 @@ from valkeyctl.providers.agent_bundle import agent_bundle
 WATCHES = 4
 #: The most observations that a reconcile keeps in memory: the first, the previous and the current one.
 OBSERVATIONS = 3
+TIMEOUT_S = 180.0
 
 
 @dataclass(frozen=True)
@@ -82,7 +82,7 @@ class AgentProcess:
         return round(int(kib) / 1024, 1)
 
     def _wait(self, condition: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + LONG_WAIT_S
+        deadline = time.monotonic() + TIMEOUT_S
         while not condition():
             assert time.monotonic() < deadline, self.log.read_text()
             time.sleep(0.1)

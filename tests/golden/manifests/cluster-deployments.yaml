@@ -112,7 +112,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: e9e01932911ec8f5
+        valkeyctl/revision: 08da6c7f9c47deef
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -339,7 +339,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi
@@ -499,7 +499,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: e9e01932911ec8f5
+        valkeyctl/revision: 08da6c7f9c47deef
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -726,7 +726,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi

@@ -385,7 +385,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 3fe3035dbd1b0d67
+        valkeyctl/revision: 905fa618947fc743
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -605,7 +605,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi

@@ -1093,7 +1093,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 2ba278924fa29160
-        valkeyctl/revision: 56e4ff7484aa0ead
+        valkeyctl/revision: f6e9838a1cfc4f08
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1360,7 +1360,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi

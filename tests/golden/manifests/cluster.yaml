@@ -345,7 +345,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 981523323c75ed94
+        valkeyctl/revision: 1207db8b933f4d1f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -570,7 +570,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi
@@ -726,7 +726,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 981523323c75ed94
+        valkeyctl/revision: 1207db8b933f4d1f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -951,7 +951,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi
@@ -1107,7 +1107,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 981523323c75ed94
+        valkeyctl/revision: 1207db8b933f4d1f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1332,7 +1332,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi

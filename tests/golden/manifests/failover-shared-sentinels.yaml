@@ -889,7 +889,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: aa2ac032b0a541a4
-        valkeyctl/revision: 0109cea7e8fdaea9
+        valkeyctl/revision: 4a0634ab5a20622d
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1121,7 +1121,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi
@@ -1280,7 +1280,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: aa2ac032b0a541a4
-        valkeyctl/revision: 5c1a62f28a0c2848
+        valkeyctl/revision: c84835c3e39a1d3f
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1512,7 +1512,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi

@@ -1422,7 +1422,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: 3ba67882e2e734e3
-        valkeyctl/revision: 1060164850843aec
+        valkeyctl/revision: 04c59d9f74e4e17e
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1674,7 +1674,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi

@@ -673,7 +673,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: aa2ac032b0a541a4
-        valkeyctl/revision: 367d020bcfaf47b0
+        valkeyctl/revision: b07a163d87d2ae94
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -901,7 +901,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi

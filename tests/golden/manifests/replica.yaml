@@ -876,7 +876,7 @@ spec:
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: aa2ac032b0a541a4
         valkeyctl/restart: first
-        valkeyctl/revision: 29c7a0b170cbe0f4
+        valkeyctl/revision: 4f0ae6c3b3990f75
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1104,7 +1104,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi

@@ -776,7 +776,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
         valkeyctl/config: aa2ac032b0a541a4
-        valkeyctl/revision: 6516085f5417e72a
+        valkeyctl/revision: cf917c60d6f7ebff
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -1004,7 +1004,7 @@ spec:
           protocol: TCP
         resources:
           limits:
-            memory: 192Mi
+            memory: 256Mi
           requests:
             cpu: 10m
             memory: 64Mi
