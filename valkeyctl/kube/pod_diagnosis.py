@@ -27,6 +27,8 @@ _PENDING_GRACE_S = 60.0
 """Seconds that a Pod may stay unscheduled without a reason before the advice includes it."""
 _NAMES_SHOWN = 6
 _CAUSES_SHOWN = 4
+#: The status stores each line twice. Every Pod can have a cause of its own, and a ConfigMap holds at most 1 MiB.
+_MAX_CAUSES = 20
 #: A Pod whose image cannot be pulled alternates between these reasons, so they count as one cause.
 IMAGE_REASONS = frozenset({"ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"})
 #: The parts that differ between otherwise equal messages: Pod and workload names, UIDs and backoff durations.
@@ -83,8 +85,15 @@ def _is_sidecar(state: PodState) -> bool:
 
 
 def describe_pod_problems(states: Sequence[PodState]) -> list[str]:
-    """Return one line per cause with the affected Pods: `sessions-s0-0, sessions-s1-0: ErrImagePull (…)`."""
-    return [_describe_group(group) for group in _by_cause(states)]
+    """Return one line per cause with the affected Pods: `sessions-s0-0, sessions-s1-0: ErrImagePull (…)`.
+
+    Causes beyond the first `_MAX_CAUSES` are only counted, in a last line.
+    """
+    return _truncated([_describe_group(group) for group in _by_cause(states)], _MAX_CAUSES)
+
+
+def _truncated(causes: Sequence[str], shown: int) -> list[str]:
+    return [*causes[:shown], *([f"and {len(causes) - shown} more causes"] if len(causes) > shown else [])]
 
 
 def with_pod_problems(what: str, lines: Sequence[str]) -> str:
@@ -359,10 +368,9 @@ def _condition(kind: str, failing: Sequence[PodState], fallback: str) -> Conditi
     if not failing:
         return Condition(kind, Status.TRUE, "AllPods")
     unexplained = [state for state in failing if not state.reason]
-    lines = [*describe_pod_problems(failing), *([_names(unexplained)] if unexplained else [])]
+    lines = [*map(_describe_group, _by_cause(failing)), *([_names(unexplained)] if unexplained else [])]
     first = next((state.reason for state in failing if state.reason), fallback)
-    more = f"; and {len(lines) - _CAUSES_SHOWN} more causes" if len(lines) > _CAUSES_SHOWN else ""
-    return Condition(kind, Status.FALSE, first, "; ".join(lines[:_CAUSES_SHOWN]) + more)
+    return Condition(kind, Status.FALSE, first, "; ".join(_truncated(lines, _CAUSES_SHOWN)))
 
 
 def paused_condition(running: Sequence[str]) -> Condition:
