@@ -28,6 +28,7 @@ from valkeyctl.providers import (
     AgentCode,
     Password,
     Preflight,
+    PrerequisiteGuard,
     PrimaryAssignment,
     SlotAssignment,
     SystemPasswords,
@@ -149,6 +150,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         self._identity = Identity(name, args.namespace, self._owner, None, architecture=architecture)
         self._access = access_of(self, name, args.connection)
         self._files = inputs.cached(lambda: {**config_data(args), USERS: json.dumps(encode(self._users), indent=1)})
+        #: The hash of the Pod template. A new value makes `pulumi up` run a rolling update of outdated Pods.
+        self._revision = inputs.cached(lambda: revision_of(pod_template(self._pod(0))))
         #: The resources that provide the TLS Secret, once `_create_prerequisites` has run.
         self._certificate: Sequence[pulumi.Resource] = ()
         self._password = args.auth.password_secret or SecretKey(name=self._names.secret, key=PASSWORD_KEY)
@@ -171,8 +174,9 @@ class ValkeyInstance(pulumi.ComponentResource):
         return self._spec.tls.secret_of(self._instance) if self._spec.tls else None
 
     def _pod_labels(self) -> list[Labels]:
-        """Return the labels of each of the instance's Pod templates."""
-        return [template_labels(pod_template(self._pod(shard))) for shard in range(self._shards)]
+        """Return the labels of each of the instance's Pod templates. They differ only in the shard label."""
+        labels = template_labels(pod_template(self._pod(0)))
+        return [labels | selector(self._instance, shard) for shard in range(self._shards)]
 
     def _set_outputs(self, assignment: SlotAssignment | PrimaryAssignment) -> None:
         """Set the outputs that all topologies share, from the spec and the resource that reconciles the servers."""
@@ -369,8 +373,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         """Return the names of the Services for outside clients."""
         return [external_service_name(self._instance, suffix) for suffix in self._spec.exposed_services]
 
-    def _create_prerequisites(self, preflight: Preflight) -> list[pulumi.Resource]:
-        """Create the resources that must exist before the first Pod."""
+    def _create_prerequisites(self, preflight: Preflight, *more: pulumi.Resource) -> PrerequisiteGuard:
+        """Create the resources that must exist before the first Pod, and a guard that depends on them and on `more`."""
         names, metadata, access = self._names, self._identity.metadata, self._spec.networking.access
         opts = self._child_options(preflight, provider=self._access.objects)
         self._certificate = self._create_certificate(preflight)
@@ -409,7 +413,13 @@ class ValkeyInstance(pulumi.ComponentResource):
         ]
         passwords = self._create_passwords(preflight)
         resources += [*passwords, *self._create_jobs(preflight, [*passwords, *self._certificate])]
-        return [*resources, *self._create_upgrade_backup(resources)]
+        return PrerequisiteGuard(
+            self._instance,
+            connection=self._access.connection,
+            namespace=self._spec.namespace,
+            instance=self._instance,
+            opts=self._child_options(*resources, *self._create_upgrade_backup(resources), *more),
+        )
 
     def _create_upgrade_backup(self, before: Sequence[pulumi.Resource]) -> list[pulumi.Resource]:
         """Create the resource that takes a backup before a change of version, if the spec asks for one."""
@@ -694,7 +704,3 @@ class ValkeyInstance(pulumi.ComponentResource):
             )
             for name in self._claim_names(shard)
         ]
-
-    def _revision(self) -> str:
-        """Return a hash of the Pod template. A new value makes `pulumi up` run a rolling update of outdated Pods."""
-        return revision_of(pod_template(self._pod(0)))

@@ -26,7 +26,8 @@ class ValkeyCluster(ValkeyInstance):
     Child resources are created in this order, and deleted in reverse:
 
     1. `Preflight`, which rejects objects of other owners before anything is written.
-    2. The password, ConfigMaps, Services, PodDisruptionBudget, NetworkPolicy, RBAC objects and PVCs.
+    2. The password, ConfigMaps, Services, PodDisruptionBudget, NetworkPolicy and RBAC objects, their
+       `PrerequisiteGuard`, and the PVCs.
     3. For each shard, a StatefulSet or one Deployment per member, and a `ShardGuard`.
     4. `SlotAssignment`, which reconciles membership, slots and roles.
 
@@ -58,7 +59,7 @@ class ValkeyCluster(ValkeyInstance):
         super().__init__(CLUSTER, name, inputs, opts, shards=self._args.shards)
         preflight = self._create_preflight(opts, shards=self._args.shards, slots=self._derive(self._slots))
         prerequisites = self._create_prerequisites(preflight)
-        shards = [self._create_shard(shard, preflight, prerequisites) for shard in range(self._args.shards)]
+        shards = [self._create_shard(shard, preflight, [prerequisites]) for shard in range(self._args.shards)]
         assignment = self._create_slot_assignment(preflight, [resource for shard in shards for resource in shard])
         self._create_monitoring(preflight, assignment)
 

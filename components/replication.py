@@ -61,7 +61,8 @@ class ValkeyReplicationGroup(ValkeyInstance):
     change between them in place. Child resources are created in this order, and deleted in reverse:
 
     1. `Preflight`, which rejects objects of other owners before anything is written.
-    2. The password, ConfigMaps, Services, PodDisruptionBudget, NetworkPolicy, RBAC objects, PVCs and any Sentinels.
+    2. The password, ConfigMaps, Services, PodDisruptionBudget, NetworkPolicy and RBAC objects, their
+       `PrerequisiteGuard`, the PVCs and any Sentinels.
     3. The StatefulSet of the servers.
     4. `PrimaryAssignment`, which reconciles the roles and the Sentinel monitoring.
 
@@ -90,15 +91,15 @@ class ValkeyReplicationGroup(ValkeyInstance):
             source=self._derive(self._source),
         )
         source_opts = self._child_options(preflight, provider=self._access.objects)
-        prerequisites = [
-            *self._create_prerequisites(preflight),
+        prerequisites = self._create_prerequisites(
+            preflight,
             *self._create_role_services(preflight),
             *create_source_access(self._args, self._identity, self._derive, source_opts),
-        ]
+        )
         self.sentinels = sentinels = self._create_sentinels(preflight)
         # The StatefulSets do not wait for each other's Pods. The dependency makes a pause stop the Sentinels first.
         workload = self._create_statefulset(
-            SHARD, preflight, [*prerequisites, *([sentinels.workload] if sentinels else [])]
+            SHARD, preflight, [prerequisites, *([sentinels.workload] if sentinels else [])]
         )
         assignment = self._create_primary_assignment(preflight, workload, *([sentinels.monitor] if sentinels else []))
         self._create_monitoring(preflight, assignment)

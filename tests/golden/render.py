@@ -1,6 +1,7 @@
 """Rendering of a golden spec through the real components, with Pulumi's mocks in place of the engine."""
 
 import json
+from collections.abc import Mapping
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
@@ -12,7 +13,7 @@ import yaml
 
 from components import ManagedProvider, Namespace, create_instances
 from settings import Settings, parse
-from tests.unit.components.recording import Program, record
+from tests.unit.components.recording import STACK, Program, record
 from valkeyctl.providers.agent_bundle import Bundle
 
 SPECS = Path(__file__).parent / "specs"
@@ -33,11 +34,20 @@ def stale_manifests() -> list[Path]:
 
 def settings_of(spec_name: str) -> Settings:
     """Return the parsed stack config of a spec. Raises ValueError if it is invalid."""
-    config = yaml.safe_load((SPECS / spec_name).read_text())
+    return _parse(yaml.safe_load((SPECS / spec_name).read_text()))
+
+
+def _parse(config: Mapping[str, Any]) -> Settings:
     problems, settings = parse({key: json.dumps(value) for key, value in config.items()})
     if settings is None:
-        raise ValueError(f"{spec_name} is not a valid stack config: {'; '.join(problems)}")
+        raise ValueError(f"invalid stack config: {'; '.join(problems)}")
     return settings
+
+
+def record_config(config: Mapping[str, Any], stack: str = STACK) -> Program:
+    """Return every resource that the program registers for a stack config. Raises ValueError if it is invalid."""
+    settings = _parse(config)
+    return record(lambda: _declare(settings), stack=stack)
 
 
 @cache

@@ -46,6 +46,7 @@ class PreStop:
         switch_over: Callable[[float], str],
         log: Log,
         *,
+        teardown: Callable[[], bool],
         wait: Callable[[Callable[[], None]], None],
         before: Callable[[], None] = lambda: None,
         after: Callable[[], None] = lambda: None,
@@ -55,7 +56,8 @@ class PreStop:
         Args:
             channel: The channel on which the hook sends its request.
             switch_over: Switches over and returns the outcome; see `ShutdownSwitchover.to_best_replica`.
-            wait: `LastCopyGuard.wait`, which is called first.
+            teardown: `TeardownShutdown.prepare`, which is called first. If it returns True, nothing else is called.
+            wait: `LastCopyGuard.wait`, which is called next.
             before: Called before the switchover.
             after: Called after the switchover, whatever its outcome.
         """
@@ -64,6 +66,7 @@ class PreStop:
         self._before = before
         self._after = after
         self._log = log
+        self._teardown = teardown
         self._wait = wait
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
@@ -71,7 +74,9 @@ class PreStop:
         while not stopping.is_set():
             beat()
             token = self._channel.pending_token()
-            if token:
+            if token and self._teardown():
+                self._channel.answer(token, TEARDOWN_OUTCOME)
+            elif token:
                 self._wait(self._channel.keepalive(beat))
                 self._before()
                 outcome = self._switch_over(time.monotonic() + PRESTOP_SWITCHOVER_S)
@@ -98,6 +103,58 @@ def failover_disabled(link: ServerConnection) -> bool:
     """
     reply = link.execute(("CONFIG", "GET", "cluster-replica-no-failover"))[0]
     return isinstance(reply, list) and reply[1:] == [b"yes"]
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Deletion of the whole instance. No member remains, so a switchover or a wait for a replica would only delay it.
+
+TEARDOWN_OUTCOME = "switchover skipped: the instance is being destroyed"
+
+
+class TeardownShutdown:
+    """The shutdown of a server whose instance is being destroyed."""
+
+    def __init__(
+        self, environment: Environment, api: Callable[[], Api], prepare_server: Callable[[], None], log: Log
+    ) -> None:
+        """Create the shutdown. `prepare_server` makes the local server stop without a switchover."""
+        self._environment = environment
+        self._api = api
+        self._prepare_server = prepare_server
+        self._log = log
+
+    def prepare(self) -> bool:
+        """Return whether the status marks the instance as being destroyed, and if so prepare the server. Never raises.
+
+        The status is read on every call, because `pulumi up` removes the mark after an interrupted destroy. A status
+        that cannot be read counts as not marked: a needless switchover is harmless, and a missing one is not.
+        """
+        from valkeyctl.kube.status import read_status  # noqa: PLC0415 - slow import
+
+        try:
+            status = read_status(
+                self._api().with_timeout(QUERY_S), self._environment.namespace, self._environment.instance
+            )
+        except ValkeyctlError:
+            return False
+        if status is None or not status.destroying:
+            return False
+        self._log.info(SOURCE, TEARDOWN_OUTCOME)
+        try:
+            self._prepare_server()
+        except (OSError, MalformedReplyError) as error:
+            self._log.warning(SOURCE, f"cannot prepare the server to stop without a switchover: {error}")
+        return True
+
+
+def disable_failover_on_sigterm(connect_local: Callable[[], ServerConnection]) -> None:
+    """Reset `shutdown-on-sigterm failover`. If the server keeps running, `ConfigSync` reverts that as drift.
+
+    Raises OSError or MalformedReplyError.
+    """
+    with connect_local() as link:
+        if link.execute(("CONFIG", "GET", "shutdown-on-sigterm"))[0] == [b"shutdown-on-sigterm", b"failover"]:
+            link.execute(("CONFIG", "SET", "shutdown-on-sigterm", "default"))
 
 
 # ----------------------------------------------------------------------------------------------------------------------

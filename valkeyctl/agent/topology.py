@@ -32,11 +32,14 @@ from valkeyctl.agent.monitor import (
 )
 from valkeyctl.agent.peers import InvalidMessageError, PeerApi, Peers, tls_handshake
 from valkeyctl.agent.prestop import (
+    QUERY_S,
     ClusterShutdown,
     LastCopyGuard,
     PreStop,
     ReplicationShutdown,
     SentinelShutdown,
+    TeardownShutdown,
+    disable_failover_on_sigterm,
     writes_paused,
 )
 from valkeyctl.agent.recovery.busy import BusyServerGuard, cluster_copy, has_group_copy
@@ -186,10 +189,12 @@ class ClusterAgentTopology:
             monitor, self._status, self.peers, log, connect=local.connect, timeouts=files.startup_rules
         )
         self._busy = BusyServerGuard(monitor, local.connect, self._other_copy, log)
+        teardown = TeardownShutdown(environment, local.api, partial(disable_failover_on_sigterm, local.connect), log)
         self._pre_stop = PreStop(
             IpcChannel(environment.run / "prestop"),
             ClusterShutdown(monitor, local.connect, local.connect_to, log).to_best_replica,
             log,
+            teardown=teardown.prepare,
             wait=LastCopyGuard(environment, monitor.refresh, local.api, log).wait,
         )
         monitor.listeners += [
@@ -296,6 +301,7 @@ class ReplicationAgentTopology:
             IpcChannel(environment.run / "prestop"),
             self._switch_over,
             log,
+            teardown=TeardownShutdown(environment, local.api, self._prepare_teardown, log).prepare,
             wait=LastCopyGuard(environment, monitor.refresh, local.api, log).wait,
             before=self._before_switchover,
             after=self._after_switchover,
@@ -378,6 +384,12 @@ class ReplicationAgentTopology:
         return mode
 
     def _switch_over_through_sentinels(self, target: Member, timeout_s: float, check: Callable[[], None]) -> None:
+        from valkeyctl.kube.desired_state import read_desired_state
+
+        if self._desired.current is None:
+            # The mount lags by a minute after a first `pulumi up`, or after one that follows an interrupted destroy.
+            env = self._environment
+            self._desired.store(read_desired_state(self.local.api().with_timeout(QUERY_S), env.namespace, env.instance))
         state = self._desired.current
         if state is not None:
             self._sentinel_reconciler.reconcile(
@@ -482,6 +494,10 @@ class ReplicationAgentTopology:
 
     def _before_switchover(self) -> None:
         self._status.stopping = True
+
+    def _prepare_teardown(self) -> None:
+        self._status.stopping = True
+        self._mode.prepare_shutdown()
 
     def _switch_over(self, deadline: float) -> str:
         if writes_paused(self.local.connect):

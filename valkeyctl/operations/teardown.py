@@ -1,30 +1,39 @@
-"""Deletion of an instance: the mark in its status, its removal from Sentinels, and the state saved on its PVCs."""
+"""Deletion of an instance: the mark in its status, the wait for its Pods, its Sentinels, and its retained state."""
 
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from valkeyctl.dataplane.client import Client, Credentials
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
-from valkeyctl.dataplane.model import pod_name
+from valkeyctl.dataplane.model import pluralize, pod_name
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.sentinel.model import UNKNOWN_NAME_ERROR
 from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.kube.client import Api, path_of
 from valkeyctl.kube.desired_state import DesiredState, SentinelConfig, read_desired_state
+from valkeyctl.kube.discovery import member_of
 from valkeyctl.kube.endpointslices import pods_in, slice_path
 from valkeyctl.kube.errors import ApiNotFoundError, DesiredStateError
-from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, primary_service_name, status_name
+from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, primary_service_name, selector, status_name
 from valkeyctl.kube.ownership import ObjectRef, find_objects
 from valkeyctl.kube.primary_lease import read_primary_lease
 from valkeyctl.kube.replication import previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.kube.secrets import read_credentials
-from valkeyctl.kube.status import InstanceStatus, mark_destroying
+from valkeyctl.kube.status import InstanceStatus, mark_destroying, read_status
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.progress import Engine
-from valkeyctl.operations.props import AssignmentInputs, InstanceRef, Props, instance_ref_of, parse_inputs
+from valkeyctl.operations.props import (
+    WRITE_RETRY_S,
+    AssignmentInputs,
+    InstanceRef,
+    Props,
+    instance_ref_of,
+    parse_inputs,
+)
 from valkeyctl.operations.session import kube_client
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -71,6 +80,43 @@ def _current_owner(owner: str, urn: str) -> str:
     organization, _, rest = owner.partition("/")
     stack, _, project = urn.removeprefix("urn:pulumi:").partition("::")
     return "/".join((organization, project.partition("::")[0], stack, rest.rpartition("/")[2])) if urn else owner
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The wait for the Pods. Their preStop hooks read the mark, and then skip the switchover (`TeardownShutdown`).
+
+POD_STOP_TIMEOUT_S = 10.0
+"""Seconds to wait for the next Pod to stop. A hung server or a lost Kubernetes node must not block a destroy."""
+_POLL_S = 0.25
+
+
+def wait_for_pods_to_stop(ref: InstanceRef, engine: Engine, *, timeout_s: float = POD_STOP_TIMEOUT_S) -> None:
+    """Wait until the members' Pods are gone, or none has stopped for `timeout_s` seconds. Read-only.
+
+    Call this after the workloads were deleted. Returns immediately unless the instance is marked as being deleted.
+    Raises KubeError or ReconcileInterruptedError.
+    """
+    api = kube_client(ref, retry_s=WRITE_RETRY_S)
+    status = read_status(api, ref.namespace, ref.instance)
+    if status is None or not status.destroying:
+        return
+    fewest, deadline = float("inf"), 0.0
+    while remaining := _count_pods(api, ref):
+        if remaining < fewest:
+            fewest, deadline = remaining, time.monotonic() + timeout_s
+        elif time.monotonic() >= deadline:
+            engine.info(f"continuing while Kubernetes stops the last {pluralize(remaining, 'Pod')}")
+            return
+        engine.waiting(f"{pluralize(remaining, 'Pod')} still stopping")
+        time.sleep(_POLL_S)
+
+
+def _count_pods(api: Api, ref: InstanceRef) -> int:
+    """Return the number of Pods that the instance's workloads control. `Preflight` deletes orphaned Pods later."""
+    pods = api.items(
+        path_of("v1", "pods", ref.namespace), {"labelSelector": selector(ref.instance)}, metadata_only=True
+    )
+    return sum(member_of(pod, ref.instance) is not None for pod in pods)
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -198,6 +244,10 @@ def _remove_from_sentinels(
 RETAINED_STATE_ANNOTATION = "valkeyctl/retained-state"
 #: The keys of the status ConfigMap that a recreated instance needs.
 _RETAINED_STATUS_KEYS = ("formed", "empty", "handedOver", "layout", "primaries", "bootstrap")
+#: The keys with an entry for each shard. On every PVC, they would take space with the square of the shard count.
+_PER_SHARD_KEYS = ("layout", "primaries")
+#: The number of PVCs that get those keys too. It exceeds the members of two shards.
+MAX_FULL_COPIES = 16
 
 
 def save_retained_state(api: Api, namespace: str, instance: str, owner: str, claims: Sequence[str]) -> None:
@@ -213,12 +263,13 @@ def save_retained_state(api: Api, namespace: str, instance: str, owner: str, cla
     retained: dict[str, str] = {
         key: value for key, value in (status.get("data") or {}).items() if key in _RETAINED_STATUS_KEYS
     }
-    saved: dict[str, str] = {}
-    if "formed" in retained:
-        if primary := last_primary(api, namespace, instance):
-            retained["primaries"] = json.dumps({"s0": primary})
-        saved = {RETAINED_STATE_ANNOTATION: json.dumps(retained, sort_keys=True)}
-    for name, claim_annotations in _existing_claims(api, namespace, claims):
+    formed = "formed" in retained
+    if formed and (primary := last_primary(api, namespace, instance)):
+        retained["primaries"] = json.dumps({"s0": primary})
+    brief = {key: value for key, value in retained.items() if key not in _PER_SHARD_KEYS}
+    for index, (name, claim_annotations) in enumerate(_existing_claims(api, namespace, claims)):
+        state = retained if index < MAX_FULL_COPIES else brief
+        saved = {RETAINED_STATE_ANNOTATION: json.dumps(state, sort_keys=True)} if formed else {}
         recreated = not {OWNER_ANNOTATION, RECLAIM_ANNOTATION} & set(claim_annotations)
         patch = {**saved, **({OWNER_ANNOTATION: owner, RECLAIM_ANNOTATION: "Retain"} if recreated else {})}
         if patch and (recreated or claim_annotations.get(RECLAIM_ANNOTATION) == "Retain"):

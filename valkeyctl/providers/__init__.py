@@ -7,6 +7,7 @@ from valkeyctl.providers.certificate import IssuedCertificate
 from valkeyctl.providers.namespace import Namespace
 from valkeyctl.providers.password import Password, SystemPasswords
 from valkeyctl.providers.preflight import Preflight
+from valkeyctl.providers.prerequisites import PrerequisiteGuard
 from valkeyctl.providers.sentinels import SentinelMonitor
 from valkeyctl.providers.upgrade_backup import UpgradeBackup
 
@@ -17,6 +18,7 @@ __all__ = [
     "Namespace",
     "Password",
     "Preflight",
+    "PrerequisiteGuard",
     "PrimaryAssignment",
     "SentinelMonitor",
     "ShardGuard",

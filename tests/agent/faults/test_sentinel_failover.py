@@ -14,7 +14,7 @@ from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.acl import SENTINEL
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.status import mark_destroying
+from valkeyctl.kube.status import delete_runtime_objects
 
 ALL = (FIRST, SECOND, THIRD)
 #: Allows for a split vote, after which the Sentinels wait before the next election.
@@ -53,9 +53,9 @@ def test_prestop_switches_over_without_losing_writes(version: str) -> None:
 
 
 def test_prestop_does_not_restore_monitoring_of_destroyed_instance() -> None:
-    """This happens when an instance is destroyed and its Sentinels remain. They would monitor it forever."""
+    """The hook of a late Pod finds no status anymore. Shared Sentinels would monitor the instance forever."""
     with sentinel_group("9.1") as (pods, sentinels):
-        mark_destroying(pods.api, NAMESPACE, INSTANCE, OWNER)
+        delete_runtime_objects(pods.api, NAMESPACE, INSTANCE, [OWNER])
         sentinels.execute_on_all("SENTINEL REMOVE", NAME)
         assert "switchover complete" in run_prestop(pods, FIRST), pods.logs()
         assert pods.primaries() != [FIRST]

@@ -1,12 +1,18 @@
 """`pulumi destroy` from any cluster state, which must remove everything except retained and foreign objects."""
 
-from collections.abc import Callable
+import subprocess
+from collections.abc import Callable, Collection, Generator
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from tests.e2e.harness import replication
+from tests.e2e.harness.environment import environment
+from tests.e2e.harness.group_pair import NAMES
 from tests.e2e.harness.kube import GROUPS, Kube, eventually
 from tests.e2e.harness.program import Stack
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
+from valkeyctl.agent.prestop import TEARDOWN_OUTCOME
 
 DESTROY_TIMEOUT_S = 60.0
 
@@ -77,11 +83,52 @@ def test_destroy_leaves_nothing(sandbox: Sandbox, kube: Kube, state: str) -> Non
     eventually("the namespace is deleted", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
 
 
-def test_destroy_deletes_shards_that_own_slots(sandbox: Sandbox, kube: Kube) -> None:
-    # The ShardGuards allow deleting shards that own slots when the whole instance is being deleted.
-    stack = sandbox.stack(config=small())
+@contextmanager
+def _final_agent_logs(kube: Kube, namespace: str, pods: Collection[str]) -> Generator[dict[str, str]]:
+    """Follow the agents' logs while the block deletes their Pods. The logs are complete when the block has ended."""
+    logs: dict[str, str] = {}
+    command = ["kubectl", "logs", "--follow", "--container=agent", f"--namespace={namespace}"]
+    with ExitStack() as cleanup:
+        followers: dict[str, subprocess.Popen[str]] = {}
+        for pod in pods:
+            process = subprocess.Popen([*command, pod], env=environment(), stdout=subprocess.PIPE, text=True)
+            followers[pod] = cleanup.enter_context(process)
+            cleanup.callback(process.kill)
+            assert process.stdout is not None
+            assert process.stdout.readline(), f"cannot follow the log of {pod}"
+        yield logs
+        logs |= {pod: process.communicate(timeout=DESTROY_TIMEOUT_S)[0] for pod, process in followers.items()}
+
+
+def test_only_a_destroy_skips_the_switchover(sandbox: Sandbox, kube: Kube) -> None:
+    """The ShardGuards also allow the deletion of shards that own slots."""
+    groups = {name: replication.small(architecture, replicas=1) for architecture, name in NAMES.items()}
+    instances, namespace = {INSTANCE: tiny(), **groups}, sandbox.namespace
+    stack = sandbox.stack()
+    stack.configure(instances)
     stack.up()
-    stack.destroy(timeout_s=DESTROY_TIMEOUT_S)
+    # This leaves what a destroy leaves if it is killed after its first step, without a race against the next steps.
+    assignments = [item["urn"] for item in stack.resources() if item["type"].endswith("Assignment")]
+    stack.destroy(*(f"--target={urn}" for urn in assignments))
+    for name in instances:
+        assert (kube.get("configmaps", namespace, f"{name}-status") or {})["data"]["destroying"] == "true"
+
+    stack.up()
+    outputs = stack.outputs()
+    primaries = [outputs[INSTANCE]["primaries"]["s0"], *(outputs[name]["primary"] for name in groups)]
+    with _final_agent_logs(kube, namespace, primaries) as logs:
+        for pod in primaries:
+            kube.delete("pods", namespace, pod)
+    for pod, log in logs.items():
+        assert "switchover complete" in log, f"{pod}: {log}"
+
+    stack.up()
+    pods = [f"{name}-s0-{ordinal}" for name in instances for ordinal in range(2)]
+    with _final_agent_logs(kube, namespace, pods) as logs:
+        stack.destroy(timeout_s=DESTROY_TIMEOUT_S)
+    for pod, log in logs.items():
+        hook_lines = [line.partition("prestop: ")[2] for line in log.splitlines() if "prestop: " in line]
+        assert hook_lines == [TEARDOWN_OUTCOME], f"{pod}: {log}"
     assert stack.resources() == []
     eventually("the namespace is deleted", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
 

@@ -14,6 +14,8 @@ from pulumi.runtime import mocks, rpc, settings
 
 #: The signature key that marks a secret in serialized inputs.
 SECRET = rpc._special_sig_key
+#: The default organization, project and stack of a program.
+STACK = "acme/valkey/dev"
 
 
 @dataclass(frozen=True)
@@ -36,6 +38,8 @@ class Registered:
     property_dependencies: frozenset[str] = frozenset()
     #: The inputs as JSON, without the values of secrets.
     plaintext: str = ""
+    #: The size of the registration, which includes the inputs and the URNs of all dependencies.
+    size_bytes: int = 0
 
     @property
     def kind(self) -> str:
@@ -91,13 +95,16 @@ class _Engine(mocks.Mocks):
         raise AssertionError(f"unexpected provider function call: {args.token}")
 
 
-def record(program: Callable[[], dict[str, pulumi.Output[Any]] | None], *, preview: bool = False) -> Program:
+def record(
+    program: Callable[[], dict[str, pulumi.Output[Any]] | None], *, preview: bool = False, stack: str = STACK
+) -> Program:
     """Run `program` against the mocks. The values that it returns are resolved and become the outputs."""
+    organization, project, stack_name = stack.split("/")
     requests: list[Any] = []
     # An `Output` is bound to the event loop that created it, so each program gets a new loop.
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
-    mocks.set_mocks(_Engine(), project="valkey", stack="dev", preview=preview, organization="acme")
+    mocks.set_mocks(_Engine(), project=project, stack=stack_name, preview=preview, organization=organization)
     monitor = settings.get_monitor()
     register = monitor.RegisterResource
 
@@ -148,6 +155,7 @@ def _registered(request: Any) -> Registered:
         retain_on_delete=request.retainOnDelete if request.HasField("retainOnDelete") else None,
         also_of_type=tuple(alias.spec.type for alias in request.aliases),
         plaintext=json.dumps(json.loads(json.dumps(raw), object_hook=lambda one: None if SECRET in one else one)),
+        size_bytes=request.ByteSize(),
         property_dependencies=frozenset(
             _label(urn) for one in request.propertyDependencies.values() for urn in one.urns
         ),

@@ -40,6 +40,7 @@ DYNAMIC_RESOURCES = {
     "Password sessions-auth",
     "SystemPasswords sessions-system",
     "AgentCode sessions-agent",
+    "PrerequisiteGuard sessions",
     "ShardGuard sessions-s0",
     "ShardGuard sessions-s1",
     "ShardGuard sessions-s2",
@@ -213,10 +214,11 @@ def test_statefulsets_precede_only_guards_and_slot_assignment() -> None:
     stack = program(ClusterArgs(persistence=Persistence(size="1Gi")))
     before = OBJECTS - {f"StatefulSet sessions-s{n}" for n in range(3)}
     before |= {"Password sessions-auth", "SystemPasswords sessions-system", "AgentCode sessions-agent"}
+    assert stack["PrerequisiteGuard sessions"].depends_on == before
     for shard in range(3):
         name = f"sessions-s{shard}"
         claims = {f"PersistentVolumeClaim data-{name}-{ordinal}" for ordinal in range(2)}
-        assert stack[f"StatefulSet {name}"].depends_on >= before | claims
+        assert stack[f"StatefulSet {name}"].depends_on >= {"PrerequisiteGuard sessions"} | claims
         assert stack[f"ShardGuard {name}"].depends_on >= {f"StatefulSet {name}"}
         assert stack["SlotAssignment sessions"].depends_on >= {f"StatefulSet {name}", f"ShardGuard {name}"}
 

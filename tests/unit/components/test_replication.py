@@ -46,6 +46,7 @@ DYNAMIC_RESOURCES = {
     "Password sessions-auth",
     "SystemPasswords sessions-system",
     "AgentCode sessions-agent",
+    "PrerequisiteGuard sessions",
     "PrimaryAssignment sessions",
 }
 SENTINELS = {
@@ -142,7 +143,9 @@ def test_resources_are_created_in_dependency_order() -> None:
     stack = failover(persistence=Persistence(size="1Gi"))
     workload, assignment = stack["StatefulSet sessions-s0"], stack["PrimaryAssignment sessions"]
     claims = {f"PersistentVolumeClaim data-sessions-s0-{ordinal}" for ordinal in range(3)}
-    assert workload.depends_on >= (OBJECTS - {"StatefulSet sessions-s0"}) | claims | {"AgentCode sessions-agent"}
+    guard = stack["PrerequisiteGuard sessions"]
+    assert guard.depends_on >= (OBJECTS - {"StatefulSet sessions-s0"}) | {"AgentCode sessions-agent"}
+    assert workload.depends_on >= {guard.label} | claims
     # Servers and Sentinels start in parallel; `PrimaryAssignment` waits for both.
     assert "StatefulSet sessions-sentinel" in workload.depends_on
     assert "SentinelMonitor sessions-sentinel" not in stack.below("StatefulSet sessions-s0")

@@ -27,7 +27,7 @@ def test_backup_runs_after_its_settings_and_before_the_workloads_change(model: t
     backup = program["UpgradeBackup carts"]
     assert (backup.inputs["image"], backup.inputs["version"]) == ("valkey/valkey:9.1.2", "9.1.2")
     assert {"CronJob carts-backup", "RoleBinding carts-backup", "NetworkPolicy carts"} <= set(backup.depends_on)
-    assert backup.label in program["StatefulSet carts-s0"].depends_on
+    assert backup.label in program.below("StatefulSet carts-s0")
 
 
 @pytest.mark.parametrize("spec", [{}, {"backup": {"destination": DESTINATION, "beforeUpgrade": False}}])

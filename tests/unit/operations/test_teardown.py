@@ -1,10 +1,13 @@
-"""Tests of the state that teardown saves on retained PVCs for a recreated replication group."""
+"""Tests of teardown: the wait for the Pods, and the state that is saved on retained PVCs."""
 
 from __future__ import annotations
+
+from dataclasses import replace
 
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.client import Api, path_of
 from valkeyctl.kube.endpointslices import DesiredEndpoints, ensure_endpoints, write_endpoints
@@ -16,8 +19,23 @@ from valkeyctl.kube.primary_lease import (
     read_primary_lease,
     with_holder,
 )
-from valkeyctl.kube.status import InstanceStatus, ensure_status, read_status, recorded_primary, write_status
-from valkeyctl.operations.teardown import read_retained_state, save_retained_state
+from valkeyctl.kube.status import (
+    InstanceStatus,
+    ensure_status,
+    mark_destroying,
+    read_status,
+    recorded_primary,
+    write_status,
+)
+from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.teardown import (
+    MAX_FULL_COPIES,
+    RETAINED_STATE_ANNOTATION,
+    read_retained_state,
+    save_retained_state,
+    wait_for_pods_to_stop,
+)
+from valkeyctl.providers.pulumi_compat import PulumiEngine
 
 NAMESPACE, INSTANCE, OWNER = "valkey", "sessions", "acme/valkey/prod/sessions"
 CLAIMS = [f"data-sessions-s0-{ordinal}" for ordinal in range(3)]
@@ -126,3 +144,48 @@ def test_existing_status_overrides_retained_state(api: Api, fake: FakeApi) -> No
     write_status(api, NAMESPACE, INSTANCE, OWNER, InstanceStatus("Ready", primaries={"s0": "sessions-s0-2"}))
     ensure_status(api, NAMESPACE, INSTANCE, OWNER, initial=read_retained_state(api, NAMESPACE, CLAIMS))
     assert recorded_primary(read_status(api, NAMESPACE, INSTANCE)) == 2
+
+
+def test_layout_is_saved_on_a_bounded_number_of_pvcs(api: Api, fake: FakeApi) -> None:
+    shards = range(MAX_FULL_COPIES + 4)
+    claims, layout = [f"data-sessions-s{shard}-0" for shard in shards], {f"s{shard}": str(shard) for shard in shards}
+    for name in claims:
+        claim(fake, name)
+    write_status(api, NAMESPACE, INSTANCE, OWNER, replace(READY, layout=layout))
+    save_retained_state(api, NAMESPACE, INSTANCE, OWNER, claims)
+    annotations = [item["metadata"]["annotations"] for path, item in fake.objects.items() if "/data-" in path]
+    assert sum("layout" in one[RETAINED_STATE_ANNOTATION] for one in annotations) == MAX_FULL_COPIES
+    assert "layout" in read_retained_state(api, NAMESPACE, claims)
+    assert read_retained_state(api, NAMESPACE, claims[-1:])["formed"] == "true", "any PVC shows that data may be lost"
+
+
+def wait_for_pods(fake: FakeApi, *, stopping: int, stuck: int = 0) -> list[str]:
+    """Wait while one of the `stopping` Pods disappears at each poll. Return the paths of the Pods that are left."""
+    paths = [f"{PODS}/sessions-s{shard}-0" for shard in range(stuck + stopping)]
+    for shard, path in enumerate(paths):
+        fake.put(path, pod(shard))
+
+    def stop_one(_method: str, path: str) -> None:
+        if path.startswith(PODS) and len(paths) > stuck:
+            fake.remove(paths.pop())
+
+    fake.fault = stop_one
+    ref = InstanceRef(NAMESPACE, INSTANCE, OWNER, kubeconfig=fake.kubeconfig)
+    wait_for_pods_to_stop(ref, PulumiEngine(None), timeout_s=0.0)
+    return paths
+
+
+def test_destroy_waits_as_long_as_pods_keep_stopping(api: Api, fake: FakeApi) -> None:
+    mark_destroying(api, NAMESPACE, INSTANCE, OWNER)
+    assert wait_for_pods(fake, stopping=3) == []
+
+
+def test_stuck_pod_does_not_block_destroy(api: Api, fake: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+    mark_destroying(api, NAMESPACE, INSTANCE, OWNER)
+    assert len(wait_for_pods(fake, stopping=2, stuck=1)) == 1
+    assert "the last 1 Pod" in capsys.readouterr().err
+
+
+def test_pods_of_an_instance_that_stays_are_not_awaited(api: Api, fake: FakeApi) -> None:
+    write_status(api, NAMESPACE, INSTANCE, OWNER, READY)
+    assert len(wait_for_pods(fake, stopping=3)) == 3

@@ -27,6 +27,7 @@ PROVIDERS = {
     "pulumi-python:dynamic/valkey:Namespace": "valkeyctl.providers.namespace.NamespaceProvider",
     "pulumi-python:dynamic/valkey:Password": "valkeyctl.providers.password.PasswordProvider",
     "pulumi-python:dynamic/valkey:Preflight": "valkeyctl.providers.preflight.PreflightProvider",
+    "pulumi-python:dynamic/valkey:PrerequisiteGuard": "valkeyctl.providers.prerequisites.PrerequisiteGuardProvider",
     "pulumi-python:dynamic/valkey:SentinelMonitor": "valkeyctl.providers.sentinels.SentinelMonitorProvider",
     "pulumi-python:dynamic/valkey:ShardGuard": "valkeyctl.providers.assignment.ShardGuardProvider",
     "pulumi-python:dynamic/valkey:SlotAssignment": "valkeyctl.providers.assignment.SlotAssignmentProvider",

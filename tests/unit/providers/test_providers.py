@@ -27,6 +27,7 @@ from valkeyctl.providers.certificate import IssuedCertificateProvider
 from valkeyctl.providers.namespace import NamespaceProvider
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
+from valkeyctl.providers.prerequisites import PrerequisiteGuardProvider
 from valkeyctl.providers.sentinels import SentinelMonitorProvider
 
 OWNER, OTHER = "acme/valkey/prod/sessions", "acme/valkey/dev/sessions"
@@ -39,6 +40,7 @@ PROVIDERS: list[type[Provider]] = [
     PreflightProvider,
     NamespaceProvider,
     PasswordProvider,
+    PrerequisiteGuardProvider,
     ShardGuardProvider,
     SlotAssignmentProvider,
     AgentCodeProvider,
