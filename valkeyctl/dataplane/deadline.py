@@ -23,10 +23,11 @@ class Milestone(Enum):
     ADDRESSES_ASSIGNED = auto()  # An instance, and the number of its external addresses.
     POD_REMOVED = auto()
     PODS_STOPPED = auto()  # An instance, and the negated number of its remaining Pods.
-    DATA_LOADED = auto()  # The bytes read from an AOF or RDB file.
+    DATA_LOADED = auto()  # The bytes read from an AOF or RDB file at startup.
     RESPONDING = auto()
     PEERS_MET = auto()  # The number of known nodes.
     DATA_RECEIVED = auto()  # The bytes received in a full synchronization.
+    SYNC_LOADED = auto()  # The bytes read from the RDB file of a full synchronization.
     IN_SYNC = auto()
     SWITCHED_OVER = auto()
     SLOTS_OWNED = auto()  # A shard, and the number of slots that it has ever owned.
@@ -93,7 +94,10 @@ class Deadline:
             member = outcome.endpoint.member
             if isinstance(outcome, Unreachable):
                 if outcome.loaded_bytes:
-                    self.record(member, Milestone.DATA_LOADED, outcome.loaded_bytes)
+                    # A replica with a volume loads twice, and its own files may be larger than the primary's RDB file.
+                    synced = (member, Milestone.DATA_RECEIVED) in self._best
+                    milestone = Milestone.SYNC_LOADED if synced else Milestone.DATA_LOADED
+                    self.record(member, milestone, outcome.loaded_bytes)
                 continue
             self.record(member, Milestone.RESPONDING)
             if outcome.link is not None and outcome.link.syncing:

@@ -157,6 +157,13 @@ def test_data_transfer_extends_deadline_unless_it_starts_over(
     assert extended == [True, True, False, False, False, True]
 
 
+def test_loading_a_full_sync_extends_deadline_after_loading_a_larger_aof(clock: Clock, view: View) -> None:
+    deadline = started(absent(view, S11))
+    stages = (loading(view, 100), syncing(view, 40), loading(view, 10), loading(view, 20))
+    assert [extends(deadline, clock, stage) for stage in stages] == [True] * 4
+    assert not any(extends(deadline, clock, stage) for stage in stages[1:]), "a sync that starts over"
+
+
 def test_replication_group_outlasts_timeout_only_while_it_progresses(
     clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
