@@ -8,7 +8,7 @@ from dataclasses import replace
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Client, Dialer, Reply
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.info import parse_info, server_version, supports_atomic_migration
+from valkeyctl.dataplane.info import is_loading, parse_info, server_version, supports_atomic_migration
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, describe_endpoint, member_of_host
 from valkeyctl.dataplane.pool import (
     MAX_PARALLEL,
@@ -87,13 +87,16 @@ def _query_node(session: Client, *, with_settings: bool) -> Outcome:
 
 
 def _supports_jobs(session: Client) -> bool:
-    """Return whether the server supports `parse.JOBS`. Queries its version once per connection."""
+    """Return whether the server accepts `parse.JOBS`. Queries its version once per connection."""
     if session.supports_atomic_migration is None:
-        (reply,) = session.execute([parse.VERSION])
+        (reply,) = session.execute([parse.SERVER_STATE])
         if isinstance(reply, errors.ValkeyctlError):
             raise reply
         try:
-            session.supports_atomic_migration = supports_atomic_migration(server_version(parse_info(reply)))
+            info = parse_info(reply)
+            if is_loading(info):
+                return False  # The server has no migrations yet. It would reject the command, which hides its node ID.
+            session.supports_atomic_migration = supports_atomic_migration(server_version(info))
         except (ValueError, LookupError) as e:
             raise _invalid_reply(session) from e
     return session.supports_atomic_migration

@@ -47,7 +47,7 @@ JOBS: Command = ("CLUSTER", "GETSLOTMIGRATIONS")
 DATASET: Command = ("INFO", "memory", "keyspace")
 #: Makes a replica send its offset to its primary at once. The client gets no reply.
 REQUEST_ACK: Command = ("REPLCONF", "GETACK", "*")
-VERSION: Command = ("INFO", "server")
+SERVER_STATE: Command = ("INFO", "server", "persistence")
 ROLE: Command = ("INFO", "replication")
 SETTINGS: Command = ("CONFIG", "GET", "cluster-node-timeout", "cluster-announce-*")
 _FINAL_JOB_STATES = {
