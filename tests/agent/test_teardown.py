@@ -67,8 +67,9 @@ def test_cluster_switches_over_only_while_it_is_not_being_destroyed(api: Api, ve
 
 
 def destroy(pods: GroupPods) -> None:
-    """Mark the group, run all hooks, and check that no replica was promoted."""
+    """Mark the group, delete its StatefulSet, run all hooks, and check that no replica was promoted."""
     mark_destroying(pods.api, NAMESPACE, INSTANCE, OWNER)
+    pods.fake.remove(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{INSTANCE}-s0")
     for member in (FIRST, SECOND, THIRD):
         assert TEARDOWN_OUTCOME in run_prestop(pods, member), pods.logs()
     assert set(pods.primaries()) <= {FIRST}

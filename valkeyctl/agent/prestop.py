@@ -124,20 +124,14 @@ class TeardownShutdown:
         self._log = log
 
     def prepare(self) -> bool:
-        """Return whether the status marks the instance as being destroyed, and if so prepare the server. Never raises.
+        """Return whether this Pod stops as part of a destroy, and if so prepare the server. Never raises.
 
-        The status is read on every call, because `pulumi up` removes the mark after an interrupted destroy. A status
-        that cannot be read counts as not marked: a needless switchover is harmless, and a missing one is not.
+        A failed request counts as no destroy: a needless switchover is harmless, and a missing one is not.
         """
-        from valkeyctl.kube.status import read_status  # noqa: PLC0415 - slow import
-
         try:
-            status = read_status(
-                self._api().with_timeout(QUERY_S), self._environment.namespace, self._environment.instance
-            )
+            if not self._is_destroyed():
+                return False
         except ValkeyctlError:
-            return False
-        if status is None or not status.destroying:
             return False
         self._log.info(SOURCE, TEARDOWN_OUTCOME)
         try:
@@ -145,6 +139,20 @@ class TeardownShutdown:
         except (OSError, MalformedReplyError) as error:
             self._log.warning(SOURCE, f"cannot prepare the server to stop without a switchover: {error}")
         return True
+
+    def _is_destroyed(self) -> bool:
+        """Return whether the status has the mark of a destroy, and this Pod's workload is deleted. Raises KubeError.
+
+        The mark alone is not enough: an interrupted or targeted destroy leaves it on an instance that keeps serving.
+        """
+        from valkeyctl.kube.client import terminating  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.status import read_status  # noqa: PLC0415 - slow import
+
+        env, api = self._environment, self._api().with_timeout(QUERY_S)
+        status = read_status(api, env.namespace, env.instance)
+        if status is None or not status.destroying:
+            return False
+        return all(terminating(workload) for workload in env.discovery(api, [env.member]).workloads())
 
 
 def disable_failover_on_sigterm(connect_local: Callable[[], ServerConnection]) -> None:

@@ -1,4 +1,4 @@
-"""Tests of `LastCopyGuard`, which delays the shutdown of a primary until a replica is in sync."""
+"""Tests of `LastCopyGuard`, which delays the shutdown of a primary until a replica is in sync, and of its bypass."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import io
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,11 +14,11 @@ from tests.unit.kube.pod_builders import deployment, deployment_pod, pod
 from valkeyctl.agent import prestop
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import ServerPhase, ServerState
-from valkeyctl.agent.prestop import LastCopyGuard
+from valkeyctl.agent.prestop import LastCopyGuard, TeardownShutdown
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError
-from valkeyctl.kube.labels import STILL_SERVING_ANNOTATION
+from valkeyctl.kube.labels import STILL_SERVING_ANNOTATION, status_name
 
 OWN, OTHER, WORKLOAD = "sessions-s0-0", "sessions-s0-1", "sessions-s0"
 ENV = Environment(OWN, "valkey", "sessions", "10.0.0.1", f"{OWN}.sessions-headless.valkey.svc", Member(0, 0))
@@ -170,3 +171,19 @@ def test_initially_unresponsive_primary_still_waits(
     """The server may be forking for a full sync."""
     monkeypatch.setattr(prestop, "UNRESPONSIVE_S", 5.0)
     assert count_polls(kubernetes, (), NO_REPLICAS, with_replica("10.0.0.2")) == 3
+
+
+@pytest.mark.parametrize(("workload", "skips"), [("kept", False), ("terminating", True), ("deleted", True)])
+def test_destroy_mark_skips_the_switchover_only_once_the_workload_is_deleted(
+    kubernetes: FakeKubernetes, workload: str, *, skips: bool
+) -> None:
+    """An interrupted or targeted destroy leaves the mark on an instance that keeps serving."""
+    kubernetes.objects[status_name(ENV.instance)] = {"metadata": {}, "data": {"destroying": "true"}}
+    if workload == "terminating":
+        terminating(kubernetes.objects[WORKLOAD])
+    elif workload == "deleted":
+        del kubernetes.objects[WORKLOAD]
+    prepare_server = Mock()
+    teardown = TeardownShutdown(ENV, lambda: cast("Api", kubernetes), prepare_server, Log(to=io.StringIO()))
+    assert teardown.prepare() is skips
+    assert prepare_server.called is skips
