@@ -204,7 +204,7 @@ class DesiredStateCache:
     """The latest known desired state of a replication group. Thread-safe.
 
     A copy from the API server takes precedence over the mounted file, which may be a minute old, until that file
-    changes.
+    changes. The last state is kept if the file disappears, so that failover continues after an interrupted destroy.
     """
 
     def __init__(self, environment: Environment, addresses: Callable[[], Mapping[Member, str]]) -> None:
@@ -212,6 +212,7 @@ class DesiredStateCache:
         self._environment = environment
         self._addresses = addresses
         self._from_api: DesiredState | None = None
+        self._mounted: DesiredState | None = None
         self._mounted_at_read: DesiredState | None = None
         self.empty = False
         """Whether the instance's status, when last read, reported a dataset without keys."""
@@ -225,7 +226,7 @@ class DesiredStateCache:
     def current(self) -> DesiredState | None:
         """Return the latest known desired state, or None if there is none."""
         mounted = self._read_mounted()
-        return mounted if self._from_api is None or mounted not in (None, self._mounted_at_read) else self._from_api
+        return mounted if self._from_api is None or mounted != self._mounted_at_read else self._from_api
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -269,4 +270,6 @@ class DesiredStateCache:
 
     def _read_mounted(self) -> DesiredState | None:
         state = read_mounted_state(self._environment)
-        return state if state is not None and state.replication is not None else None
+        if state is not None and state.replication is not None:
+            self._mounted = state
+        return self._mounted

@@ -387,7 +387,7 @@ class ReplicationAgentTopology:
         from valkeyctl.kube.desired_state import read_desired_state
 
         if self._desired.current is None:
-            # The mount lags by a minute after a first `pulumi up`, or after one that follows an interrupted destroy.
+            # The mount lags by a minute after a first `pulumi up`.
             env = self._environment
             self._desired.store(read_desired_state(self.local.api().with_timeout(QUERY_S), env.namespace, env.instance))
         state = self._desired.current
