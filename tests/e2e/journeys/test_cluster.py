@@ -221,12 +221,14 @@ def test_all_pods_are_deleted(deployment: Deployment[Cluster], cluster: Cluster,
 
 
 def test_pause_and_resume(deployment: Deployment[Cluster], cluster: Cluster, kube: Kube) -> None:
+    """Each node starts in its former role. Valkey can still fail over afterward, if a primary's Pod started late."""
     before = cluster.ready()
     deployment.change(primaries=None)
     steps.pause_and_resume(deployment, kube)
-    after = cluster.ready()
-    assert node_ids(after) == node_ids(before)
-    assert primaries(after) == primaries(before)
+    assert node_ids(cluster.ready()) == node_ids(before)
+    for pod, node in before.items():
+        log = kube.text(f"{kube.path('pods', cluster.stack.namespace, pod)}/log", container="agent")
+        assert ("starting the server: it is a replica" in log) != node.is_primary, f"{pod}: {log}"
     deployment.assert_nothing_lost()
 
 
