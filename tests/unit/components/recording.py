@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -140,6 +141,14 @@ def _discard_pending_tasks(loop: asyncio.AbstractEventLoop) -> None:
     settings.SETTINGS.outputs.clear()
 
 
+def _size_bytes(request: Any) -> int:
+    """Return the size of a registration without its call stack, which depends on the test that ran the program."""
+    request = copy.deepcopy(request)
+    request.ClearField("sourcePosition")
+    request.ClearField("stackTrace")
+    return request.ByteSize()
+
+
 def _registered(request: Any) -> Registered:
     raw: dict[str, Any] = MessageToDict(request.object)
     return Registered(
@@ -155,7 +164,7 @@ def _registered(request: Any) -> Registered:
         retain_on_delete=request.retainOnDelete if request.HasField("retainOnDelete") else None,
         also_of_type=tuple(alias.spec.type for alias in request.aliases),
         plaintext=json.dumps(json.loads(json.dumps(raw), object_hook=lambda one: None if SECRET in one else one)),
-        size_bytes=request.ByteSize(),
+        size_bytes=_size_bytes(request),
         property_dependencies=frozenset(
             _label(urn) for one in request.propertyDependencies.values() for urn in one.urns
         ),
