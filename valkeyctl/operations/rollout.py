@@ -146,7 +146,10 @@ class Evictor:
 
 
 def is_refused_by(reason: str, budget: str, *, or_shard: bool = True) -> bool:
-    """Return whether an eviction was refused by the PodDisruptionBudget `budget`, `or_shard` by one of its shards'."""
+    """Return whether the eviction error `reason` names the PodDisruptionBudget `budget`.
+
+    With `or_shard`, the PodDisruptionBudgets of the instance's shards match too.
+    """
     suffix = r"(-s\d+)?" if or_shard else ""
     return re.search(rf"disruption budget {re.escape(budget)}{suffix} needs", reason) is not None
 
