@@ -99,7 +99,7 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 def main() -> int:
     """Run the benchmark. Returns 1 if a target is missed."""
-    parser = argument_parser("backup", __doc__, runs=1)
+    parser = argument_parser("backup", __doc__)
     parser.add_argument("--megabytes", type=int, default=1000, help="size of all values (default: %(default)s)")
     parser.add_argument("--size", type=int, default=1024, help="bytes per value (default: %(default)s)")
     parser.add_argument("--version", choices=VERSIONS, default=NEWEST)

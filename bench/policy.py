@@ -57,7 +57,7 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 def main() -> int:
     """Run the benchmark. Returns 1 if a target is missed."""
-    arguments = argument_parser("policy", __doc__, runs=5).parse_args()
+    arguments = argument_parser("policy", __doc__).parse_args()
     samples: list[Sample] = []
     with temporary_sandbox(Kube(), "policy") as sandbox:
         environment = Environment(sandbox, "prod")

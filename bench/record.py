@@ -15,14 +15,14 @@ from typing import Any
 RESULTS = Path(__file__).parent / "results"
 
 
-def argument_parser(benchmark: str, description: str | None, *, runs: int = 3) -> argparse.ArgumentParser:
+def argument_parser(benchmark: str, description: str | None) -> argparse.ArgumentParser:
     """Return a parser with the options `--runs` and `--keep`."""
     parser = argparse.ArgumentParser(
         prog=f"python -m bench.{benchmark}",
         description=description,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("--runs", type=int, default=runs, help="number of repetitions (default: %(default)s)")
+    parser.add_argument("--runs", type=int, default=3, help="number of repetitions (default: %(default)s)")
     parser.add_argument("--keep", action="store_true", help=f"overwrite bench/results/{benchmark}.json")
     return parser
 
@@ -71,7 +71,14 @@ def save(benchmark: str, samples: Sequence[Any], **extra: object) -> None:
 
 
 def _revision() -> str | None:
-    """Return the current commit, with `+` appended if tracked files are modified, or None outside a Git checkout."""
-    command = ["git", "describe", "--always", "--dirty=+", "--exclude=*"]
-    done = subprocess.run(command, cwd=RESULTS.parent, capture_output=True, text=True, check=False)
-    return done.stdout.strip() or None
+    """Return the current commit, or None outside a Git checkout.
+
+    `+` is appended if tracked files are modified. Saved results do not count, so one benchmark can follow another.
+    """
+    commit = _git("rev-parse", "--short", "HEAD")
+    modified = _git("status", "--porcelain", "--untracked-files=no", "--", ":/", ":!.")
+    return commit + ("+" if modified else "") if commit else None
+
+
+def _git(*arguments: str) -> str:
+    return subprocess.run(["git", *arguments], cwd=RESULTS, capture_output=True, text=True, check=False).stdout.strip()

@@ -69,7 +69,7 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 def main() -> int:
     """Run the benchmark. Returns 1 if a target is missed."""
-    parser = argument_parser("up", __doc__, runs=5)
+    parser = argument_parser("up", __doc__)
     parser.add_argument("--shapes", type=parse_shapes, default="3x1,6x1", help="SHARDSxREPLICAS (default: %(default)s)")
     parser.add_argument("--charts", type=Path, help="write a timeline of each update to this Markdown file")
     arguments = parser.parse_args()
