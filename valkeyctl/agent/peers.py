@@ -334,8 +334,14 @@ def is_server_loading(status: MemberStatus) -> bool:
 class RecentStatusCache(Generic[_Status]):
     """A cache of the last status of each peer. Not thread-safe."""
 
-    def __init__(self, keep: Callable[[_Status], bool], now: Callable[[], float] = time.monotonic) -> None:
-        """Create an empty cache. `keep` returns whether to cache a status."""
+    def __init__(
+        self, keep: Callable[[_Status], bool] = lambda _: True, now: Callable[[], float] = time.monotonic
+    ) -> None:
+        """Create an empty cache. `keep` returns whether to cache a status.
+
+        The startup gate keeps every status. A failover keeps only those of loading peers, because the last status of
+        the failed primary would delay it.
+        """
         self._keep = keep
         self._now = now
         self._cached: dict[Member, tuple[float, _Status]] = {}

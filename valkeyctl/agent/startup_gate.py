@@ -27,7 +27,7 @@ from valkeyctl.agent.failover.cluster_takeover import UpstreamVerifier
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
-from valkeyctl.agent.peers import Peers, RecentStatusCache, is_server_loading
+from valkeyctl.agent.peers import Peers, RecentStatusCache
 from valkeyctl.agent.recovery.failed_starts import FailedStarts
 from valkeyctl.agent.runtime import DesiredStateCache, read_mounted_state
 from valkeyctl.agent.self_report import StatusReporter
@@ -301,7 +301,7 @@ class ReplicationStartPolicy(StartPolicy):
         self._peers = peers
         self._desired = desired
         self._failed_starts = FailedStarts(environment, log)
-        self._recent = RecentStatusCache[MemberStatus](is_server_loading)
+        self._recent = RecentStatusCache[MemberStatus]()
 
     def decide(self, waited_s: float) -> StartDecision:
         """Query the peers and apply the failover mode's startup rules.
@@ -443,8 +443,7 @@ class ClusterStartPolicy(StartPolicy):
         self._upstream = upstream
         self._log = log
         self._failed_starts = FailedStarts(environment, log)
-        self._recent = RecentStatusCache[MemberStatus](lambda _: True)
-        """The last status of every peer. One that has reported newer data is still awaited when it stops responding."""
+        self._recent = RecentStatusCache[MemberStatus]()
         self._received: dict[Member, tuple[float, MemberStatus]] = {}
         """The peers' statuses since the last start request, each with the monotonic time of the query."""
 

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import io
 import itertools
 from collections.abc import Collection
 from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
+from tests.unit.agent.fakes import FakePeers, FakeReporter, make_environment
 from tests.unit.agent.replication_statuses import (
     AOF,
     COMPLETE_AOF,
@@ -21,11 +26,13 @@ from tests.unit.agent.replication_statuses import (
     primary,
     replica,
 )
+from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel_rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.agent.startup_gate import ReplicationStartPolicy
 from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.view import Role
@@ -131,6 +138,22 @@ def test_aof_shortens_wait_for_unresponsive_peers() -> None:
     assert isinstance(
         decide("all report me", "nothing", "one empty, one unreachable", DEFAULT_TIMEOUTS.with_aof_s), DelayStart
     )
+
+
+def test_empty_primary_keeps_waiting_for_a_replica_that_misses_a_query(tmp_path: Path) -> None:
+    """A slow failover can outlast the wait for unreachable members, and the replica's agent may then be busy."""
+
+    def rules(me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
+        return start_as(StartupState(me, peers, *QUORUMS["all report me"], ALL, waited_s=waited_s))
+
+    statuses = dict(PEERS["one in sync, one unreachable"])
+    mode, desired = SimpleNamespace(start_as=rules), SimpleNamespace(others=(SECOND, THIRD), has_source=False)
+    fakes: list[Any] = [mode, FakeReporter(down(data=NOTHING)), FakePeers(lambda: statuses), desired]
+    policy = ReplicationStartPolicy(make_environment(tmp_path), *fakes, log=Log(to=io.StringIO()))
+    waited_s = 2 * DEFAULT_TIMEOUTS.absent_s
+    assert policy.decide(waited_s).prepare is None
+    statuses.clear()
+    assert policy.decide(waited_s).prepare is None
 
 
 def test_primary_waits_for_imminent_failover() -> None:
