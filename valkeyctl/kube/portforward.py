@@ -68,7 +68,7 @@ class SocketLike(Protocol):
 
 
 class Tunnel:
-    """One port-forward with a socket-like interface. Not thread-safe."""
+    """One port-forward with a socket-like interface. Only `close` is thread-safe."""
 
     def __init__(self, websocket: Any) -> None:
         self._websocket = websocket
@@ -107,12 +107,11 @@ class Tunnel:
         """Do nothing, because a port-forward cannot be half-closed."""
 
     def close(self) -> None:
-        """Send a close frame and shut down without waiting for the reply. Idempotent."""
-        try:
-            self._websocket.settimeout(1)
-            self._websocket.send_close()
-        except Exception:  # noqa: BLE001, S110 - the connection is being discarded anyway
-            pass
+        """Close the connection, which ends a pending read in another thread. Idempotent.
+
+        No close frame is sent: OpenSSL corrupts its memory if two threads use one connection at the same time.
+        """
+        self._websocket.abort()
         self._websocket.shutdown()
 
     def _next_frame(self) -> bool:

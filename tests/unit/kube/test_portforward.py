@@ -1,12 +1,14 @@
 """Tests of port-forwarding through the API server: ordering, error reporting, timeouts and TLS."""
 
 import json
+import queue
 import socket
 import ssl
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -207,6 +209,28 @@ def test_stream_is_usable_after_read_timeout() -> None:
             tunnel.recv(10)
         tunnel.settimeout(5)
         assert tunnel.recv(10) == b"late"
+
+
+def test_close_from_another_thread_ends_a_read_and_writes_nothing(tmp_path: Path) -> None:
+    """A timeout closes the tunnel this way. Two threads that use one TLS connection corrupt OpenSSL's heap."""
+    authority, reading, received = Authority(tmp_path), threading.Event(), queue.SimpleQueue[bytes]()
+
+    def behave(session: Session) -> None:
+        session.greet(6379)
+        session.send(b"", PING)
+        session.receive()  # The pong shows that the client is inside `recv`.
+        reading.set()
+        received.put(session.connection.recv(100))
+
+    with serving(behave, tls=authority.server("127.0.0.1")) as server, ThreadPoolExecutor() as threads:
+        tunnel = open_tunnel(api_of(server, ca=str(authority.ca)), "valkey", "p", 6379, LONG_WAIT_S)
+        read = threads.submit(tunnel.recv, 10)
+        assert reading.wait(TIMEOUT_S)
+        tunnel.close()
+        assert received.get(timeout=TIMEOUT_S) == b""
+        with suppress(OSError):
+            assert read.result(TIMEOUT_S) == b""
+        assert read.done()
 
 
 def test_handshake_times_out() -> None:
