@@ -251,7 +251,8 @@ def _scenario_rows(scenario: Scenario, samples: Sequence[Sample]) -> Iterator[Ro
     yield Row(f"{name}: did not recover", "", [int(s.recovery_s is None) for s in ours], at_most=0, every_run=True)
 
 
-def _idle_rows(idle: Sequence[IdleUsage]) -> list[Row]:
+def idle_rows(idle: Sequence[IdleUsage]) -> list[Row]:
+    """Summarize the usage of the idle agents against the targets."""
     if not idle:
         return []
     memory, cpu = [usage.memory_mib for usage in idle], [usage.cpu_percent for usage in idle]
@@ -282,7 +283,7 @@ def main() -> int:
             print_sample(sample)
     if arguments.keep:
         save("agent", samples, idle=[asdict(usage) for usage in idle])
-    return report([*rows(samples), *_idle_rows(idle)])
+    return report([*rows(samples), *idle_rows(idle)])
 
 
 if __name__ == "__main__":

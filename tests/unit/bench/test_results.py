@@ -1,6 +1,7 @@
 """The saved benchmark results match the benchmarks' code, and the targets detect a miss."""
 
 import json
+import re
 from dataclasses import asdict
 from importlib import import_module
 from pathlib import Path
@@ -8,7 +9,7 @@ from pathlib import Path
 import pytest
 from pydantic import TypeAdapter
 
-from bench import node_loss, record, replication, stuck_rollout
+from bench import node_loss, record, replication, stuck_rollout, summary
 from bench.table import report
 
 
@@ -19,6 +20,18 @@ def test_saved_result_matches_its_benchmark_schema(path: Path) -> None:
     assert [asdict(sample) for sample in samples] == result["samples"]
     assert {"date", "revision"} <= result.keys()
     assert benchmark.rows(samples)
+
+
+def test_performance_page_shows_the_saved_results() -> None:
+    page = summary.PAGE.read_text()
+    assert summary.update_tables(page, summary.load_all()) == page, "run `python -m bench.summary`"
+
+
+def test_chart_shows_the_saved_results() -> None:
+    """Only the labels are compared, because the coordinates depend on the installed fonts."""
+    labels = set(re.findall(r">([^<]*)</text>", summary.CHART.read_text()))
+    expected = {text for operation, _, label in summary.bars(summary.load_all()) for text in (operation, label)}
+    assert expected <= labels, "run `python -m bench.summary`"
 
 
 def test_saving_overwrites_the_previous_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
