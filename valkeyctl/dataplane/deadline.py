@@ -1,12 +1,14 @@
 """The deadline of one `pulumi up`, which limits the time without progress instead of the total time (ADR 0003).
 
-Progress is a milestone that a member reaches for the first time, or a measurement that exceeds all earlier ones. Both
-are finite, so an operation that only repeats itself, such as a crash-looping Pod, cannot keep extending the deadline.
+Progress is a milestone that a member reaches for the first time, or a measurement that exceeds all earlier ones. A
+data transfer may start over twice. So an operation that only repeats itself, such as a crash-looping Pod,
+cannot keep extending the deadline.
 """
 
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -15,6 +17,9 @@ from typing import Protocol
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, View
+
+#: How many attempts at a load or a full synchronization count as progress. Further attempts indicate a loop.
+MAX_TRANSFER_ATTEMPTS = 3
 
 
 class Milestone(Enum):
@@ -51,6 +56,7 @@ class Deadline:
     at: float
     stall_timeout_s: float = 0.0
     _best: dict[tuple[Hashable, Milestone], int] = field(default_factory=dict[tuple[Hashable, Milestone], int])
+    _restarts: Counter[tuple[Member, Milestone]] = field(default_factory=Counter[tuple[Member, Milestone]])
     _owned: dict[int, SlotSet] = field(default_factory=dict[int, SlotSet])
 
     @classmethod
@@ -84,6 +90,7 @@ class Deadline:
             if (member, Milestone.POD_REMOVED) not in self._best:
                 for milestone in Milestone:
                     self._best.pop((member, milestone), None)
+                    self._restarts.pop((member, milestone), None)
                 self.record(member, Milestone.POD_REMOVED)
 
     def observe_servers(self, outcomes: Iterable[_Server | Unreachable | Absent]) -> None:
@@ -97,13 +104,21 @@ class Deadline:
                     # A replica with a volume loads twice, and its own files may be larger than the primary's RDB file.
                     synced = (member, Milestone.DATA_RECEIVED) in self._best
                     milestone = Milestone.SYNC_LOADED if synced else Milestone.DATA_LOADED
-                    self.record(member, milestone, outcome.loaded_bytes)
+                    self._record_transfer(member, milestone, outcome.loaded_bytes)
                 continue
             self.record(member, Milestone.RESPONDING)
             if outcome.link is not None and outcome.link.syncing:
-                self.record(member, Milestone.DATA_RECEIVED, outcome.link.received_bytes)
+                self._record_transfer(member, Milestone.DATA_RECEIVED, outcome.link.received_bytes)
             elif outcome.link is not None and outcome.link.up:
                 self.record(member, Milestone.IN_SYNC)
+
+    def _record_transfer(self, member: Member, milestone: Milestone, size: int) -> None:
+        """Record that a transfer has reached `size` bytes. A smaller size than before starts a new attempt."""
+        if size < self._best.get((member, milestone), 0):
+            self._restarts[member, milestone] += 1
+            self._best[member, milestone] = size
+        if self._restarts[member, milestone] < MAX_TRANSFER_ATTEMPTS:
+            self.record(member, milestone, size)
 
     def observe_cluster(self, spec: Spec, view: View) -> None:
         """Record the progress of a cluster's servers, membership, planned switchovers and slot migrations."""

@@ -149,19 +149,25 @@ def loading(view: View, loaded_bytes: int) -> View:
 
 
 @pytest.mark.parametrize("transferring", [syncing, loading])
-def test_data_transfer_extends_deadline_unless_it_starts_over(
+def test_data_transfer_extends_deadline_for_three_attempts(
     clock: Clock, view: View, transferring: Callable[[View, int], View]
 ) -> None:
     deadline = started(view)
-    extended = [extends(deadline, clock, transferring(view, size)) for size in (10, 20, 20, 5, 20, 30)]
-    assert extended == [True, True, False, False, False, True]
+
+    def attempt(*sizes: int) -> list[bool]:
+        return [extends(deadline, clock, transferring(view, size)) for size in sizes]
+
+    assert attempt(10, 80, 80) == [True, True, False]
+    assert attempt(5, 20) == attempt(5, 10) == [False, True], "a retry progresses before it reaches the earlier size"
+    assert attempt(5, 90) == attempt(5, 100) == [False, False], "a loop does not progress, even if the dataset grows"
+    deadline.record_replaced([S11])
+    assert attempt(5, 10) == [True, True]
 
 
 def test_loading_a_full_sync_extends_deadline_after_loading_a_larger_aof(clock: Clock, view: View) -> None:
     deadline = started(absent(view, S11))
     stages = (loading(view, 100), syncing(view, 40), loading(view, 10), loading(view, 20))
     assert [extends(deadline, clock, stage) for stage in stages] == [True] * 4
-    assert not any(extends(deadline, clock, stage) for stage in stages[1:]), "a sync that starts over"
 
 
 def test_replication_group_outlasts_timeout_only_while_it_progresses(
