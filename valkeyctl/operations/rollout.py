@@ -28,7 +28,7 @@ from valkeyctl.dataplane.view import View, join_truncated
 from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
-from valkeyctl.kube.pods import DATA_DAMAGED, START_HELD, PodState, delete_pod, evict, read_pod_states
+from valkeyctl.kube.pods import DATA_DAMAGED, START_HELD, PodState, delete_pod, evict, pod_state_of, read_pod_states
 from valkeyctl.kube.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
 from valkeyctl.operations.pod_wait import SidecarWatch, has_failing_sidecar
 from valkeyctl.operations.primary_placement import with_placed_primaries
@@ -319,7 +319,7 @@ class PodReplacer:
         """Try to remove a Pod, and return whether it was removed. `is_first` is false if `step` already removed one.
 
         The instance's own PodDisruptionBudget allows one disruption at a time, which the first Pod of a batch uses up.
-        The other Pods are deleted instead, unless a node drain has reached their shard in the meantime. The budget is
+        The other Pods are deleted instead, unless a drain or a crash has hit their shard in the meantime. The budget is
         also bypassed if a departing Pod or an outdated Pod's sidecar is not Ready and may never be. This is safe
         because the planner has already checked everything that this budget protects.
         """
@@ -339,11 +339,14 @@ class PodReplacer:
         return refusal is None
 
     def _is_shard_undisturbed(self, pod: PodState) -> bool:
-        """Return whether no other Pod of this Pod's shard has been evicted or deleted since the step was planned."""
+        """Return whether no other Pod of this Pod's shard has been deleted or has failed since the step was planned."""
         for other in self.pods:
             if other.member.shard == pod.member.shard and other.member != pod.member:
-                current = self.api.find(path_of("v1", "pods", self.ref.namespace, other.pod))
-                if current is None or terminating(current) or current["metadata"].get("uid", "") != other.uid:
+                found = self.api.find(path_of("v1", "pods", self.ref.namespace, other.pod))
+                if found is None or terminating(found):
+                    return False
+                current = pod_state_of(other.member, found, workload=None)
+                if current.uid != other.uid or not current.server_running or (other.ready and not current.ready):
                     return False
         return True
 

@@ -169,6 +169,11 @@ class ObservedShard:
     desired_primary: int | None
     takes_no_writes: bool = False
 
+    @property
+    def reports_cluster_down(self) -> bool:
+        """Return whether one of the shard's nodes reports `cluster_state:fail`."""
+        return any(isinstance(server, NodeView) and not server.state_ok for server in self.servers.values())
+
 
 @dataclass(frozen=True)
 class PendingWork:
@@ -331,8 +336,10 @@ def _with_rest_of_batch(
     After a batch's switchovers, only the last former primaries may still be resynchronizing. Replacing those alone
     would split the batch, and add a round of waiting.
     """
-    taken = {member.shard for member in unhealthy}
-    others = (entry for entry in queue if entry.shard.index not in taken and _is_partly_updated(instance, entry))
+    skipped = {member.shard for member in unhealthy}
+    # The reconcile plan omits this symptom while it waits for anything else.
+    skipped |= {shard.index for shard, _ in queue if shard.reports_cluster_down}
+    others = (entry for entry in queue if entry.shard.index not in skipped and _is_partly_updated(instance, entry))
     return (*unhealthy, *_next_replicas(others))[:size]
 
 

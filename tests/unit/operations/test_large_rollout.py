@@ -20,6 +20,7 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Done, Plan, Steps
 from valkeyctl.dataplane.steps import Action, Wait
 from valkeyctl.dataplane.view import Absent, ReplicaLink, View
+from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods import PodState
 from valkeyctl.operations import rollout
 from valkeyctl.operations.props import InstanceRef
@@ -54,6 +55,8 @@ class LargeCluster(Rollout[Spec, View, Action]):
         self.primaries = dict.fromkeys(range(SPEC.shards), 0)
         self.replaced_at: dict[Member, float] = {}
         self.drained: set[Member] = set()
+        self.crashed: set[Member] = set()
+        self.unready: set[Member] = set()
         self.most_down = 0
         server = formed(spec_of(1, 0)).view().nodes[Member(0, 0)]
         self._servers = {m: replace(server, endpoint=endpoint(m, "10.0.0.1"), link=IN_SYNC) for m in SPEC.members}
@@ -90,13 +93,23 @@ class LargeCluster(Rollout[Spec, View, Action]):
         return [member for member in self.replaced_at if self._link(member) != IN_SYNC]
 
     def _read_pods(self, _discovery: object, members: Sequence[Member]) -> list[PodState]:
+        running = {member: self._link(member) is not None for member in members}
         return [
-            PodState(m, f"t-{m}", "Running", outdated=m not in self.replaced_at, server_running=bool(self._link(m)))
-            for m in members
+            PodState(m, f"t-{m}", "Running", outdated=m not in self.replaced_at, server_running=up, ready=up)
+            for m, up in running.items()
         ]
 
     def _find_pod(self, path: str) -> dict[str, Any] | None:
-        return None if self._members[path.rpartition("/")[2]] in self.drained else {"metadata": {}}
+        name = path.rpartition("/")[2]
+        member = self._members[name]
+        if member in self.drained:
+            return None
+        state: dict[str, object] = {"terminated": {"exitCode": 137}} if member in self.crashed else {"running": {}}
+        status = {
+            "conditions": [{"type": "Ready", "status": str(member not in self.unready)}],
+            "containerStatuses": [{"name": SERVER_CONTAINER, "state": state}],
+        }
+        return {"metadata": {"name": name}, "status": status}
 
     def _evict(self, api: object, namespace: str, pod: str, **_: object) -> str:
         if self._down():
@@ -193,8 +206,9 @@ def test_crash_looping_pod_times_out_and_is_named(cluster: LargeCluster) -> None
 BATCH = Replace((Member(0, 1), Member(1, 1), Member(2, 1)))
 
 
-def test_batch_stops_at_shard_whose_primary_was_evicted_meanwhile(cluster: LargeCluster) -> None:
-    cluster.drained.add(Member(2, 0))
+@pytest.mark.parametrize("fault", ["drained", "crashed", "unready"])
+def test_batch_stops_at_shard_whose_primary_failed_meanwhile(cluster: LargeCluster, fault: str) -> None:
+    getattr(cluster, fault).add(Member(2, 0))
     assert cluster.replacer.replace(BATCH)
     assert list(cluster.replaced_at) == [Member(0, 1), Member(1, 1)]
 

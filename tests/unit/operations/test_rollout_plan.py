@@ -136,6 +136,14 @@ def test_resynchronizing_former_primary_does_not_split_its_batch() -> None:
     assert next_step(rollout, view) == Replace((S10,)), "a downgrade must not reach a healthy Pod"
 
 
+def test_batch_keeps_the_replica_of_a_primary_that_is_not_serving() -> None:
+    rollout = simulate_rollout(spec_of(4, 1), parallel=2)
+    rollout.take(Replace((S01, S11)))
+    rollout.take(SwitchPrimaries({0: 1, 1: 1}))
+    view = change(change(rollout.world.view(), S11, state_ok=False), S00, link=DOWN)
+    assert next_step(rollout, view) == Replace((S00,))
+
+
 def test_preview_states_batch_size() -> None:
     rollout = simulate_rollout(spec_of(3, 1))
     cluster = ObservedCluster(rollout.spec, rollout.world.view())
