@@ -9,11 +9,12 @@ import statistics
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, field, replace
+from itertools import chain
 
 from bench.baseline import cluster as baseline_cluster
 from bench.namespaces import temporary_sandbox
-from bench.record import argument_parser, print_sample, save
+from bench.record import argument_parser, core_ms, print_sample, save
 from bench.table import Row, report
 from tests.e2e.harness import pod_processes
 from tests.e2e.harness.client import Client
@@ -59,7 +60,7 @@ class Scenario:
 
 
 @dataclass(frozen=True)
-class Sample:
+class Recovery:
     """One run of one scenario. `lost_writes` and `recovery_s` are None if the cluster did not recover in time."""
 
     scenario: str
@@ -67,6 +68,7 @@ class Sample:
     lost_writes: int | None
     gap_ms: float
     recovery_s: float | None
+    core_ms: float = field(default_factory=core_ms)
 
 
 @dataclass(frozen=True)
@@ -75,6 +77,9 @@ class IdleUsage:
 
     memory_mib: float
     cpu_percent: float
+
+
+Sample = Recovery | IdleUsage
 
 
 def _kill_primary(shard: int) -> Callable[[FaultInjector], None]:
@@ -159,7 +164,7 @@ SCENARIOS = (
 )
 
 
-def measure(kube: Kube, scenarios: Sequence[Scenario]) -> Iterator[Sample]:
+def measure(kube: Kube, scenarios: Sequence[Scenario]) -> Iterator[Recovery]:
     """Run each scenario and its baseline once. Deploy a new cluster for another spec, or if one does not recover."""
     pending = list(scenarios)
     while pending:
@@ -180,7 +185,7 @@ def measure(kube: Kube, scenarios: Sequence[Scenario]) -> Iterator[Sample]:
                     break
 
 
-def _inject(scenario: Scenario, cluster: FaultInjector, client: Client, *, baseline: bool) -> Sample:
+def _inject(scenario: Scenario, cluster: FaultInjector, client: Client, *, baseline: bool) -> Recovery:
     if scenario.under_load:
         with client.writing(INSTANCE, wait=scenario.wait_replicas, every_ms=5, max_gap_ms=None) as writes:
             time.sleep(BEFORE_S)
@@ -195,7 +200,7 @@ def _inject(scenario: Scenario, cluster: FaultInjector, client: Client, *, basel
         scenario.inject(cluster)
         recovery_s, gap_ms = _recovery_s(cluster, started), 0.0
     lost = len(client.lost(INSTANCE, acknowledged)) if recovery_s is not None else None
-    return Sample(scenario.name, baseline, lost, gap_ms, recovery_s)
+    return Recovery(scenario.name, baseline, lost, gap_ms, recovery_s)
 
 
 def _recovery_s(
@@ -226,15 +231,16 @@ def measure_idle(kube: Kube, seconds: float = 60.0) -> list[IdleUsage]:
 
 def rows(samples: Sequence[Sample]) -> list[Row]:
     """Summarize the samples against the targets."""
-    return [
-        row
-        for scenario in SCENARIOS
-        if (matching := [sample for sample in samples if sample.scenario == scenario.name])
-        for row in _scenario_rows(scenario, matching)
-    ]
+    table: list[Row] = []
+    for scenario in SCENARIOS:
+        if matching := [s for s in samples if isinstance(s, Recovery) and s.scenario == scenario.name]:
+            table += _scenario_rows(scenario, matching)
+    if idle := [s for s in samples if isinstance(s, IdleUsage)]:
+        table += _idle_rows(idle)
+    return table
 
 
-def _scenario_rows(scenario: Scenario, samples: Sequence[Sample]) -> Iterator[Row]:
+def _scenario_rows(scenario: Scenario, samples: Sequence[Recovery]) -> Iterator[Row]:
     name = scenario.name
     ours = [s for s in samples if not s.baseline]
     if scenario.under_load:
@@ -251,10 +257,7 @@ def _scenario_rows(scenario: Scenario, samples: Sequence[Sample]) -> Iterator[Ro
     yield Row(f"{name}: did not recover", "", [int(s.recovery_s is None) for s in ours], at_most=0, every_run=True)
 
 
-def idle_rows(idle: Sequence[IdleUsage]) -> list[Row]:
-    """Summarize the usage of the idle agents against the targets."""
-    if not idle:
-        return []
+def _idle_rows(idle: Sequence[IdleUsage]) -> list[Row]:
     memory, cpu = [usage.memory_mib for usage in idle], [usage.cpu_percent for usage in idle]
     return [
         Row("idle agent: memory", "MiB", memory, at_most=TARGET_IDLE_MEMORY_MIB, every_run=True),
@@ -274,16 +277,14 @@ def main() -> int:
     scenarios = [scenario for scenario in SCENARIOS if arguments.only in scenario.name]
     if arguments.no_baseline:
         scenarios = [replace(scenario, baseline=None) for scenario in scenarios]
-    idle = [] if arguments.only else measure_idle(kube)
-    for usage in idle:
-        print_sample(usage)
     for _ in range(arguments.runs):
-        for sample in measure(kube, scenarios):
+        idle = [] if arguments.only else measure_idle(kube)
+        for sample in chain(idle, measure(kube, scenarios)):
             samples.append(sample)
             print_sample(sample)
     if arguments.keep:
-        save("agent", samples, idle=[asdict(usage) for usage in idle])
-    return report([*rows(samples), *idle_rows(idle)])
+        save("agent", samples)
+    return report(rows(samples))
 
 
 if __name__ == "__main__":

@@ -50,6 +50,7 @@ def measure(stack: Stack) -> Sample:
 def rows(samples: Sequence[Sample]) -> list[Row]:
     """Summarize the samples against the targets."""
     return [
+        Row("preview", "s", [sample.with_pack_s for sample in samples], [sample.without_pack_s for sample in samples]),
         Row("load the pack", "s", [sample.load_s for sample in samples], at_most=TARGET_LOAD_S),
         Row("evaluate the rules", "s", [sample.evaluation_s for sample in samples], at_most=TARGET_EVALUATION_S),
     ]

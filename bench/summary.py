@@ -67,8 +67,6 @@ def load(benchmark: str) -> Result:
     """Read `results/<benchmark>.json` and evaluate it against the benchmark's current targets."""
     module, saved = import_module(f"bench.{benchmark}"), json.loads((RESULTS / f"{benchmark}.json").read_text())
     rows: list[Row] = module.rows(TypeAdapter(list[module.Sample]).validate_python(saved["samples"]))
-    if "idle" in saved:
-        rows += module.idle_rows(TypeAdapter(list[module.IdleUsage]).validate_python(saved["idle"]))
     return Result(saved["date"], saved["revision"], {row.name: row for row in rows})
 
 

@@ -7,13 +7,13 @@ must already be present on the local cluster.
 
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from bench.baseline import cluster as baseline_cluster
 from bench.baseline.common import export_manifests
 from bench.namespaces import baseline_namespace, temporary_sandbox
-from bench.record import argument_parser, parse_shapes, print_sample, save
+from bench.record import argument_parser, core_ms, parse_shapes, print_sample, save
 from bench.table import Row, report
 from tests.e2e.harness import probe
 from tests.e2e.harness.events import Mark
@@ -34,6 +34,7 @@ class Sample:
     up_s: float
     noop_up_s: float
     baseline_s: float
+    core_ms: float = field(default_factory=core_ms)
 
 
 def measure(kube: Kube, shards: int, replicas: int, *, charts: list[str]) -> Sample:
