@@ -181,14 +181,15 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 
 def _scenario_rows(architecture: str, scenario: str, samples: Sequence[Sample]) -> Iterator[Row]:
-    def row(name: str, unit: str, value: Callable[[Sample], float], **targets: Any) -> Row:
+    def row(name: str, unit: str, value: Callable[[Sample], float], *, compare: bool = True, **targets: Any) -> Row:
         ours = [value(sample) for sample in samples if not sample.baseline]
-        baseline = [value(sample) for sample in samples if sample.baseline]
+        baseline = [value(sample) for sample in samples if compare and sample.baseline]
         return Row(f"{architecture}, {scenario}: {name}", unit, ours, baseline, **targets)
 
     key = (architecture, scenario)
     if scenario not in FAULTS:
-        yield row("time", "s", lambda s: s.seconds, at_most=TARGET_S.get(key))
+        # Both clients observe the same update, so only the creation has a baseline with its own duration.
+        yield row("time", "s", lambda s: s.seconds, compare=scenario == CREATE, at_most=TARGET_S.get(key))
     if scenario != CREATE:
         yield row("write gap", "ms", lambda s: s.gap_ms, at_most=TARGET_GAP_MS.get(key))
         yield row("lost writes", "", lambda s: s.lost_writes, at_most=MAX_LOST_WRITES[scenario], every_run=True)
@@ -198,7 +199,7 @@ def _scenario_rows(architecture: str, scenario: str, samples: Sequence[Sample]) 
     if scenario == FREEZE:
         # Only Lease failover fences a thawed primary. With Sentinel it accepts writes until it is reconfigured.
         allowed = 0 if architecture == REPLICA else None
-        yield row("stale primaries", "", lambda s: s.stale_primaries, at_most=allowed, every_run=True)
+        yield row("stale primaries", "", lambda s: s.stale_primaries, compare=False, at_most=allowed, every_run=True)
 
 
 def main() -> int:

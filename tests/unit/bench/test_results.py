@@ -62,3 +62,11 @@ def test_sentinel_failover_over_15_s_misses_target(slowest_s: int, exit_code: in
         for seconds in (1, 1, slowest_s)
     ]
     assert report(replication.rows(samples)) == exit_code
+
+
+def test_replication_compares_only_what_the_baseline_measures() -> None:
+    rows = summary.load("replication").rows
+    assert rows["failover, create: time"].baseline
+    assert rows["failover, rollout: write gap"].baseline
+    assert not rows["failover, rollout: time"].baseline
+    assert not rows["failover, freeze: stale primaries"].baseline
