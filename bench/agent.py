@@ -156,7 +156,7 @@ SCENARIOS = (
         max_gap_ms=FAILOVER_GAP_MS,
     ),
     Scenario("kill all primaries", _IN_MEMORY, _kill_all_primaries),
-    Scenario("delete all Pods", _IN_MEMORY, _delete_all_pods, under_load=False, max_recovery_s=12),
+    Scenario("delete all Pods", _IN_MEMORY, _delete_all_pods, under_load=False, max_lost_writes=0, max_recovery_s=12),
     Scenario("kill a primary with RDB", _RDB, _kill_primary(0), max_lost_writes=5, max_gap_ms=FAILOVER_GAP_MS),
     Scenario(
         "delete all Pods with AOF", _AOF, _delete_all_pods, under_load=False, max_lost_writes=0, max_recovery_s=15

@@ -35,6 +35,12 @@ class Comparison:
 
 _SCRIPT, _BARE = "kubectl and valkey-cli", "Bare Pulumi program"
 COMPARISONS = (
+    Comparison("up", "3x1: first up", "Deploy 3×1", _SCRIPT),
+    Comparison("up", "6x1: first up", "Deploy 6×1", _SCRIPT),
+    Comparison("replication", "replica, create: time", "Deploy the replica topology", _SCRIPT),
+    Comparison("replication", "failover, create: time", "Deploy the failover topology", _SCRIPT),
+    Comparison("cluster_create", "9.1: 32x1", "Form 32×1 from running servers", "valkey-cli"),
+    Comparison("slot_migration", "8.1: migrate", "Migrate 4,096 slots key by key, Valkey 8.1", "valkey-cli"),
     Comparison("cluster_operations", "scale-out: time", "Scale out from 3 to 4 shards", _SCRIPT),
     Comparison("cluster_operations", "scale-in: time", "Scale in from 4 to 3 shards", _SCRIPT),
     Comparison("cluster_operations", "rollout: time", "Rolling update of 3×1", _SCRIPT),
@@ -44,8 +50,13 @@ COMPARISONS = (
     Comparison("cluster_operations", "scale-in: write gap", "Write gap in a scale-in", _SCRIPT),
     Comparison("cluster_operations", "rollout: write gap", "Write gap in a rolling update", _SCRIPT),
     Comparison("cluster_operations", "switchover: write gap", "Write gap in a switchover", "`CLUSTER FAILOVER`"),
+    Comparison("agent", "delete a primary's Pod: write gap", "Write gap in a Pod deletion", "`CLUSTER FAILOVER`"),
+    Comparison("agent", "kill a primary: write gap", "Write gap after a server crash", "Valkey without agents"),
+    Comparison("replication", "failover, kill: write gap", "Write gap in a Sentinel failover", "A Sentinel client"),
     Comparison("backup", "backup", "Back up 1 GB", "`valkey-cli --rdb`"),
     Comparison("backup", "restore", "Restore 1 GB", "`valkey-cli --pipe`"),
+    Comparison("backup", "import from a server", "Import 1 GB from a server", "`valkey-cli --pipe`"),
+    Comparison("policy", "preview", "Preview 16×2 with the policy pack", "Without the pack"),
     Comparison("pulumi_overhead", "preview 3x2", "Preview 3×2", _BARE),
     Comparison("pulumi_overhead", "preview 32x2", "Preview 32×2", _BARE),
     Comparison("pulumi_overhead", "preview 128x2", "Preview 128×2", _BARE),
