@@ -119,7 +119,7 @@ def _build(missing: list[Recipe], progress: Progress) -> None:
     go = golang.find(progress)
     total_s = sum(recipe.cost_s for recipe in missing)
     names = ", ".join(recipe.name for recipe in missing)
-    progress.log(f"Building {names} with {go.version}; a first build takes up to {total_s // 60 + 1} minutes")
+    progress.log(f"Building {names} with {go.version}; a first build takes about {total_s // 60 + 1} minutes")
     executor = ThreadPoolExecutor(max_workers=_MAX_PARALLEL_BUILDS)
     try:
         builds = [

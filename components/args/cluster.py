@@ -94,9 +94,9 @@ class Rollout(Model):
 
     max_parallel_shards: Annotated[int, between(1, MAX_SHARDS, f"must be 1 to {MAX_SHARDS}")] | None = Field(
         default=None,
-        description="Number of shards to update at a time. Defaults to a quarter of `shards`, rounded down, and at "
-        "least 1. Within a shard, Pods are replaced one by one: first the replicas, each in sync before the next, and "
-        "then the primary after a switchover.",
+        description=f"Maximum number of shards to update at a time, from 1 to {MAX_SHARDS}. Defaults to a quarter of "
+        "`shards`, rounded down, and at least 1. Within a shard, Pods are replaced one by one: first the replicas, "
+        "each in sync before the next, and then the primary after a switchover.",
     )
 
 
