@@ -58,11 +58,15 @@ class FailureDetails:
 
 @dataclass(frozen=True)
 class PrimaryChange:
-    """A failover or switchover between two Pods. `time` is when it was observed, in RFC 3339 format."""
+    """A failover or switchover between two Pods. `time` is when it was observed, in RFC 3339 format.
+
+    `count` is the number of shards whose primary had changed in that observation. Their order is unknown.
+    """
 
     time: str
     old_primary: str
     new_primary: str
+    count: int = 1
 
 
 @dataclass(frozen=True)
@@ -75,12 +79,13 @@ class PrimaryHistory:
     def after(self, primaries: Mapping[str, str], observed_at: str) -> PrimaryHistory:
         """Return the history after an observation of `primaries`."""
         observed = {shard: pod for shard, pod in primaries.items() if pod}
-        changes = (
+        changes = [
             PrimaryChange(observed_at, self.primaries[shard], pod)
             for shard, pod in observed.items()
             if self.primaries.get(shard, pod) != pod
-        )
-        return PrimaryHistory({**self.primaries, **observed}, next(changes, self.last_change))
+        ]
+        last_change = replace(changes[0], count=len(changes)) if changes else self.last_change
+        return PrimaryHistory({**self.primaries, **observed}, last_change)
 
 
 @dataclass(frozen=True)

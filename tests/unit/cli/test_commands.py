@@ -162,3 +162,4 @@ def test_last_failover_is_recorded_across_a_time_without_primary(api: Api, monke
     assert observe("2", s1="c") is None
     assert observe("3", s0="b", s1="c") == PrimaryChange("3", "a", "b")
     assert observe("4", s0="b", s1="c") == PrimaryChange("3", "a", "b")
+    assert observe("5", s0="a", s1="d") == PrimaryChange("5", "b", "a", count=2), "their order is unknown"
