@@ -44,7 +44,7 @@ COMPARISONS = (
     Comparison("cluster_operations", "scale-out: time", "Scale out from 3 to 4 shards", _SCRIPT),
     Comparison("cluster_operations", "scale-in: time", "Scale in from 4 to 3 shards", _SCRIPT),
     Comparison("cluster_operations", "rollout: time", "Rolling update of 3×1", _SCRIPT),
-    Comparison("rollout", "parallel rollout: time", "Rolling update of 12×1, 3 shards at a time", "One shard at a time"),
+    Comparison("rollout", "parallel rollout: time", "Rolling update of 12×1 in batches of 3", "One shard at a time"),
     Comparison("cluster_operations", "switchover: time", "Switchover, whole command", "`CLUSTER FAILOVER`"),
     Comparison("cluster_operations", "scale-out: write gap", "Write gap in a scale-out", _SCRIPT),
     Comparison("cluster_operations", "scale-in: write gap", "Write gap in a scale-in", _SCRIPT),
