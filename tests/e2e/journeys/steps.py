@@ -219,6 +219,13 @@ def exercise_users(deployment: Deployment[Any]) -> None:
     )
 
 
+def restart_clients(deployment: Deployment[Any]) -> None:
+    """Replace the client Pods after a password change, because the kubelet updates a mounted Secret with a delay."""
+    for instance in deployment.instances:
+        instance.client.remove()
+        instance.client.start()
+
+
 def change_password(deployment: Deployment[Any]) -> None:
     """Rotate all passwords with `auth.rotate`, then set one by hand. No server may restart and no request may fail."""
     stack, before = deployment.stack, process_ids(deployment)
@@ -254,9 +261,7 @@ def change_password(deployment: Deployment[Any]) -> None:
     assert not any(record.errors for record in records), records
     assert process_ids(deployment) == before
     assert object_uids(kube, stack.namespace, "pods") == pods, "no Sentinel is replaced either"
-    for instance in deployment.instances:
-        instance.client.remove()
-        instance.client.start()  # A new Pod reads the new password; a mounted Secret would lag behind.
+    restart_clients(deployment)
     eventually(
         "every server has a new primaryauth",
         lambda: config_values(deployment, "primaryauth").isdisjoint(old_primaryauth),
@@ -341,3 +346,4 @@ def destroy_and_recreate(deployment: Deployment[Any], kube: Kube) -> None:
     assert object_uids(kube, stack.namespace, "persistentvolumeclaims") == claims
     deployment.apply()
     assert object_uids(kube, stack.namespace, "persistentvolumeclaims") == claims
+    restart_clients(deployment)  # The new deployment has generated new passwords.
