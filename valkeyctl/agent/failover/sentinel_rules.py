@@ -43,7 +43,7 @@ class StartupState:
         quorum: The Sentinels' replies.
         reported_primary: The primary in the Sentinels' newest configuration; None if there is none or it is not a
             member.
-        members: The members in the spec.
+        members: The members in the spec; empty until the agent has read it.
         formed: Whether the replication group has been Ready before.
         persistent: Whether the members' volumes outlive their Pods.
         waited_s: Seconds waited so far.
@@ -124,11 +124,12 @@ def _promotion_delay_s(state: StartupState) -> float:
             state.timeouts.alive_s if unfinished or any(status.running for status in ahead) else state.timeouts.stuck_s
         )
     answered, expected = 1 + len(state.peers), len(state.members)
-    if has_synced or answered >= expected:
+    if has_synced or (state.members and answered >= expected):
         return 0.0
     if unfinished:
         return state.timeouts.alive_s if state.persistent else state.timeouts.absent_s
-    return 0.0 if answered >= majority(expected) else state.timeouts.stuck_s
+    # A new instance on retained volumes is not formed, so its startup gate has not waited for the last primary.
+    return 0.0 if state.formed and answered >= majority(expected) else state.timeouts.stuck_s
 
 
 def _comes_first(state: StartupState, ranking: CandidateRanking, member: Member, *, has_synced: bool) -> bool:

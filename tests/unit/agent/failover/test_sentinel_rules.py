@@ -326,6 +326,23 @@ def test_restarted_replica_waits_for_peers_with_possibly_newer_data(
     assert waits_s == 0.0 or not may_replace(replace(at, waited_s=waits_s - 0.1))
 
 
+@pytest.mark.parametrize(
+    ("peers", "members"),
+    [
+        pytest.param({}, (), id="the spec is not known yet"),
+        pytest.param({THIRD: from_disk(THIRD, OLDER)}, ALL, id="a majority is back"),
+    ],
+)
+def test_replica_on_retained_volume_waits_for_the_last_primary(
+    peers: PeerStatuses, members: Collection[Member]
+) -> None:
+    """After a destroy, Sentinels with retained volumes can fail over before the new instance is formed."""
+    quorum, reported = QUORUMS["all report another"]
+    at = StartupState(from_disk(ME, NEWER), peers, quorum, reported, members, formed=False)
+    assert not may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.stuck_s - 0.1))
+    assert may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.stuck_s))
+
+
 def test_without_volumes_peers_are_awaited_only_briefly() -> None:
     quorum, reported = QUORUMS["all report another"]
     at = StartupState(from_disk(ME, NOTHING), {}, quorum, reported, ALL, waited_s=DEFAULT_TIMEOUTS.absent_s)
