@@ -55,8 +55,8 @@ def _show(console: Console, overview: Overview) -> None:
         line.append(f"  Valkey {overview.server_version}")
     console.print(line)
     if change := overview.last_failover:
-        line = f"last failover or switchover: {change.time}, {change.old_primary} -> {change.new_primary}"
-        console.print(Text(f"{line} (one of {change.count} observed at that time)" if change.count > 1 else line))
+        text = f"last failover or switchover: {change.time}, {change.old_primary} -> {change.new_primary}"
+        console.print(Text(f"{text} (one of {change.count} observed at that time)" if change.count > 1 else text))
     if overview.source:
         console.print(Text(_source_line(overview.source)))
     if overview.backup:

@@ -168,6 +168,8 @@ def test_loading_a_full_sync_extends_deadline_after_loading_a_larger_aof(clock: 
     deadline = started(absent(view, S11))
     stages = (loading(view, 100), syncing(view, 40), loading(view, 10), loading(view, 20))
     assert [extends(deadline, clock, stage) for stage in stages] == [True] * 4
+    retries = [[extends(deadline, clock, stage) for stage in stages[1:]] for _ in range(3)]
+    assert [any(retry) for retry in retries] == [True, True, False], "a sync that keeps starting over"
 
 
 def test_replication_group_outlasts_timeout_only_while_it_progresses(
