@@ -15,7 +15,7 @@ from valkeyctl.cli.doctor import Level, diagnose
 from valkeyctl.cli.logs import Container, InstanceLogs, LogLine, container_statuses
 from valkeyctl.cli.members import MemberOverview
 from valkeyctl.cli.report import REDACTED, redact, sanitized, secret_names
-from valkeyctl.cli.tables import print_log
+from valkeyctl.cli.tables import print_log, print_overviews
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.errors import ApiBusyError
@@ -163,3 +163,12 @@ def test_last_failover_is_recorded_across_a_time_without_primary(api: Api, monke
     assert observe("3", s0="b", s1="c") == PrimaryChange("3", "a", "b")
     assert observe("4", s0="b", s1="c") == PrimaryChange("3", "a", "b")
     assert observe("5", s0="a", s1="d") == PrimaryChange("5", "b", "a", count=2), "their order is unknown"
+
+
+@pytest.mark.parametrize(("count", "suffix"), [(1, ""), (3, " (one of 3 observed at that time)")])
+def test_status_counts_simultaneous_primary_changes(
+    capsys: pytest.CaptureFixture[str], count: int, suffix: str
+) -> None:
+    change = PrimaryChange("12:00", "a", "b", count=count)
+    print_overviews([Overview("valkey", "sessions", "Ready", last_failover=change)], if_empty="")
+    assert f"12:00, a -> b{suffix}\n" in capsys.readouterr().out
