@@ -73,9 +73,12 @@ test-versions:
 test-clients:
 	$(PYTEST) tests/clients
 
-# Tests that share a deployment are in one xdist group.
+# Tests that share a deployment are in one xdist group. More than two instances under write load on two cores starve the
+# servers until their probes fail, and each test of `replication` runs two instances.
+E2E_WORKERS = 2
+test-replication: E2E_WORKERS = 1
 $(addprefix test-,$(E2E_PARTS)): test-%: local-cluster
-	$(E2E) -n 3 --dist loadgroup tests/e2e/$*
+	$(E2E) -n $(E2E_WORKERS) --dist loadgroup tests/e2e/$*
 
 # These stop nodes and cut networks, which would disturb any other test.
 $(addprefix test-,$(EXCLUSIVE_PARTS)): test-%: local-cluster
