@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -62,9 +63,12 @@ def accepts(pod: SyncPod, user: str, password: str) -> bool:
     return True
 
 
+def connect_admin(pod: SyncPod) -> valkey.Valkey:
+    return connect(pod, ADMIN, AppliedConfig(pod.environment.run).passwords(ADMIN).current.decode())
+
+
 def as_admin(pod: SyncPod, command: str) -> Any:
-    password = AppliedConfig(pod.environment.run).passwords(ADMIN).current.decode()
-    with connect(pod, ADMIN, password) as client:
+    with connect_admin(pod) as client:
         client.response_callbacks.clear()
         return client.execute_command(*command.split())
 
@@ -112,10 +116,16 @@ def test_changed_secret_is_applied_and_an_emptied_one_is_reported(env: SyncEnv) 
 
 def test_disabling_a_user_closes_its_connections(env: SyncEnv) -> None:
     pod = env.pod
-    with connect(pod, "app", "one"), connect(pod, "default", env.password.decode()):
+    # Authenticate the observer first: until AUTH, a connection belongs to `default` and would be closed too.
+    with connect_admin(pod) as admin, connect(pod, "app", "one"), connect(pod, "default", env.password.decode()):
+
+        def connected_users() -> set[str]:
+            clients: Any = admin.client_list()
+            return {client["user"] for client in clients}
+
+        assert connected_users() >= {"app", "default"}
         write_users(env, replace(APP, enabled=False), replace(DEFAULT, enabled=False))
-        eventually(lambda: "user=app" not in as_admin(pod, "CLIENT LIST"), lambda: env.logs)
-        eventually(lambda: "user=default" not in as_admin(pod, "CLIENT LIST"), lambda: env.logs)
+        eventually(lambda: connected_users().isdisjoint({"app", "default"}), lambda: env.logs)
     assert not accepts(pod, "app", "one")
     assert not accepts(pod, "default", env.password.decode())
 
@@ -130,7 +140,8 @@ def test_disabled_default_loses_no_transaction_on_a_replica_or_in_the_aof(
         as_admin(replica, f"REPLICAOF {primary.address} {PORT}")
         eventually(lambda: "master_link_status:up" in as_admin(replica, "INFO"))
         write_users(env, replace(DEFAULT, enabled=False), replace(OPEN, rules="~* +@all"))
-        eventually(lambda: all(accepts(pod, "open", "any") for pod in env.pods), lambda: env.logs)
+        # Poll the logs, because disabling `default` would close a connection that is about to authenticate.
+        eventually(lambda: len(re.findall("applied the ACL: .*open", env.logs)) == len(env.pods), lambda: env.logs)
         primary.stopping.set()  # The spec has no AOF, so the agent would turn it off.
         as_admin(primary, "CONFIG SET appendonly yes")
         eventually(
