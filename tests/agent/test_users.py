@@ -142,6 +142,7 @@ def test_disabled_default_loses_no_transaction_on_a_replica_or_in_the_aof(
         write_users(env, replace(DEFAULT, enabled=False), replace(OPEN, rules="~* +@all"))
         # Poll the logs, because disabling `default` would close a connection that is about to authenticate.
         eventually(lambda: len(re.findall("applied the ACL: .*open", env.logs)) == len(env.pods), lambda: env.logs)
+        assert all(accepts(pod, "open", "any") for pod in env.pods)
         primary.stopping.set()  # The spec has no AOF, so the agent would turn it off.
         as_admin(primary, "CONFIG SET appendonly yes")
         eventually(
