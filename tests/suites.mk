@@ -73,8 +73,8 @@ test-versions:
 test-clients:
 	$(PYTEST) tests/clients
 
-# Tests that share a deployment are in one xdist group. More than two instances under write load on two cores starve the
-# servers until their probes fail, and each test of `replication` runs two instances.
+# Tests that share a deployment are in one xdist group. Three workers can starve the servers of CPU on two cores.
+# `replication` has one worker, because many of its tests run two instances under write load.
 E2E_WORKERS = 2
 test-replication: E2E_WORKERS = 1
 $(addprefix test-,$(E2E_PARTS)): test-%: local-cluster
