@@ -21,6 +21,8 @@ def evaluate_stack(rule: Rule, resources: Sequence[Resource], params: Params, co
     The stack check receives all resources, because a resource in scope can depend on one that is not. The violations
     are filtered by scope and exemptions afterwards.
     """
+    # The engine lists resources in registration order, which varies between runs.
+    resources = sorted(resources, key=lambda resource: resource.urn)
     found = list(rule.stack_check(resources, params, context)) if rule.stack_check is not None else []
     if rule.check is not None and rule.includes_related and not applies_to_all(params):
         related = [resource for resource in resources if not is_valkey(resource) and serves_valkey(resource, resources)]

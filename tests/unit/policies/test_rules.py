@@ -61,6 +61,16 @@ def test_message_has_resource_reason_fix_and_link_but_no_password(rule: str, cas
         assert "hunter2" not in message
 
 
+@pytest.mark.parametrize(("rule", "case"), BAD_IDS)
+def test_violations_do_not_depend_on_registration_order(rule: str, case: str) -> None:
+    bad = BAD[rule][case]
+    forward, backward = (
+        sorted(map(BY_NAME[rule].format_violation, run_rule(rule, bad, resources)))
+        for resources in (bad.resources, bad.resources[::-1])
+    )
+    assert forward == backward
+
+
 @pytest.mark.parametrize(("rule", "case"), GOOD_IDS)
 def test_good_case_passes(rule: str, case: str) -> None:
     assert run_rule(rule, GOOD[rule][case]) == []
