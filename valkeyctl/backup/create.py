@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from hashlib import sha256
+from itertools import cycle
 
 from valkeyctl.backup.dataset import volatile_hash_count
 from valkeyctl.backup.manifest import Manifest, ShardFile, new_name, write_manifest
@@ -134,16 +135,20 @@ class BackupRun:
     def _choose_source(self, shard: Shard, primary: ServerState) -> ServerState:
         """Return a new observation of a replica that has reached the offset of `primary`, or else of the primary."""
         deadline = time.monotonic() + self.catch_up_s
-        candidates = [replica.endpoint for replica in shard.replicas]
-        while candidates and time.monotonic() < deadline:
-            endpoint = candidates.pop(0)
+        # A replica may be unreachable only briefly, e.g. until its node applies the NetworkPolicy to this new Pod.
+        candidates = [replica.endpoint for replica in shard.replicas] or [
+            endpoint
+            for member, endpoint in self.servers.endpoints().items()
+            if member.shard == shard.number and member != primary.endpoint.member
+        ]
+        for endpoint in cycle(candidates):
+            if time.monotonic() >= deadline:
+                break
             with suppress(ValkeyctlError):
                 replica = self.servers.observe(endpoint)
-                if replica.follows(primary):
-                    if replica.offset >= primary.offset:
-                        return replica
-                    candidates.append(endpoint)
-                    time.sleep(_POLL_S)
+                if replica.follows(primary) and replica.offset >= primary.offset:
+                    return replica
+            time.sleep(_POLL_S)
         return self.servers.observe(primary.endpoint)
 
     def _upload(self, file: str, chunks: Iterator[bytes]) -> tuple[int, str, int]:

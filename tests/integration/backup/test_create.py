@@ -20,9 +20,10 @@ from tests.integration.backup.instances import assert_exact_copy, backup_run, cl
 from valkeyctl.backup import create
 from valkeyctl.backup.manifest import list_backups
 from valkeyctl.backup.report import Reporter
+from valkeyctl.backup.sources import Servers, ServerState
 from valkeyctl.backup.storage import DirectoryStorage, Writer
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.slots import SlotSet, coverage_problem, planned_layout
 
 SOURCE, TARGET = Member(0, 0), Member(1, 0)
@@ -99,6 +100,20 @@ def test_source_is_a_replica_that_has_all_acknowledged_writes(tmp_path: Path) ->
     assert [backup.shards[0].source for backup in (from_replica, from_primary)] == ["sessions-s0-2", "sessions-s0-0"]
     for manifest in (from_replica, from_primary):
         assert_exact_copy(NEWEST, storage, manifest, keys)
+
+
+def test_briefly_unreachable_replica_is_still_the_source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    observe, failures = Servers.observe, [ValkeyctlError("connection refused")] * 3
+
+    def failing_at_first(self: Servers, endpoint: Endpoint) -> ServerState:
+        if endpoint.member == SECOND and failures:
+            raise failures.pop()
+        return observe(self, endpoint)
+
+    monkeypatch.setattr(Servers, "observe", failing_at_first)
+    with group(NEWEST, 1) as servers:
+        manifest = backup_run(servers, DirectoryStorage(tmp_path)).run()
+    assert (manifest.shards[0].source, failures) == ("sessions-s0-1", [])
 
 
 def test_transfer_is_repeated_if_its_source_dies(tmp_path: Path) -> None:
