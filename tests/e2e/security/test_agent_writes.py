@@ -18,6 +18,8 @@ from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 from tests.e2e.harness.webhook import rewriting_images
 from tests.e2e.journeys.steps import MISSING_IMAGE
 
+pytestmark = pytest.mark.xdist_group("agent-writes")
+
 ADMISSION = "/apis/admissionregistration.k8s.io/v1"
 OTHER_PYTHON = "python:3.13-slim"
 SENTINEL_POD = f"{INSTANCE}-sentinel-0"

@@ -14,6 +14,8 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox, tiny
 
+pytestmark = pytest.mark.xdist_group("networking")
+
 DOMAIN = "cluster.local"
 NAMES = ("sessions", "cache", "orders")
 KEYS = list(range(50))

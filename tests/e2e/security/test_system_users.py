@@ -10,6 +10,8 @@ from tests.e2e.harness.replication import FAILOVER, REPLICA, sentinel_section, s
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.journeys import steps
 
+pytestmark = pytest.mark.xdist_group("system-users")
+
 #: The grace period of a previous password, plus a margin for a busy machine, in seconds.
 EXPIRY_S = 200
 
