@@ -132,6 +132,7 @@ def test_tls_cluster_client_follows_a_failover_through_node_ports(exposed: Expos
     write_keys(client)
     assert nodes_of(client) == set(addresses.values())
 
+    pods = exposed.pod_uids()
     kube.delete("pods", exposed.stack.namespace, "ports-s0-0")
     key = next(key for key in KEYS if client.keyslot(key) < 5000)
 
@@ -146,6 +147,8 @@ def test_tls_cluster_client_follows_a_failover_through_node_ports(exposed: Expos
         fresh = exposed.cluster_client("ports", addresses["s1-0"], **tls)
         return nodes_of(fresh) == set(addresses.values())
 
+    # The terminating Pod announces that address too.
+    eventually("the Pod is replaced", lambda: bool(exposed.pod_uids() - pods), timeout_s=FAILOVER_TIMEOUT_S)
     retried("the agents attach the new Pod, which announces the same address", replacement_has_joined)
 
 

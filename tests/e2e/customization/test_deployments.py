@@ -1,7 +1,6 @@
 """A cache with `workloadType: Deployment`, from its first `pulumi up` to `pulumi destroy`. The tests run in order."""
 
 import json
-import re
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -131,7 +130,10 @@ def test_bad_image_reaches_one_replica_and_the_next_rollout_replaces_one_pod_at_
     assert before.keys() - cluster.pods().keys() == {probe.replica_of(before, 0).pod}
 
     cache.change(image=None, restart="once")
-    assert re.search(r"replace Pods of shard 2: s2-1, then switch over .* s2-0", stack.run("preview").log.diagnostics())
+    # Either member can be the primary, depending on where the scheduler placed the Pods.
+    old, new = (role(before, 2).member.removeprefix(f"{INSTANCE}-") for role in (probe.primary_of, probe.replica_of))
+    expected = f"replace Pods of shard 2: {new}, then switch over from {old} to {new}, then {old}"
+    assert expected in stack.run("preview").log.diagnostics()
     with cache.writing(must_recover=True), counting_ready_members(cluster) as counts:
         cache.apply()
     assert min(counts) == len(before) - 1

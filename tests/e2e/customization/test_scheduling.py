@@ -12,11 +12,14 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 
+pytestmark = pytest.mark.xdist_group("scheduling")
+
 PINNED = "orders"
 REQUIRED = {"mode": "Required"}
+#: Every node has this key. The scheduler ignores all preferred spreads on a node that lacks the key of one of them.
 TYPO = {
     "maxSkew": 1,
-    "topologyKey": "example.com/rack",
+    "topologyKey": "kubernetes.io/os",
     "whenUnsatisfiable": "ScheduleAnyway",
     "labelSelector": {"matchLabels": {"valkey.io/cluster": INSTANCE}},
 }
