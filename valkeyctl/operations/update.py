@@ -43,6 +43,8 @@ from valkeyctl.operations.topology.external import await_external_addresses
 
 #: Seconds for which requests are retried when the API server stops responding during an update.
 API_RETRY_S = 15.0
+#: Seconds to wait for the first Ready Pod after the servers are reconciled. The default probe runs every 2 s.
+READY_POD_TIMEOUT_S = 30.0
 _POLL_INTERVAL_S = 0.3
 _MAX_LISTED_PODS = 4
 
@@ -145,6 +147,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
             show_progress=engine.progress,
             check_interrupted=context.check_interrupted,
         )
+        _await_ready_pod(updater, context)
         if bootstrap.is_due:
             # From the first key on, the agents must protect the data as they do in any formed instance.
             reporter.record_formed(updater.finish().health)
@@ -160,6 +163,27 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
     if not context.formed:
         _publish(topology.desired, context.api, formed=True)
     return {**result.outputs, **bootstrap.outputs, "formed": True}
+
+
+def _await_ready_pod(updater: Updater, context: UpdateContext) -> None:
+    """Wait until one Pod is Ready, so that resources that depend on the instance can connect to its Service.
+
+    The readiness probes of a new cluster pass only after its slots are assigned. A timeout is only a warning: the
+    servers are reconciled, and a cause such as a full volume must not block the rest of the update.
+    """
+    ref, until = updater.session.ref, time.monotonic() + READY_POD_TIMEOUT_S
+    while pods := updater.watch.read_pods(updater.session.spec.members):
+        if any(pod.ready and not pod.terminating for pod in pods):
+            return
+        context.check_interrupted()
+        if time.monotonic() >= until:
+            context.engine.warn(
+                f"Service {ref.instance} has no endpoints: no Pod became Ready within {READY_POD_TIMEOUT_S:.0f} s. "
+                f"Find the cause with `kubectl -n {ref.namespace} describe pod {pods[0].pod}`."
+            )
+            return
+        context.engine.waiting("waiting for a Pod to pass its readiness probe")
+        time.sleep(_POLL_INTERVAL_S)
 
 
 def _report_failure(error: ValkeyctlError, updater: Updater, reporter: ProgressReporter) -> ValkeyctlError:

@@ -28,11 +28,12 @@ from valkeyctl.dataplane.view import View
 from valkeyctl.kube.client import connect
 from valkeyctl.kube.desired_state import read_desired_state
 from valkeyctl.kube.errors import LeaseHeldError
-from valkeyctl.operations import drift, pod_wait
+from valkeyctl.operations import drift, pod_wait, update
 from valkeyctl.operations.progress import UpdateFailedError
 from valkeyctl.operations.scale_in import ShardStillNeededError
 from valkeyctl.operations.topology import cluster as topology
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
+from valkeyctl.providers.pulumi_compat import PulumiEngine
 
 OWNER, PASSWORD = "acme/valkey/prod/sessions", "very-secret-password"
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
@@ -40,6 +41,7 @@ STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
 DESIRED_STATE = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
 SHARDS, REPLICAS = 3, 1
+UNREADY = [{"type": "Ready", "status": "False"}]
 
 
 @dataclass
@@ -49,15 +51,16 @@ class ClusterEnv:
     fake: FakeApi
     fleet: Fleet
 
-    def publish(self, *excluded: Member) -> None:
-        """Write the StatefulSets, and the Pods of all running servers except `excluded`."""
+    def publish(self, *excluded: Member, **status: Any) -> None:
+        """Write the StatefulSets, and the Pods of all running servers except `excluded`. See `pod` for `status`."""
         for shard in range(SHARDS):
             created = workload(shard)
             created["metadata"] |= {"uid": f"uid-{shard}", "namespace": "valkey"}
             self.fake.put(f"{SETS}/sessions-s{shard}", created)
         for member, endpoint in self.fleet.directory().items():
             if member not in excluded:
-                self.fake.put(f"{PODS}/{endpoint.pod}", pod(member.shard, member.ordinal, podIP=endpoint.address))
+                created = pod(member.shard, member.ordinal, podIP=endpoint.address, **status)
+                self.fake.put(f"{PODS}/{endpoint.pod}", created)
 
     def props(self, **more: Any) -> dict[str, Any]:
         inputs = {
@@ -152,6 +155,34 @@ def test_create_forms_cluster_and_second_diff_is_empty(env: ClusterEnv, capsys: 
     everything = json.dumps([outs, [o for path, o in env.fake.objects.items() if path != SECRET]])
     assert PASSWORD not in everything
     assert base64.b64encode(PASSWORD.encode()).decode() not in everything
+
+
+@pytest.mark.core
+def test_create_waits_until_a_pod_is_ready(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The readiness probes pass only after the slots are assigned. Until then, the Service has no endpoint."""
+    polls: list[str] = []
+
+    def pass_probes_on_third_poll(_engine: PulumiEngine, message: str) -> None:
+        if "readiness probe" in message:
+            polls.append(message)
+            if len(polls) == 3:
+                env.publish()
+
+    monkeypatch.setattr(PulumiEngine, "waiting", pass_probes_on_third_poll)
+    env.publish(conditions=UNREADY)
+    assert env.create()["phase"] == "Ready"
+    assert len(polls) == 3
+
+
+def test_create_warns_if_no_pod_becomes_ready(
+    env: ClusterEnv, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(update, "READY_POD_TIMEOUT_S", 0.5)
+    env.publish(conditions=UNREADY)
+    assert env.create()["phase"] == "Ready"
+    output = capsys.readouterr().err
+    assert "Service sessions has no endpoints" in output
+    assert "kubectl -n valkey describe pod sessions-s0-0" in output
 
 
 def test_briefly_unresponsive_servers_are_not_drift(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
