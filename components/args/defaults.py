@@ -270,7 +270,7 @@ _RULE_INPUTS: Mapping[str, Collection[str]] = {
     "appendonly": ("persistence",),
     "save": ("persistence",),
     "min-replicas-to-write": ("replicas",),
-    "maxmemory": ("resources", "persistence"),
+    "maxmemory": ("resources",),
     "migration": ("version", "image"),
     "networking": ("version", "image", "shards", "replicas", "sentinel"),
     "handover": ("primary", "replicas"),

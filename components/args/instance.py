@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 import pulumi
 from pydantic import AfterValidator, Field, PlainValidator
 
+from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT
 from valkeyctl.providers import Connection
 
 from ..config import validate
 from ..config.validate import (
-    MAXMEMORY_PERCENT_IN_MEMORY,
-    MAXMEMORY_PERCENT_PERSISTENT,
     MIN_AGENT_MEMORY,
     ConfigValue,
     to_strings,
@@ -504,6 +503,5 @@ def _maxmemory_problem(args: InstanceSettings, value: int) -> str:
     limit = args.resources.limits.memory
     if limit is None or value < size_bytes(limit):
         return ""
-    share = MAXMEMORY_PERCENT_IN_MEMORY if args.persistence is None else MAXMEMORY_PERCENT_PERSISTENT
-    default = f"omit maxmemory to use the default, {share}% of the limit"
+    default = f"omit maxmemory to use the default, {MAXMEMORY_PERCENT}% of the limit"
     return f"must be below the memory limit; the limit is {limit}; {default}"

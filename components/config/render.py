@@ -12,7 +12,8 @@ from typing import Any
 
 from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
-from valkeyctl.dataplane.info import OUTPUT_BUFFER_LIMIT, directive, loadmodule_directive
+from valkeyctl.dataplane.info import directive, loadmodule_directive
+from valkeyctl.dataplane.memory_budget import MAXMEMORY, OUTPUT_BUFFER_LIMIT, MemoryBudget
 
 from ..args.cluster import ClusterSettings
 from ..args.modules import is_module_setting
@@ -22,9 +23,7 @@ from ..manifests import tls
 from .validate import (
     ALIASES,
     canonical,
-    default_maxmemory,
     is_applied,
-    replica_buffer,
     reserved_reason,
     value_problem,
 )
@@ -261,16 +260,18 @@ def _effective_settings(args: Settings) -> dict[str, str]:
         if is_module_setting(name) or is_applied(name, kinds, cluster=args.cluster_mode)
     }
     settings = {**_defaults(args), **{name: normalize(name, str(value)) for name, value in applied.items()}}
-    if args.resources.limits.memory:
-        buffer = replica_buffer(size_bytes(args.resources.limits.memory), memory_bytes(settings["maxmemory"]))
-        # The last entry for a client class wins, so a replica limit in `config` overrides this one.
-        settings[OUTPUT_BUFFER_LIMIT] = f"replica {buffer} 0 0 {settings.get(OUTPUT_BUFFER_LIMIT, '')}"
-    return settings
+    if not args.resources.limits.memory:
+        return settings
+    maxmemory = memory_bytes(settings[MAXMEMORY]) if MAXMEMORY in settings else None
+    budget = MemoryBudget(size_bytes(args.resources.limits.memory), maxmemory).directives()
+    # The last entry for a client class wins, so `config` overrides only the classes that it names.
+    output_limits = f"{budget[OUTPUT_BUFFER_LIMIT]} {settings.get(OUTPUT_BUFFER_LIMIT, '')}"
+    return {**budget, **settings, OUTPUT_BUFFER_LIMIT: output_limits}
 
 
 def _defaults(args: Settings) -> dict[str, str]:
     persistent = args.persistence is not None
-    defaults = {
+    return {
         **(CLUSTER_DEFAULTS if args.cluster_mode else {}),
         **(SLOT_MIGRATION_DEFAULTS if args.cluster_mode and is_9_or_newer(args.server_image) else {}),
         # The AOF holds all but the last second of writes, so additional RDB snapshots would only cost forks.
@@ -278,10 +279,6 @@ def _defaults(args: Settings) -> dict[str, str]:
         "save": "",
         **(tls.client_auth_directive(args.tls.client_auth) if args.tls else {}),
     }
-    if args.resources.limits.memory:
-        limit = size_bytes(args.resources.limits.memory)
-        defaults["maxmemory"] = str(default_maxmemory(limit, persistent=persistent))
-    return defaults
 
 
 CLUSTER_DEFAULTS = {

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from fnmatch import fnmatchcase
 
-from valkeyctl.dataplane.info import OUTPUT_BUFFER_LIMIT
+from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits
 from valkeyctl.dataplane.model import CLIENT_PORT
 
 from ..args.validation import Problem, did_you_mean, memory_bytes
@@ -177,32 +177,8 @@ def _patterns(table: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]
 # ----------------------------------------------------------------------------------------------------------------------
 # Memory sizing.
 
-#: Default `maxmemory`, as a percentage of the memory limit.
-#:
-#: The rest is headroom for memory that `maxmemory` does not bound: copy-on-write pages during a fork (up to the whole
-#: dataset if every key is rewritten), replica and client buffers, the replication backlog, fragmentation, and the
-#: server itself. A persistent instance needs more, because it forks for every AOF rewrite, most often under the
-#: heaviest writes. An in-memory instance forks only for a full sync.
-MAXMEMORY_PERCENT_IN_MEMORY = 75
-MAXMEMORY_PERCENT_PERSISTENT = 60
-
 #: Minimum memory limit of a server. It covers the backlog and a few clients, without any keys.
 MIN_SERVER_MEMORY = "32Mi"
-
-
-def default_maxmemory(limit_bytes: int, *, persistent: bool) -> int:
-    """Return the default `maxmemory` in bytes for a container memory limit."""
-    return limit_bytes * (MAXMEMORY_PERCENT_PERSISTENT if persistent else MAXMEMORY_PERCENT_IN_MEMORY) // 100
-
-
-def replica_buffer(limit_bytes: int, maxmemory: int) -> int:
-    """Return the replica output buffer limit in bytes: half of the memory above `maxmemory`, and never 0 (unlimited).
-
-    A primary keeps buffering for an unresponsive replica until it times out after a minute. The other half covers all
-    other overhead. Slot migration uses a separate buffer with the same limit.
-    """
-    return max(1, (limit_bytes - maxmemory) // 2)
-
 
 #: Minimum memory limit of an agent. A reconcile needs 40 MiB with all modules imported, plus memory for the plan.
 MIN_AGENT_MEMORY = "64Mi"
@@ -451,7 +427,7 @@ def canonical(name: str, value: str, *, kind: str, defaults: Mapping[str, str]) 
     """
     word, *words = kind.split(" ")
     if name == OUTPUT_BUFFER_LIMIT:
-        return _format_buffer_limits({**_parse_buffer_limits(defaults.get(name, "")), **_parse_buffer_limits(value)})
+        return _format_buffer_limits({**buffer_limits(defaults.get(name, "")), **buffer_limits(value)})
     if word == "enum":
         return next((known for known in words if known.lower() == value.lower()), value)
     return _NORMALIZERS[word](value)
@@ -473,12 +449,6 @@ _NORMALIZERS: dict[str, Callable[[str], str]] = {
     "special": lambda value: " ".join(value.split()),
     "text": str,
 }
-
-
-def _parse_buffer_limits(value: str) -> dict[str, tuple[str, ...]]:
-    """Parse `client-output-buffer-limit` into a map from client class to (hard limit, soft limit, seconds)."""
-    words = value.replace("slave", "replica").split()
-    return {words[index]: tuple(words[index + 1 : index + 4]) for index in range(0, len(words), 4)}
 
 
 def _format_buffer_limits(classes: Mapping[str, tuple[str, ...]]) -> str:

@@ -60,8 +60,6 @@ from components.args.validation import SecretKey  # noqa: E402
 from components.config.render import NODE_TIMEOUT_MS, base_file, live_file  # noqa: E402
 from components.config.validate import (  # noqa: E402
     LEGACY_NAMES,
-    MAXMEMORY_PERCENT_IN_MEMORY,
-    MAXMEMORY_PERCENT_PERSISTENT,
     reserved_directives,
     reserved_for_replication,
     reserved_reason,
@@ -69,6 +67,7 @@ from components.config.validate import (  # noqa: E402
 from components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of  # noqa: E402
 from settings import Kubernetes  # noqa: E402
 from tools import generate_input_types  # noqa: E402
+from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT  # noqa: E402
 
 _MARKED = re.compile(r"(<!-- begin ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 #: Defaults that the tables omit: an empty map, list or string.
@@ -190,7 +189,6 @@ def _word(value: object) -> str:
 def defaults() -> Iterator[str]:
     """Return the table of the settings whose default differs from the server's."""
     lowest, highest = NODE_TIMEOUT_RANGE
-    share = f"{MAXMEMORY_PERCENT_IN_MEMORY}% of the memory limit, or {MAXMEMORY_PERCENT_PERSISTENT}% with `persistence`"
     return table(
         [
             ("Setting", "Default", "Reason"),
@@ -206,13 +204,23 @@ def defaults() -> Iterator[str]:
             ),
             (
                 "`maxmemory`",
-                share,
+                f"{MAXMEMORY_PERCENT}% of the memory limit",
                 "The remainder is for buffers, and for copy-on-write pages during a fork.",
             ),
             (
+                "`maxmemory-clients`",
+                "An eighth of the memory limit",
+                "Clients that read their replies too slowly are disconnected before the server runs out of memory.",
+            ),
+            (
                 "`client-output-buffer-limit`",
-                "For the `replica` class, half of the memory that `maxmemory` leaves free",
-                "The primary buffers writes for a lost replica for a minute, and must not run out of memory.",
+                "An eighth of the memory limit; for replicas, half of the memory that `maxmemory` leaves free",
+                "It bounds one large reply, and the writes that a primary buffers for a lost replica.",
+            ),
+            (
+                "`client-query-buffer-limit`, `proto-max-bulk-len`",
+                "A quarter of the memory limit, up to Valkey's defaults",
+                "They bound one request, and a string that `APPEND`, `SETRANGE` or `SETBIT` extends.",
             ),
             (
                 "`slot-migration-max-failover-repl-bytes`",

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits
 from valkeyctl.dataplane.model import Address
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -252,8 +253,6 @@ def minor_version_tuple(version: str) -> tuple[int, int] | None:
 # ----------------------------------------------------------------------------------------------------------------------
 # Settings: rendering valkey.conf directives and comparing them with `CONFIG GET`.
 
-#: The setting that limits output buffers by client class.
-OUTPUT_BUFFER_LIMIT = "client-output-buffer-limit"
 #: Settings that take several arguments in valkey.conf, so their value must not be quoted as a whole.
 MULTI_ARG_SETTINGS = frozenset({"bind", "save", OUTPUT_BUFFER_LIMIT, "latency-tracking-info-percentiles"})
 #: The event classes that `A` stands for in `notify-keyspace-events`.
@@ -311,18 +310,13 @@ def _parse_events(value: str) -> object:
     return flags - {"n"} if flags >= set(_ALL_EVENTS) else flags
 
 
-def _parse_buffers(value: str) -> object:
-    words = value.replace("slave", "replica").split()
-    return {words[i]: words[i + 1 : i + 4] for i in range(0, len(words), 4)}
-
-
 def _parse_numbers(value: str) -> object:
     return [round(float(word), 6) for word in value.split()]  # The server reports six decimal places.
 
 
 _NORMALIZERS: dict[str, Callable[[str], object]] = {
     "notify-keyspace-events": _parse_events,
-    OUTPUT_BUFFER_LIMIT: _parse_buffers,
+    OUTPUT_BUFFER_LIMIT: buffer_limits,
     "latency-tracking-info-percentiles": _parse_numbers,
     "save": _parse_numbers,
 }

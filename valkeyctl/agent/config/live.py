@@ -14,17 +14,16 @@ from typing import TypeAlias
 from valkeyctl.agent.client import RawErrorReply, ServerConnection, info_fields
 from valkeyctl.agent.config.files import read_consistent
 from valkeyctl.dataplane.info import (
-    OUTPUT_BUFFER_LIMIT,
     changed_settings,
     is_partly_reported,
     listed_replicas,
     parse_config_get,
 )
+from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Directives. They are applied in a single `CONFIG SET`, so either all of them change or none does.
 
-MAXMEMORY = "maxmemory"
 MIN_REPLICAS = "min-replicas-to-write"
 _LINE = re.compile(r'(?P<name>[\w-]+) (?:"(?P<quoted>(?:[^"\\]|\\.)*)"|(?P<plain>.+))')
 
@@ -130,8 +129,9 @@ def desired_config(
             postponed[MAXMEMORY] = (
                 f"{maxmemory} is too high for this Pod's memory limit, {memory_limit}; it applies to the next Pod"
             )
-        if limit_grows and OUTPUT_BUFFER_LIMIT in desired:
-            postponed[OUTPUT_BUFFER_LIMIT] = "it is sized for the new memory limit; it applies when the Pod is replaced"
+        if limit_grows:
+            reason = "it is sized for the new memory limit; it applies when the Pod is replaced"
+            postponed |= {name: reason for name in DIRECTIVES if name != MAXMEMORY and name in desired}
     min_replicas, awaited = desired.get(MIN_REPLICAS, ""), 0
     if min_replicas.isdigit() and int(min_replicas) > max(in_sync, int(before.get(MIN_REPLICAS, "0"))):
         awaited = int(min_replicas)

@@ -1,0 +1,143 @@
+"""The division of a server container's memory limit, and the directives that enforce it (ADR 0030). Pure.
+
+    limit = data and client buffers (70%) + replication buffers (15%) + copy-on-write and overhead (15%)
+
+Valkey counts client buffers and the replication backlog toward `maxmemory`, but not the rest. No directive bounds
+copy-on-write, so the agent's memory guard delays writes when the container approaches its limit.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+MIB = 1 << 20
+
+MAXMEMORY = "maxmemory"
+MAXMEMORY_CLIENTS = "maxmemory-clients"
+OUTPUT_BUFFER_LIMIT = "client-output-buffer-limit"
+QUERY_BUFFER_LIMIT = "client-query-buffer-limit"
+MAX_BULK_LENGTH = "proto-max-bulk-len"
+DIRECTIVES = (MAXMEMORY, MAXMEMORY_CLIENTS, OUTPUT_BUFFER_LIMIT, QUERY_BUFFER_LIMIT, MAX_BULK_LENGTH)
+"""The directives whose defaults depend on the memory limit."""
+
+MAXMEMORY_PERCENT = 70
+"""The default `maxmemory`, as a percentage of the limit."""
+LARGEST_VALUE_PERCENT = 10
+"""The largest request or reply that the defaults allow, as a percentage of the limit.
+
+It is below the share of all clients, because the allocator rounds a buffer up by as much as a quarter.
+"""
+# Valkey's own defaults. The budget never raises them.
+_VALKEY_QUERY_BUFFER, _VALKEY_BULK_LENGTH = 1024 * MIB, 512 * MIB
+_VALKEY_PUBSUB_HARD, _VALKEY_PUBSUB_SOFT, _VALKEY_PUBSUB_SOFT_S = 32 * MIB, 8 * MIB, 60
+_MAX_RESERVE = 512 * MIB
+
+
+@dataclass(frozen=True)
+class MemoryBudget:
+    """The shares of one memory limit. All sizes are in bytes.
+
+    Attributes:
+        limit: The memory limit of the server container.
+        configured_maxmemory: The `maxmemory` in the spec, or None for the default.
+    """
+
+    limit: int
+    configured_maxmemory: int | None = None
+
+    @property
+    def maxmemory(self) -> int:
+        """Return the memory for data, client buffers and the replication backlog. 0 means no limit."""
+        default = self.limit * MAXMEMORY_PERCENT // 100
+        return default if self.configured_maxmemory is None else self.configured_maxmemory
+
+    @property
+    def client_buffers(self) -> int:
+        """Return the memory of all clients together, above which the server disconnects the largest."""
+        return self.limit // 8
+
+    @property
+    def largest_request(self) -> int:
+        """Return the bound on one request or string, which also applies to clients with `CLIENT NO-EVICT`."""
+        return self.limit // 4
+
+    @property
+    def replication_buffer(self) -> int:
+        """Return the output buffer limit of replicas: half of the memory above `maxmemory`, and never 0 (unlimited).
+
+        All replicas share one buffer. Slot migration uses a separate buffer with the same limit.
+        """
+        return max(1, (self.limit - self.maxmemory) // 2)
+
+    @property
+    def reserve(self) -> int:
+        """Return the memory that absorbs the writes between two checks of the memory guard."""
+        return min(self.limit // 8, _MAX_RESERVE)
+
+    @property
+    def throttle_at(self) -> int:
+        """Return the container's usage at which the memory guard delays writes."""
+        return self.limit - self.reserve
+
+    @property
+    def critical_at(self) -> int:
+        """Return the container's usage at which the memory guard ends the server's child process."""
+        return self.limit - self.reserve // 4
+
+    def directives(self) -> dict[str, str]:
+        """Return the value of each of `DIRECTIVES`, in the form that `CONFIG GET` returns."""
+        clients = self.client_buffers
+        pubsub = f"{min(clients, _VALKEY_PUBSUB_HARD)} {min(clients, _VALKEY_PUBSUB_SOFT)} {_VALKEY_PUBSUB_SOFT_S}"
+        return {
+            MAXMEMORY: str(self.maxmemory),
+            MAXMEMORY_CLIENTS: str(clients),
+            # `maxmemory-clients` is checked only between commands, so it does not stop one large reply.
+            OUTPUT_BUFFER_LIMIT: f"normal {clients} 0 0 replica {self.replication_buffer} 0 0 pubsub {pubsub}",
+            QUERY_BUFFER_LIMIT: str(min(self.largest_request, _VALKEY_QUERY_BUFFER)),
+            MAX_BULK_LENGTH: str(min(self.largest_request, _VALKEY_BULK_LENGTH)),
+        }
+
+
+def limit_for(maxmemory: int) -> int:
+    """Return the smallest limit, in bytes and a multiple of 64 MiB, whose default `maxmemory` is at least this."""
+    step = 64 * MIB
+    return max(1, math.ceil(maxmemory * 100 / MAXMEMORY_PERCENT / step)) * step
+
+
+def fit_to_limit(settings: Mapping[str, str], *, spec_limit: int | None, actual_limit: int | None) -> dict[str, str]:
+    """Return `settings` for a container whose memory limit may be lower than the one in its Pod template.
+
+    A LimitRange, an admission webhook or an in-place resize can cause that. Each of `DIRECTIVES` is then at most its
+    default for `actual_limit`. A higher limit changes nothing, because the other members may not have it.
+
+    Args:
+        settings: Directives in the form that `CONFIG GET` returns.
+        spec_limit: The limit in the Pod template in bytes, or None if it has none.
+        actual_limit: The container's limit in bytes, or None if it has none or it is unknown.
+    """
+    if actual_limit is None or (spec_limit is not None and actual_limit >= spec_limit):
+        return dict(settings)
+    fitted = MemoryBudget(actual_limit).directives()
+    for name in fitted.keys() & settings.keys():
+        lower = _lower_buffer_limits if name == OUTPUT_BUFFER_LIMIT else _lower
+        fitted[name] = lower(settings[name], fitted[name])
+    return {**settings, **fitted}
+
+
+def buffer_limits(value: str) -> dict[str, tuple[str, ...]]:
+    """Parse `client-output-buffer-limit` into a map from client class to (hard limit, soft limit, seconds)."""
+    words = value.replace("slave", "replica").split()
+    return {words[index]: tuple(words[index + 1 : index + 4]) for index in range(0, len(words), 4)}
+
+
+def _lower(value: str, bound: str) -> str:
+    """Return the lower of two limits, where 0 is no limit. A percentage of `maxmemory` follows that, and is kept."""
+    return value if value.endswith("%") or 0 < int(value) < int(bound) else bound
+
+
+def _lower_buffer_limits(value: str, bound: str) -> str:
+    bounds = buffer_limits(bound)
+    classes = {**bounds, **buffer_limits(value)}
+    return " ".join(" ".join((name, _lower(hard, bounds[name][0]), *soft)) for name, (hard, *soft) in classes.items())
