@@ -656,6 +656,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 self._environment(),
                 self._agent_mounts(),
                 announces_node_ports=args.cluster_mode and is_9_or_newer(args.server_image),
+                memory_limit=args.resources.limits.memory,
             ),
             config_hash=start_hash(self._files()),
             persistent=args.persistence is not None,

@@ -38,7 +38,7 @@ from .versions import (
     start_only_of,
 )
 
-SCRIPTS = ("start.sh", "probe.sh", "cli.sh", "prestop.sh", "repair.sh")
+SCRIPTS = ("start.sh", "memory.sh", "probe.sh", "cli.sh", "prestop.sh", "repair.sh")
 #: Entry point of the `replica` topology. It runs the server, and stops a primary that may no longer accept writes.
 WATCHDOG = "watchdog.sh"
 DATA_DIR = "/data"
@@ -88,7 +88,7 @@ def start_hash(data: Mapping[str, str]) -> str:
 
     It excludes the settings that the agents apply at run time, and the scripts that are read on each invocation.
     """
-    read_at_start = "\0".join(data[name] for name in (BASE, "start.sh", WATCHDOG) if name in data)
+    read_at_start = "\0".join(data[name] for name in (BASE, "start.sh", "memory.sh", WATCHDOG) if name in data)
     return sha256(read_at_start.encode()).hexdigest()[:16]
 
 

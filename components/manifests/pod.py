@@ -12,6 +12,7 @@ from valkeyctl.kube.labels import (
     AGENT_CONTAINER,
     CLUSTER_DOMAIN_VARIABLE,
     DATA_VOLUME,
+    MEMORY_LIMIT_VARIABLE,
     NO_MESH_ANNOTATIONS,
     NO_MESH_LABELS,
     PASSWORD_VOLUME,
@@ -25,7 +26,7 @@ from valkeyctl.providers.agent_bundle import BUNDLE_FILE
 from ..args.instance import Agent
 from ..args.pod import PodSettings
 from ..args.resources import Amounts, Resources
-from ..args.validation import SecretKey
+from ..args.validation import SecretKey, size_bytes
 from ..config.render import DATA_DIR
 from ..names import Names
 from .customize import customize, restricted_security_context
@@ -136,7 +137,7 @@ class PodAgent:
 
     `digest` identifies the agent bundle, and a new one marks the Pods as outdated. `environment` and `mounts` are the
     additions for the topology and TLS. `announces_node_ports` is whether the server is able to announce a node port to
-    clients, whether or not it is exposed, so that exposing it replaces no Pod.
+    clients, whether or not it is exposed, so that exposing it replaces no Pod. `memory_limit` is the server's.
     """
 
     names: Names
@@ -146,6 +147,7 @@ class PodAgent:
     environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
     mounts: Sequence[VolumeMountArgsDict] = ()
     announces_node_ports: bool = False
+    memory_limit: str | None = None
 
 
 def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
@@ -169,16 +171,8 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
             # A reference instead of the value, so that the agent reads a new password from the API within seconds.
             {"name": "PASSWORD_SECRET", "value": agent.password.name},
             {"name": "PASSWORD_KEY", "value": agent.password.key},
-            {
-                "name": "SERVER_MEMORY_LIMIT",
-                "value_from": {
-                    "resource_field_ref": {
-                        "container_name": SERVER_CONTAINER,
-                        "resource": "limits.memory",
-                        "divisor": "1",
-                    }
-                },
-            },
+            # A literal, so that the agent can tell when admission has changed the container's limit.
+            {"name": MEMORY_LIMIT_VARIABLE, "value": str(size_bytes(limit)) if (limit := agent.memory_limit) else ""},
         ],
         "ports": [
             {"name": "agent", "container_port": AGENT_PORT, "protocol": "TCP"},

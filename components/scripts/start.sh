@@ -20,6 +20,9 @@ until [ -p "$ipc_dir/wake" ] && [ -p "$ipc_dir/go" ]; do sleep 0.1; done
 # Open them for reading and writing, so that neither opening nor writing blocks on the agent.
 exec 3<>"$ipc_dir/wake" 4<>"$ipc_dir/go"
 
+# Before the request, because the agent derives the memory directives from the limit. The server will have this PID.
+sh "${0%/*}/memory.sh" "$$" 3>&- 4>&- || echo "start.sh: the agent cannot read this container's memory use" >&2
+
 token=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')
 printf '%s\n' "$token" >"$ipc_dir/request.new"
 mv -f "$ipc_dir/request.new" "$ipc_dir/request"

@@ -62,6 +62,7 @@ class SyncPod:
     member: Member
     addresses: dict[Member, str]
     extra: Sequence[str] = ()
+    spec_memory_limit: int | None = None
     log: io.StringIO = field(default_factory=io.StringIO)
     stopping: threading.Event = field(default_factory=threading.Event)
     process: subprocess.Popen[bytes] | None = None
@@ -92,6 +93,7 @@ class SyncPod:
             system_secret=self.folder / "system",
             data=self.folder / "data",
             run=self.folder / "run",
+            spec_memory_limit=self.spec_memory_limit,
         )
 
     def start(self) -> None:
@@ -122,7 +124,7 @@ class SyncPod:
             return False
         return True
 
-    def start_sync(self, fake: FakeApi, variables: Mapping[str, str]) -> None:
+    def start_sync(self, fake: FakeApi) -> None:
         """Start `ConfigSync` in a thread."""
         others = {member: address for member, address in self.addresses.items() if member != self.member}
         stubs: Any = SimpleNamespace(
@@ -144,7 +146,7 @@ class SyncPod:
         config_sync = ConfigSync(
             runtime,
             api=lambda: connect(fake.kubeconfig, None),
-            variables={"PASSWORD_SECRET": "sessions-auth", **variables},
+            variables={"PASSWORD_SECRET": "sessions-auth"},
             timeouts=ROTATION,
             check_s=0.5,
         )
@@ -210,7 +212,6 @@ class SyncEnv:
         self.fake, self.line, self.password = fake, line, b"first"
         addresses: dict[Member, str] = {}
         self.pods = [SyncPod(line, folder / str(n), Member(0, n), addresses) for n in range(members)]
-        self.variables: dict[str, str] = {}
         self.data: dict[str, str] = {}
         self.users: Sequence[UserSpec] = ()
 
@@ -246,7 +247,7 @@ class SyncEnv:
                 f"/api/v1/namespaces/{NAMESPACE}/pods/{pod.environment.pod}", {"kind": "Pod", "apiVersion": "v1"}
             )
             pod.start()
-            pod.start_sync(self.fake, self.variables)
+            pod.start_sync(self.fake)
 
     def write_config_map(
         self, config: Mapping[str, str], *, raw: Mapping[str, str] | None = None, image: str | None = None

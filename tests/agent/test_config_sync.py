@@ -96,7 +96,7 @@ def test_manual_change_to_managed_setting_is_reverted(env: SyncEnv) -> None:
 
 
 def test_maxmemory_above_pod_limit_is_postponed(env: SyncEnv) -> None:
-    env.variables["SERVER_MEMORY_LIMIT"] = str(100 << 20)
+    env.pod.spec_memory_limit = 100 << 20
     env.start({"maxmemory": "50mb"})
     env.write_config_map({"maxmemory": "200mb", "hz": "44"})
     eventually(lambda: env.pod.config_get("hz") == "44", lambda: env.logs)
@@ -104,6 +104,20 @@ def test_maxmemory_above_pod_limit_is_postponed(env: SyncEnv) -> None:
     env.pod.restart()
     assert env.pod.config_get("maxmemory") == str(50 << 20)
     assert "is too high for this Pod's memory limit" in env.logs
+
+
+def test_maxmemory_follows_the_actual_limit_of_the_container(env: SyncEnv) -> None:
+    """`memory.sh` records the limit, which admission lowers before the start, and a resize changes later."""
+    limit_file = env.pod.folder / "run" / "memory-limit"
+    env.pod.spec_memory_limit = 400 << 20
+    limit_file.write_text(f"{100 << 20}\n")
+    env.start({"maxmemory": "300mb"})
+    assert env.pod.config_in_file("maxmemory") == env.pod.config_get("maxmemory") == str(70 << 20)
+    eventually(lambda: "up to date" in env.logs, lambda: env.logs)
+    assert env.pod.config_get("maxmemory") == str(70 << 20)
+    limit_file.write_text(f"{400 << 20}\n")
+    eventually(lambda: env.pod.config_get("maxmemory") == str(300 << 20), lambda: env.logs)
+    assert env.events() == [], "a resize is not a manual change"
 
 
 def test_min_replicas_to_write_is_postponed_until_replicas_exist(fake: FakeApi, tmp_path: Path, version: str) -> None:
@@ -279,7 +293,7 @@ def test_old_password_stays_valid_until_all_members_have_new_one(fake: FakeApi, 
         assert accepts(updated, first)
         assert updated.config_get("primaryauth") == SYSTEM_PASSWORDS[REPLICATION], "the stale member lacks the new one"
         stale.stopping.clear()
-        stale.start_sync(fake, env.variables)
+        stale.start_sync(fake)
         eventually(lambda: not accepts(updated, first) and not accepts(stale, first), lambda: env.logs)
         assert updated.config_get_bytes("primaryauth") == b"second"
 

@@ -21,7 +21,7 @@ from typing import Any, cast
 from valkey import exceptions
 from valkey._parsers import _RESP2Parser  # pyright: ignore[reportPrivateUsage]  # valkey-py is pinned exactly
 
-from valkeyctl.dataplane.acl import OPERATOR
+from valkeyctl.dataplane.acl import NO_EVICT, OPERATOR
 from valkeyctl.dataplane.client import SocketConnection, open_tcp
 from valkeyctl.dataplane.info import parse_info
 
@@ -169,6 +169,8 @@ def connect_authenticated(
         link = ServerConnection(address, port, timeout_s, tls)
         try:
             error = link.authenticate(password, user)
+            if error is None and user == OPERATOR:
+                link.execute(NO_EVICT)
         except BaseException:
             link.close()
             raise

@@ -22,7 +22,7 @@ from valkeyctl.dataplane.model import (
     pod_name,
     service_of_host,
 )
-from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA, WorkloadKind, bus_port
+from valkeyctl.kube.labels import CLUSTER, FAILOVER, MEMORY_LIMIT_VARIABLE, REPLICA, WorkloadKind, bus_port
 
 if TYPE_CHECKING:
     from valkeyctl.kube.client import Api
@@ -48,6 +48,9 @@ PRESTOP_WAIT_S = 40.0
 """Seconds for which a terminating primary waits for a replica to sync, if none is in sync."""
 PRESTOP_SWITCHOVER_S = 10.0
 """Seconds allowed for the switchover. The server then stops anyway, and a failover follows."""
+
+THROTTLE_PAUSE_MS = 500
+"""The length of the memory guard's `CLIENT PAUSE`. The preStop hook recognizes it by that."""
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -80,6 +83,7 @@ class Environment:
         sentinel_name: The name under which the Sentinels monitor the replication group.
         sentinel_secret: The directory of the Sentinel set's mounted system Secret.
         exporter_password_file: The file from which the exporter reloads its password, or None without an exporter.
+        spec_memory_limit: The server's memory limit in the Pod template in bytes, or None. The container's may differ.
     """
 
     pod: str
@@ -107,6 +111,7 @@ class Environment:
     sentinel_name: str = ""
     sentinel_secret: Path = Path("/etc/valkey-sentinel")
     exporter_password_file: Path | None = None
+    spec_memory_limit: int | None = None
 
     @property
     def local_server(self) -> tuple[str, int]:
@@ -209,6 +214,7 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         sentinel_name=required("VALKEY_SENTINEL_NAME") if architecture == FAILOVER else "",
         sentinel_secret=Path(variables.get("VALKEY_SENTINEL_SECRET", "/etc/valkey-sentinel")),
         exporter_password_file=Path(file) if (file := variables.get(EXPORTER_PASSWORD_VARIABLE)) else None,
+        spec_memory_limit=int(limit) if (limit := variables.get(MEMORY_LIMIT_VARIABLE, "")).isdigit() else None,
     )
 
 

@@ -33,7 +33,7 @@ class IpcChannel:
         for name in ("wake", "go"):
             _make_pipe(folder / name)
         # O_RDWR keeps a writer open, so the pipe does not report EOF when the last script closes it.
-        self._wake = _open_pipe(folder / "wake", os.O_RDWR)
+        self._wake = open_pipe(folder / "wake", os.O_RDWR)
 
     def wait(self, timeout_s: float) -> None:
         """Block until a script or `wake_agent` wakes the agent, for at most `timeout_s` seconds."""
@@ -82,7 +82,7 @@ class IpcChannel:
     def wake_script(self) -> None:
         """Wake the script so that it reads `permit`. Does nothing if no script is waiting."""
         try:
-            go = _open_pipe(self._folder / "go", os.O_WRONLY)
+            go = open_pipe(self._folder / "go", os.O_WRONLY)
         except OSError:  # The pipe has no reader, or was replaced.
             return
         # The reader has exited, or the pipe is full and a wake-up is already pending.
@@ -98,7 +98,7 @@ def _read_token(path: Path) -> str:
         return ""
 
 
-def _open_pipe(path: Path, access: int) -> int:
+def open_pipe(path: Path, access: int) -> int:
     """Open a named pipe without blocking. Raises OSError, also if `path` is a symbolic link or another kind of file."""
     descriptor = os.open(path, access | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC)
     if not stat.S_ISFIFO(os.fstat(descriptor).st_mode):

@@ -15,6 +15,7 @@ from valkeyctl.agent import connectivity
 from valkeyctl.agent.config.users import initialize_users
 from valkeyctl.agent.env import Environment, Log, read_environment
 from valkeyctl.agent.http import AgentHttpServer, probe
+from valkeyctl.agent.memory.guard import MemoryGuard
 from valkeyctl.agent.metrics.endpoint import metrics_server
 from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
 from valkeyctl.agent.metrics.gauges import AgentCollector, StatusWatch
@@ -100,6 +101,7 @@ class Agent:
         self._threads.start_loop("gate", HEARTBEAT_S, self._topology.gate.run)
         self._threads.start_loop("http", HEARTBEAT_S, self._http.run)
         self._threads.start_loop("reserve", HEARTBEAT_S, self._local.reserve.run)
+        self._threads.start_loop("memory", HEARTBEAT_S, MemoryGuard(self._environment, self._local, self._log).run)
         self._topology.start(self._threads)
 
     def _start_metrics(self) -> None:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
-from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S, Environment, Log
+from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S, THROTTLE_PAUSE_MS, Environment, Log
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
 from valkeyctl.dataplane.candidates import Candidate, best_first
@@ -87,12 +87,16 @@ class PreStop:
 
 
 def writes_paused(connect_local: Callable[[], ServerConnection]) -> bool:
-    """Return whether `CLIENT PAUSE` is in effect, as before an instance is paused. False on a connection error."""
+    """Return whether `CLIENT PAUSE` is in effect, as before an instance is paused. False on a connection error.
+
+    The short pause of the memory guard does not count.
+    """
     try:
         with connect_local() as link:
-            return info_fields(link.execute(("INFO", "clients"))[0]).get("paused_reason") == "client_pause"
+            info = info_fields(link.execute(("INFO", "clients"))[0])
     except (OSError, MalformedReplyError):
         return False
+    return info.get("paused_reason") == "client_pause" and int(info["paused_timeout_milliseconds"]) > THROTTLE_PAUSE_MS
 
 
 def failover_disabled(link: ServerConnection) -> bool:

@@ -81,7 +81,7 @@ class LocalMember:
         self._environment = environment
         self.files = ServerFiles(environment)
         self.monitor = ServerPoller(*environment.local_server, self.files.passwords, log, query)
-        self.reserve = ReservedConnection(self.monitor, self._open)
+        self.reserve = ReservedConnection(self.monitor, self.open)
 
     def password(self) -> bytes:
         """Return the password with which to authenticate to the servers as `_operator`."""
@@ -91,7 +91,8 @@ class LocalMember:
         """Return an authenticated connection to the local server, even at `maxclients`. Raises OSError."""
         return self.reserve.connect()
 
-    def _open(self) -> client.ServerConnection:
+    def open(self) -> client.ServerConnection:
+        """Return a new authenticated connection to the local server, which the caller may keep. Raises OSError."""
         return client.connect_authenticated(*self._environment.local_server, self.files.passwords(), SERVER_TIMEOUT_S)
 
     def connect_to(self, address: str, port: int) -> client.ServerConnection:

@@ -129,6 +129,8 @@ MONITORING_COMMANDS = ("config|get", "config|set", "failover", "info", "replconf
 """The commands that reconciling the Sentinels of a replication group runs on its servers."""
 PAUSE_COMMANDS = ("client|pause", "client|unpause", "config|set", "info")
 """The commands that prepare a pause."""
+NO_EVICT = ("CLIENT", "NO-EVICT", "ON")
+"""The command that exempts a connection of `OPERATOR` or `RESTORE` from `maxmemory-clients`."""
 AGENT_COMMANDS = (
     "acl|deluser",
     "acl|getuser",
@@ -137,9 +139,11 @@ AGENT_COMMANDS = (
     "acl|setuser",
     "client|kill",
     "client|list",
+    "client|no-evict",
     "cluster|myid",
     "exec",
     "function|kill",
+    "memory|purge",
     "module|list",
     "multi",
     "ping",
@@ -149,6 +153,7 @@ AGENT_COMMANDS = (
 """The additional commands of the agents, the liveness probe, password rotation and the check of the modules."""
 
 RESTORE_COMMANDS = (
+    "client|no-evict",
     "cluster|nodes",
     "flushall",
     "function|flush",
@@ -287,6 +292,7 @@ def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
 # The rules on the Sentinels. They are tested with real failovers on every supported minor version.
 
 SENTINEL_COMMANDS = (
+    "client|no-evict",
     "info",
     "sentinel|ckquorum",
     "sentinel|debug",

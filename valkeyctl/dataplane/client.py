@@ -16,6 +16,7 @@ from valkey import exceptions as valkey_errors
 from valkey.connection import Connection, ConnectionPool
 
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.acl import NO_EVICT, OPERATOR
 from valkeyctl.dataplane.errors import ConnectFailedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, describe_endpoint, one_line
 from valkeyctl.dataplane.tls import Certificates, client_context
@@ -260,6 +261,8 @@ class Client:
         #: Whether the server supports `CLUSTER MIGRATESLOTS`. None until the caller has read the version.
         self.supports_atomic_migration: bool | None = None
         self._closed = False
+        #: Sent with the first pipeline, which saves a round trip.
+        self._preamble: list[Command] = [NO_EVICT] if dialer.credentials.user == OPERATOR else []
         with translating_errors(endpoint):
             self._client: valkey.Valkey = dialer.dial(endpoint, timeout_s)
             # A client without a dedicated connection takes one from its pool.
@@ -278,15 +281,16 @@ class Client:
         replies: list[Reply] = []
         if self._closed:  # otherwise valkey-py would reconnect and continue after `close`
             raise ConnectFailedError("the connection was closed", where=describe_endpoint(self.endpoint))
+        preamble, self._preamble = self._preamble, []
         with translating_errors(self.endpoint):
-            packed = self._connection.pack_commands(commands)
+            packed = self._connection.pack_commands([*preamble, *commands])
             self._connection.send_packed_command(packed, check_health=False)
-            for _ in commands:
+            for _ in (*preamble, *commands):
                 try:
                     replies.append(cast("Reply", self._connection.read_response(disable_decoding=True)))
                 except valkey_errors.ResponseError as e:
                     replies.append(translate_reply(e, self.endpoint))
-        return replies
+        return replies[len(preamble) :]
 
     def send(self, command: Command) -> None:
         """Send a command that has no reply. Raises `errors.UnreachableError`."""

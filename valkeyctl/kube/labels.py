@@ -91,10 +91,14 @@ FIRST_BUS_PORT, BUS_PORTS = 20_000, 10_000
 CERT_MANAGER_API = "cert-manager.io/v1"
 #: The name of this program as a field manager, EndpointSlice manager and Event source.
 MANAGER = "valkeyctl"
+#: The agent container's variable with the server's memory limit in the Pod template, in bytes, or "" for none.
+MEMORY_LIMIT_VARIABLE = "SPEC_MEMORY_LIMIT"
 #: The reason of the Event with which an agent reports that its server rejected the desired settings.
 REFUSED_REASON = "ConfigRejected"
 #: The reason of the Event with which an agent reports that it reverted a manual change to its server.
 DRIFT_REASON = "DriftReverted"
+#: The reasons of the Events with which an agent reports that it delayed writes, or ended a fork, to save memory.
+THROTTLED_REASON, CHILD_ENDED_REASON = "WritesThrottled", "ChildProcessEnded"
 #: The reason of the Event with which an agent reports that a user's Secret has no password.
 SECRET_MISSING_REASON = "PasswordMissing"  # noqa: S105 - not a password
 

@@ -31,11 +31,12 @@ data:
     shutdown-timeout "10"
     shutdown-on-sigterm "default"
   memory-limit: '268435456'
+  memory.sh: <sha256:35378946232631c3>
   newer.json: '{"8.0": ""}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:e5cbdad3d96ff944>
+  start.sh: <sha256:a30b7e7991073871>
   users.json: |-
     [
      {
@@ -387,8 +388,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 905fa618947fc743
+        valkeyctl/config: cc6222911b816683
+        valkeyctl/revision: 66f59f95b27219cb
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -582,12 +583,8 @@ spec:
           value: archive-auth
         - name: PASSWORD_KEY
           value: password
-        - name: SERVER_MEMORY_LIMIT
-          valueFrom:
-            resourceFieldRef:
-              containerName: server
-              divisor: '1'
-              resource: limits.memory
+        - name: SPEC_MEMORY_LIMIT
+          value: '268435456'
         image: python:3.13-slim
         imagePullPolicy: IfNotPresent
         livenessProbe:

@@ -36,11 +36,12 @@ data:
     cluster-config-save-behavior "best-effort"
     shutdown-on-sigterm "failover"
   memory-limit: '4294967296'
+  memory.sh: <sha256:35378946232631c3>
   newer.json: '{"8.0": "cluster-config-save-behavior io-threads shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "8.1": "cluster-config-save-behavior io-threads shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "9.0": "cluster-config-save-behavior"}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:e5cbdad3d96ff944>
+  start.sh: <sha256:a30b7e7991073871>
   users.json: |-
     [
      {
@@ -1095,8 +1096,8 @@ spec:
         example.com/owner: payments
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 2ba278924fa29160
-        valkeyctl/revision: f6e9838a1cfc4f08
+        valkeyctl/config: 84e3f74eac2397d3
+        valkeyctl/revision: de4b7813503f445f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1337,12 +1338,8 @@ spec:
           value: catalog-credentials
         - name: PASSWORD_KEY
           value: valkey
-        - name: SERVER_MEMORY_LIMIT
-          valueFrom:
-            resourceFieldRef:
-              containerName: server
-              divisor: '1'
-              resource: limits.memory
+        - name: SPEC_MEMORY_LIMIT
+          value: '4294967296'
         image: python:3.13-slim
         imagePullPolicy: IfNotPresent
         livenessProbe:

@@ -33,11 +33,12 @@ data:
     cluster-config-save-behavior "best-effort"
     shutdown-on-sigterm "failover"
   memory-limit: '268435456'
+  memory.sh: <sha256:35378946232631c3>
   newer.json: '{"8.0": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "8.1": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "9.0": "cluster-config-save-behavior"}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:e5cbdad3d96ff944>
+  start.sh: <sha256:a30b7e7991073871>
   users.json: |-
     [
      {
@@ -347,8 +348,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 1207db8b933f4d1f
+        valkeyctl/config: cc6222911b816683
+        valkeyctl/revision: 3da9a018867e3bae
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -547,12 +548,8 @@ spec:
           value: sessions-auth
         - name: PASSWORD_KEY
           value: password
-        - name: SERVER_MEMORY_LIMIT
-          valueFrom:
-            resourceFieldRef:
-              containerName: server
-              divisor: '1'
-              resource: limits.memory
+        - name: SPEC_MEMORY_LIMIT
+          value: '268435456'
         image: python:3.13-slim
         imagePullPolicy: IfNotPresent
         livenessProbe:
@@ -728,8 +725,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 1207db8b933f4d1f
+        valkeyctl/config: cc6222911b816683
+        valkeyctl/revision: 3da9a018867e3bae
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -928,12 +925,8 @@ spec:
           value: sessions-auth
         - name: PASSWORD_KEY
           value: password
-        - name: SERVER_MEMORY_LIMIT
-          valueFrom:
-            resourceFieldRef:
-              containerName: server
-              divisor: '1'
-              resource: limits.memory
+        - name: SPEC_MEMORY_LIMIT
+          value: '268435456'
         image: python:3.13-slim
         imagePullPolicy: IfNotPresent
         livenessProbe:
@@ -1109,8 +1102,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 36b4d0b8e3ad29a2
-        valkeyctl/revision: 1207db8b933f4d1f
+        valkeyctl/config: cc6222911b816683
+        valkeyctl/revision: 3da9a018867e3bae
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1309,12 +1302,8 @@ spec:
           value: sessions-auth
         - name: PASSWORD_KEY
           value: password
-        - name: SERVER_MEMORY_LIMIT
-          valueFrom:
-            resourceFieldRef:
-              containerName: server
-              divisor: '1'
-              resource: limits.memory
+        - name: SPEC_MEMORY_LIMIT
+          value: '268435456'
         image: python:3.13-slim
         imagePullPolicy: IfNotPresent
         livenessProbe:

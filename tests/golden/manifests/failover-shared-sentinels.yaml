@@ -28,11 +28,12 @@ data:
     shutdown-on-sigterm "default"
     shutdown-timeout "10"
   memory-limit: '268435456'
+  memory.sh: <sha256:35378946232631c3>
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:e5cbdad3d96ff944>
+  start.sh: <sha256:a30b7e7991073871>
   users.json: |-
     [
      {
@@ -100,11 +101,12 @@ data:
     shutdown-on-sigterm "default"
     shutdown-timeout "10"
   memory-limit: '268435456'
+  memory.sh: <sha256:35378946232631c3>
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:e5cbdad3d96ff944>
+  start.sh: <sha256:a30b7e7991073871>
   users.json: |-
     [
      {
@@ -148,7 +150,7 @@ apiVersion: v1
 data:
   sentinel-users.conf: |
     user default on sanitize-payload #default allchannels +ping +auth +hello +role +info +command +client|id +client|setname +client|setinfo +client|getname +client|tracking +subscribe +psubscribe +unsubscribe +punsubscribe +sentinel|get-master-addr-by-name +sentinel|get-primary-addr-by-name +sentinel|master +sentinel|masters +sentinel|primary +sentinel|primaries +sentinel|replicas +sentinel|slaves +sentinel|sentinels +sentinel|ckquorum +sentinel|myid
-    user _operator on sanitize-payload #_operator +info +sentinel|ckquorum +sentinel|debug +sentinel|failover +sentinel|master +sentinel|monitor +sentinel|myid +sentinel|remove +sentinel|replicas +sentinel|reset +sentinel|sentinels +sentinel|set +acl|list +acl|setuser +sentinel|config +acl|log
+    user _operator on sanitize-payload #_operator +client|no-evict +info +sentinel|ckquorum +sentinel|debug +sentinel|failover +sentinel|master +sentinel|monitor +sentinel|myid +sentinel|remove +sentinel|replicas +sentinel|reset +sentinel|sentinels +sentinel|set +acl|list +acl|setuser +sentinel|config +acl|log
     user _sentinel on sanitize-payload #_sentinel resetchannels &__sentinel__:hello +ping +publish +subscribe +client|setname +sentinel|is-master-down-by-addr +sentinel|is-primary-down-by-addr
     user _exporter on sanitize-payload #_exporter +ping +info +client|setname +sentinel|masters +sentinel|slaves +sentinel|sentinels +sentinel|ckquorum
   sentinel.conf: |
@@ -894,8 +896,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: aa2ac032b0a541a4
-        valkeyctl/revision: 4a0634ab5a20622d
+        valkeyctl/config: 9b056b43b4f2a677
+        valkeyctl/revision: dcae862ed2cccd4c
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1101,12 +1103,8 @@ spec:
           value: carts-auth
         - name: PASSWORD_KEY
           value: password
-        - name: SERVER_MEMORY_LIMIT
-          valueFrom:
-            resourceFieldRef:
-              containerName: server
-              divisor: '1'
-              resource: limits.memory
+        - name: SPEC_MEMORY_LIMIT
+          value: '268435456'
         image: python:3.13-slim
         imagePullPolicy: IfNotPresent
         livenessProbe:
@@ -1285,8 +1283,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: aa2ac032b0a541a4
-        valkeyctl/revision: c84835c3e39a1d3f
+        valkeyctl/config: 9b056b43b4f2a677
+        valkeyctl/revision: f76327802a84935e
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1492,12 +1490,8 @@ spec:
           value: orders-auth
         - name: PASSWORD_KEY
           value: password
-        - name: SERVER_MEMORY_LIMIT
-          valueFrom:
-            resourceFieldRef:
-              containerName: server
-              divisor: '1'
-              resource: limits.memory
+        - name: SPEC_MEMORY_LIMIT
+          value: '268435456'
         image: python:3.13-slim
         imagePullPolicy: IfNotPresent
         livenessProbe:
@@ -1672,8 +1666,8 @@ spec:
     metadata:
       annotations:
         linkerd.io/inject: disabled
-        valkeyctl/config: d0e52cd4af94acb2
-        valkeyctl/revision: 52a8dd3284c19af9
+        valkeyctl/config: 47ca29d21152b478
+        valkeyctl/revision: 06ba43d1c4549609
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: orders

@@ -81,11 +81,12 @@ data:
     shutdown-on-sigterm "default"
     shutdown-timeout "10"
   memory-limit: '268435456'
+  memory.sh: <sha256:35378946232631c3>
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:e5cbdad3d96ff944>
+  start.sh: <sha256:a30b7e7991073871>
   users.json: |-
     [
      {
@@ -155,7 +156,7 @@ apiVersion: v1
 data:
   sentinel-users.conf: |
     user default on sanitize-payload #default allchannels +ping +auth +hello +role +info +command +client|id +client|setname +client|setinfo +client|getname +client|tracking +subscribe +psubscribe +unsubscribe +punsubscribe +sentinel|get-master-addr-by-name +sentinel|get-primary-addr-by-name +sentinel|master +sentinel|masters +sentinel|primary +sentinel|primaries +sentinel|replicas +sentinel|slaves +sentinel|sentinels +sentinel|ckquorum +sentinel|myid
-    user _operator on sanitize-payload #_operator +info +sentinel|ckquorum +sentinel|debug +sentinel|failover +sentinel|master +sentinel|monitor +sentinel|myid +sentinel|remove +sentinel|replicas +sentinel|reset +sentinel|sentinels +sentinel|set +acl|list +acl|setuser +sentinel|config +acl|log
+    user _operator on sanitize-payload #_operator +client|no-evict +info +sentinel|ckquorum +sentinel|debug +sentinel|failover +sentinel|master +sentinel|monitor +sentinel|myid +sentinel|remove +sentinel|replicas +sentinel|reset +sentinel|sentinels +sentinel|set +acl|list +acl|setuser +sentinel|config +acl|log
     user _sentinel on sanitize-payload #_sentinel resetchannels &__sentinel__:hello +ping +publish +subscribe +client|setname +sentinel|is-master-down-by-addr +sentinel|is-primary-down-by-addr
     user _exporter on sanitize-payload #_exporter +ping +info +client|setname +sentinel|masters +sentinel|slaves +sentinel|sentinels +sentinel|ckquorum
   sentinel.conf: |
@@ -1424,8 +1425,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 3ba67882e2e734e3
-        valkeyctl/revision: 04c59d9f74e4e17e
+        valkeyctl/config: 63cd28e8c26a7c79
+        valkeyctl/revision: 3c9f489d4ccc00d6
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1651,12 +1652,8 @@ spec:
           value: queue-auth
         - name: PASSWORD_KEY
           value: password
-        - name: SERVER_MEMORY_LIMIT
-          valueFrom:
-            resourceFieldRef:
-              containerName: server
-              divisor: '1'
-              resource: limits.memory
+        - name: SPEC_MEMORY_LIMIT
+          value: '268435456'
         image: python:3.13-slim
         imagePullPolicy: IfNotPresent
         livenessProbe:
@@ -1852,8 +1849,8 @@ spec:
     metadata:
       annotations:
         linkerd.io/inject: disabled
-        valkeyctl/config: 6e0e7b9eff531efa
-        valkeyctl/revision: a26d612743b17527
+        valkeyctl/config: 3f1449da73307b11
+        valkeyctl/revision: 7af52e0355dafe9e
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue

@@ -28,11 +28,12 @@ data:
     shutdown-on-sigterm "default"
     shutdown-timeout "10"
   memory-limit: '268435456'
+  memory.sh: <sha256:35378946232631c3>
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:e5cbdad3d96ff944>
+  start.sh: <sha256:a30b7e7991073871>
   users.json: |-
     [
      {
@@ -877,9 +878,9 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: aa2ac032b0a541a4
+        valkeyctl/config: 9b056b43b4f2a677
         valkeyctl/restart: first
-        valkeyctl/revision: 4f0ae6c3b3990f75
+        valkeyctl/revision: 63eee940eb561537
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1081,12 +1082,8 @@ spec:
           value: cache-auth
         - name: PASSWORD_KEY
           value: password
-        - name: SERVER_MEMORY_LIMIT
-          valueFrom:
-            resourceFieldRef:
-              containerName: server
-              divisor: '1'
-              resource: limits.memory
+        - name: SPEC_MEMORY_LIMIT
+          value: '268435456'
         image: python:3.13-slim
         imagePullPolicy: IfNotPresent
         livenessProbe:

@@ -75,7 +75,7 @@ def test_installed_package_works_in_another_program(program: Path) -> None:
     kind, files, modules = result.stdout.splitlines()
     assert kind == "valkey:index:Cluster"
     scripts, metadata = (
-        ["cli.sh", "prestop.sh", "probe.sh", "repair.sh", "start.sh"],
+        ["cli.sh", "memory.sh", "prestop.sh", "probe.sh", "repair.sh", "start.sh"],
         ["defaults.json", "memory-limit", "newer.json"],
     )
     assert files == str(sorted([*scripts, *metadata, "live.conf", "valkey.conf"]))

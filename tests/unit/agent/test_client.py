@@ -120,7 +120,8 @@ def test_detects_that_the_server_closed_the_connection(serve: Serve) -> None:
 def test_authenticates_with_the_first_accepted_password(serve: Serve) -> None:
     server = serve(lambda data: b"+OK\r\n" if b"new" in data else b"-WRONGPASS no\r\n")
     connect_authenticated("127.0.0.1", server.port, (b"old", b"new"), 5).close()
-    assert [data.split(b"\r\n")[4:7:2] for data in server.received] == [[b"_operator", b"old"], [b"_operator", b"new"]]
+    arguments = [data.split(b"\r\n")[4:7:2] for data in server.received]
+    assert arguments == [[b"_operator", b"old"], [b"_operator", b"new"], [b"NO-EVICT", b"ON"]]
 
 
 def test_raises_if_no_password_is_accepted(serve: Serve) -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from valkeyctl.dataplane.acl import DEFAULT, INSTANCE_USERS, REPLICATION
+from valkeyctl.dataplane.memory_budget import MAXMEMORY, fit_to_limit
 from valkeyctl.dataplane.system_secret import SystemSecret
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -82,6 +83,7 @@ USERS = "users.json"
 
 _BASE, _LIVE = "base.conf", LIVE
 _ISOLATED = "isolated"
+_ACTUAL_LIMIT, _MAXMEMORY_CAP = "memory-limit", "maxmemory-cap"
 SERVER_USERS = (DEFAULT, *INSTANCE_USERS)
 """The users whose passwords `AppliedConfig` stores. `DEFAULT` is first, so it is up to date once the others are."""
 BLOCKED_USER = "replication-blocked"
@@ -112,9 +114,13 @@ class Passwords:
 
 @dataclass(frozen=True)
 class AppliedConfig:
-    """The stored passwords and directives of the local server. `initialize` must have run once in this Pod."""
+    """The stored passwords and directives of the local server. `initialize` must have run once in this Pod.
+
+    `spec_memory_limit` is as in `Environment`. Only `fit` needs it.
+    """
 
     run: Path
+    spec_memory_limit: int | None = None
 
     def initialize(self, config: Path, secret: Path, system_secret: Path) -> None:
         """Initialize the files from the mounts: ConfigMap, password file and system Secret. Existing files are kept.
@@ -154,6 +160,32 @@ class AppliedConfig:
     def write_live(self, text: str) -> None:
         """Durably store the live directives that the server has accepted."""
         replace_file(self.kept / _LIVE, text.encode(), durable=True)
+
+    def fit(self, settings: Mapping[str, str], *, capped: bool = True) -> dict[str, str]:
+        """Return the settings for the container's actual memory limit, and if `capped`, within `maxmemory_cap`."""
+        fitted = fit_to_limit(settings, spec_limit=self.spec_memory_limit, actual_limit=self.actual_memory_limit)
+        cap = self.maxmemory_cap if capped else None
+        return {**fitted, MAXMEMORY: str(cap)} if cap and cap < int(fitted.get(MAXMEMORY, "0")) else fitted
+
+    @property
+    def actual_memory_limit(self) -> int | None:
+        """Return the limit of the server container's cgroup in bytes, which `memory.sh` records, or None."""
+        return self._read_size(_ACTUAL_LIMIT)
+
+    @property
+    def maxmemory_cap(self) -> int | None:
+        """Return the bytes to which the memory guard has lowered `maxmemory`, or None."""
+        return self._read_size(_MAXMEMORY_CAP)
+
+    def write_maxmemory_cap(self, cap: int | None) -> None:
+        """Store or clear `maxmemory_cap`."""
+        replace_file(self.run / _MAXMEMORY_CAP, str(cap or 0).encode())
+
+    def _read_size(self, name: str) -> int | None:
+        try:
+            return int(read_shared(self.run / name)) or None
+        except (OSError, ValueError):
+            return None
 
     def password_file(self, user: str) -> Path:
         """Return the file with the user's current password. `cli.sh` and `probe.sh` use the same name."""

@@ -103,7 +103,7 @@ def desired_config(
         text: The live directives in the spec.
         applied: The live directives that were last applied.
         defaults: The server's default values.
-        memory_limit: The memory limit of this Pod's server container in bytes, or None if it has none.
+        memory_limit: The server's memory limit in this Pod's template in bytes, or None if it has none.
         new_memory_limit: The memory limit of a new Pod. If it is larger, directives that need more memory are
             postponed.
         too_new: The directives to postpone until the Pod has a newer server.

@@ -11,8 +11,10 @@ from collections.abc import Mapping
 
 from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, replace_file
+from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.datadir import loads_aof, persistence
 from valkeyctl.agent.env import SOCKET, Environment
+from valkeyctl.dataplane.info import changed_settings, directive
 from valkeyctl.dataplane.model import Address, Endpoint, ExternalAddress, client_announcement
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
@@ -38,11 +40,12 @@ def write(environment: Environment) -> None:
 
     Idempotent and thread-safe. Raises RenderError.
     """
-    applied = AppliedConfig(environment.run)
+    applied = AppliedConfig(environment.run, environment.spec_memory_limit)
     with _lock:
         try:
             applied.initialize(environment.config, environment.secret, environment.system_secret)
-            text = applied.base + applied.live + _pod_lines(environment, applied.replication_auth)
+            text = applied.base + applied.live + _memory_lines(applied)
+            text += _pod_lines(environment, applied.replication_auth)
             text += _appendonly_override(environment, applied)
             acl.write_acl_file(environment)
             replace_file(environment.run / SERVER_FILE, text.encode())
@@ -91,6 +94,13 @@ def _external_lines(environment: Environment) -> list[str]:
         return read_shared(environment.run / ANNOUNCE_FILE).decode().splitlines()
     except FileNotFoundError:
         return []
+
+
+def _memory_lines(applied: AppliedConfig) -> str:
+    """Return the overrides for a container whose memory limit is lower than the one in the Pod template."""
+    settings = read_directives(applied.live)
+    overrides = changed_settings(applied.fit(settings, capped=False), settings)
+    return "".join(f"{directive(name, value)}\n" for name, value in overrides.items())
 
 
 def _appendonly_override(environment: Environment, applied: AppliedConfig) -> str:

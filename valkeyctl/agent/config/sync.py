@@ -32,6 +32,7 @@ from valkeyctl.agent.config.live import (
 )
 from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
 from valkeyctl.agent.config.user_sync import UserSync
+from valkeyctl.agent.events import PodEvents
 from valkeyctl.agent.metrics import counters
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.info import changed_settings
@@ -40,7 +41,6 @@ from valkeyctl.dataplane.system_secret import SystemSecret, decode_data
 from valkeyctl.kube.client import Api, ObjectWatch, connect, path_of
 from valkeyctl.kube.errors import ApiForbiddenError, KubeError
 from valkeyctl.kube.labels import CLUSTER, DRIFT_REASON, REFUSED_REASON, config_name, system_secret_name
-from valkeyctl.kube.status import WARNING, record_event
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Resynchronization of a replica that was writable.
@@ -79,8 +79,6 @@ CHECK_S = 5.0
 """Seconds between checks for configuration drift and changed certificates."""
 RETRY_S = 60.0
 """Seconds before rejected directives are retried. Whether they are valid may depend on other changes."""
-EVENT_INTERVAL_S = 60.0
-"""Seconds before the same Event is recorded again, in case a program keeps repeating a manual change."""
 RECONNECT_S = 30.0
 DEFAULT_TIMEOUTS = RotationTimeouts()
 API_TIMEOUT_S = 1.0
@@ -106,23 +104,21 @@ class ConfigSync:
         self._environment = runtime.environment
         self._secret = variables.get("PASSWORD_SECRET", "")
         self._key = variables.get("PASSWORD_KEY", "password")
-        limit = variables.get("SERVER_MEMORY_LIMIT", "")
-        self._memory_limit = int(limit) if limit.isdigit() else None
-        self._applied = AppliedConfig(self._environment.run)
+        self._applied = AppliedConfig(self._environment.run, self._environment.spec_memory_limit)
+        self._events = PodEvents(self._environment, lambda: self._api, runtime.log, SOURCE)
         self._changed = threading.Event()
         self._config_map: dict[str, str] | None = None  # The ConfigMap's data.
         self._password = b""
         self._system_secret: SystemSecret | None = None
         self._passwords = PasswordSync(runtime, self._is_removed, timeouts)
-        self._users = UserSync(self._environment, runtime.log, self._warn, self._changed.set)
+        self._users = UserSync(self._environment, runtime.log, self._events.warn, self._changed.set)
         self._certificates = CertificateReloader()
         self._tried: dict[str, str] | None = None
         self._tried_at = self._checked_at = float("-inf")
         self._drifted = self._needs_full_sync = False
         self._awaited_replicas = 0  # See `DesiredConfig.awaited_replicas`.
-        self._run_id = ""
+        self._process: tuple[str, int | None] | None = None  # The server's `run_id` and memory limit.
         self._last_logged: dict[str, str] = {}
-        self._recent_events: dict[str, float] = {}  # The time of each, by message.
 
     def run(self) -> None:
         """Apply changes until the agent stops."""
@@ -203,10 +199,10 @@ class ConfigSync:
         now = time.monotonic()
         check_due = now - self._checked_at >= self._check_s
         info = self._runtime.server.state.fields
-        run_id, in_sync = info.get("run_id", ""), count_in_sync_replicas(info)
+        process, in_sync = (info.get("run_id", ""), self._applied.actual_memory_limit), count_in_sync_replicas(info)
         try:
             self._passwords.sync(self._password, self._system_secret)
-            started = run_id != self._run_id
+            started = process != self._process
             spec_changed = self._config_map is not None and self._config_map != self._tried
             refused = bool(self._last_logged.get(LIVE)) and now - self._tried_at >= RETRY_S
             retry = self._config_map == self._tried and (refused or 0 < self._awaited_replicas <= in_sync)
@@ -214,7 +210,7 @@ class ConfigSync:
                 with self._runtime.connect() as link:
                     if started:
                         self._revert_drift(link, started=True)
-                        self._run_id = run_id
+                        self._process = process
                     if spec_changed or retry:
                         self._tried_at = now
                         self._apply_directives(link, in_sync)
@@ -245,13 +241,13 @@ class ConfigSync:
             data[LIVE],
             self._applied.live,
             _parse_string_map(data.get(DEFAULTS, "")),
-            memory_limit=self._memory_limit,
+            memory_limit=self._environment.spec_memory_limit,
             new_memory_limit=int(data.get(MEMORY) or 0),
             too_new=unsupported_directives(version_of(link), _parse_string_map(data.get(NEWER, ""))),
             in_sync=in_sync,
         )
         try:
-            changed = config_set(link, desired.settings)
+            changed = config_set(link, self._applied.fit(desired.settings))
         except ConfigSetError as error:
             self._tried, self._awaited_replicas = data, 0
             self._report(LIVE, f"{self._environment.member}: the server rejected the settings in the spec: {error}")
@@ -281,9 +277,9 @@ class ConfigSync:
         """Revert manual changes to directives. This takes two checks, because a change may be meant to be temporary.
 
         A server that has just `started` is corrected at once, since it may have been started with a different
-        `appendonly` (see `datadir.loads_aof`).
+        `appendonly` (see `datadir.loads_aof`). So is one whose container was resized.
         """
-        applied = read_directives(self._applied.live)
+        applied = self._applied.fit(read_directives(self._applied.live))
         try:
             if started or self._drifted:
                 changed = config_set(link, applied)
@@ -293,7 +289,7 @@ class ConfigSync:
                 if not started:
                     self._report_drift(restored)
                 elif restored:
-                    self._runtime.log.info(SOURCE, f"applied after the server started: {', '.join(restored)}")
+                    self._runtime.log.info(SOURCE, f"applied after a start or resize: {', '.join(restored)}")
             else:
                 self._drifted = bool(changed_settings(applied, config_get(link, applied)))
         except ConfigSetError as error:
@@ -350,32 +346,12 @@ class ConfigSync:
         if self._last_logged.get(topic) == line:
             return
         self._log_once(topic, line, warning=True)
-        self._record_event(REFUSED_REASON, line)
+        self._events.record(REFUSED_REASON, line)
 
     def _report_drift(self, restored: Collection[str]) -> None:
         if restored:
             counters.DRIFT_REVERTED.labels(counters.Drift.CONFIG).inc()
-            self._warn(DRIFT_REASON, f"reverted a manual change: {', '.join(restored)}")
-
-    def _warn(self, reason: str, line: str) -> None:
-        """Log a warning, and record it as a Pod Event unless the same one is less than `EVENT_INTERVAL_S` old."""
-        self._runtime.log.warning(SOURCE, line)
-        now = time.monotonic()
-        self._recent_events = {text: at for text, at in self._recent_events.items() if now - at < EVENT_INTERVAL_S}
-        if line not in self._recent_events:
-            self._recent_events[line] = now
-            self._record_event(reason, f"{self._environment.member}: {line}")
-
-    def _record_event(self, reason: str, line: str) -> None:
-        api = self._api
-        if api is None:
-            return
-        path = path_of("v1", "pods", self._environment.namespace, self._environment.pod)
-        try:
-            pod = {"apiVersion": "v1", "kind": "Pod", **api.get(path)}
-            record_event(api, pod, kind=WARNING, reason=reason, message=line, create_only=True)
-        except KubeError as error:
-            self._log_once("event", f"cannot record the Event: {error.problem}", warning=True)
+            self._events.warn(DRIFT_REASON, f"reverted a manual change: {', '.join(restored)}")
 
 
 def _parse_string_map(text: str) -> dict[str, str]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from prometheus_client import Counter, Histogram, disable_created_metrics
+from prometheus_client import Counter, Gauge, Histogram, disable_created_metrics
 
 disable_created_metrics()
 
@@ -40,3 +40,8 @@ FAILOVER_DURATION = Histogram(
 
 LEASE_RENEWALS = Counter("valkey_agent_lease_renewals_total", "Attempts to renew the primary Lease.")
 LEASE_RENEWAL_ERRORS = Counter("valkey_agent_lease_renewal_errors_total", "Failed attempts to renew the primary Lease.")
+
+WRITE_THROTTLE = Counter("valkey_agent_write_throttle_seconds_total", "Time for which the memory guard delayed writes.")
+CHILDREN_ENDED = Counter("valkey_agent_children_ended_total", "Child processes that the memory guard ended.")
+MEMORY_USAGE = Gauge("valkey_agent_memory_usage_bytes", "Memory of the server container, without clean page cache.")
+MEMORY_LIMIT = Gauge("valkey_agent_memory_limit_bytes", "Memory limit of the server container; 0 if it has none.")

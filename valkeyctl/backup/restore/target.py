@@ -12,6 +12,7 @@ from valkeyctl.backup.connection import Connection, RejectedError, UnavailableEr
 from valkeyctl.backup.dataset import MORE_MEMORY, missing_database
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.reader import Entry
+from valkeyctl.dataplane.acl import NO_EVICT
 from valkeyctl.dataplane.client import Command, Credentials
 from valkeyctl.dataplane.cluster.parse import CLUSTER_NODES, node_table
 from valkeyctl.dataplane.info import listed_replicas
@@ -90,6 +91,7 @@ class Instance:
                 raise UnavailableError(
                     f"{endpoint.pod} rejected the password of {login.user}", cause=error.cause, remedy=_CHECK_STATUS
                 ) from error
+            connection.call(NO_EVICT)
             yield connection
 
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from components import Agent, AgentResources, Amounts, Auth, ClusterArgs, SecretKey
+from components import Agent, AgentResources, Amounts, Auth, ClusterArgs, Resources, SecretKey
 from components.manifests.rbac import rules
 from tests.unit.components.manifests.test_pod import server, template
 from tests.unit.components.test_cluster import program
@@ -83,8 +83,8 @@ def test_environment_has_secret_name_and_server_memory_limit() -> None:
     env = {entry["name"]: entry for entry in agent(own)["env"]}
     assert (env["PASSWORD_SECRET"]["value"], env["PASSWORD_KEY"]["value"]) == ("mine", "word")
     assert "secretKeyRef" not in str(env)
-    limit = env["SERVER_MEMORY_LIMIT"]["valueFrom"]["resourceFieldRef"]
-    assert limit == {"containerName": "server", "resource": "limits.memory", "divisor": "1"}
+    limited = ClusterArgs(resources=Resources(limits=Amounts(memory="64Mi")))
+    assert {"name": "SPEC_MEMORY_LIMIT", "value": str(64 << 20)} in agent(limited)["env"]
 
 
 def test_only_runtime_volumes_are_writable() -> None:

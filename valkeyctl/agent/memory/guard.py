@@ -1,0 +1,201 @@
+"""The memory guard, which delays writes while memory that `maxmemory` does not count threatens the limit (ADR 0030).
+
+Copy-on-write during a fork can double the dataset, and `current_cow_size` is stale while the child blocks. So the guard
+reads the container's cgroup, more often the less memory is left.
+
+The guard never sends `CLIENT UNPAUSE`. All callers of `CLIENT PAUSE` share one deadline, and that would also end the
+pause of `pulumi up` or of a Sentinel. It renews a short pause instead, which also expires if the agent dies.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Mapping
+from enum import StrEnum
+from typing import TYPE_CHECKING
+
+from valkeyctl.agent.client import MalformedReplyError, ServerConnection, info_fields, string_reply
+from valkeyctl.agent.config.files import AppliedConfig
+from valkeyctl.agent.env import THROTTLE_PAUSE_MS, Environment, Log
+from valkeyctl.agent.events import PodEvents
+from valkeyctl.agent.memory.container import ServerContainer, Usage
+from valkeyctl.agent.memory.fragmentation import FragmentationCap
+from valkeyctl.agent.metrics import counters
+from valkeyctl.dataplane.acl import SENTINEL
+from valkeyctl.dataplane.info import listed_replicas
+from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget, buffer_limits
+from valkeyctl.kube.labels import CHILD_ENDED_REASON, FAILOVER, THROTTLED_REASON
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.topology import LocalMember
+
+SOURCE = "memory"
+GROWTH_BYTES_PER_S = 2000 * MIB
+"""Twice the rate at which one server thread can copy pages. It sets the interval between checks."""
+MIN_INTERVAL_S, BUSY_INTERVAL_S, IDLE_INTERVAL_S = 0.01, 0.03, 0.5
+MAX_STALL_S = 10.0
+"""Seconds for which writes wait at first. It doubles with each failed attempt, so that a slow child can finish."""
+REPLICA_BUFFER_SHARE = 0.75
+"""The share of its output buffer limit at which writes wait for a replica that is in a full sync."""
+SENTINEL_RESET_S = 0.5
+"""Seconds between closing the Sentinels' connections during a pause."""
+
+
+class Pressure(StrEnum):
+    """The reasons to delay writes. Each ends by itself if they wait. The values are for display."""
+
+    CHILD = "copy-on-write for a child process is using up the memory limit"
+    AOF_BUFFER = "the AOF buffer is using up the memory limit, because the volume is slow"
+    FULL_SYNC = "the output buffer of a replica in a full sync is nearly full"
+
+
+def has_syncing_replica(info: Mapping[str, str]) -> bool:
+    """Return whether a replica is receiving or loading its RDB. One that is loading is online, at offset 0."""
+    return any(not replica.online or not replica.offset for replica in listed_replicas(info))
+
+
+def buffer_pressure(usage: Usage, info: Mapping[str, str], replica_limit: int) -> Pressure | None:
+    """Return the buffer for which writes must wait, if any. Pure.
+
+    `replica_limit` is the hard output buffer limit of replicas in bytes, or 0 for none. Writes never wait for a replica
+    that is in sync: if it falls behind by that limit, it is probably lost, and the server disconnects it.
+    """
+    budget = MemoryBudget(usage.limit)
+    near_limit = usage.used >= budget.throttle_at
+    if near_limit and int(info.get("mem_aof_buffer", "0")) > budget.reserve // 4:
+        return Pressure.AOF_BUFFER
+    # `mem_clients_slaves` is the part of the shared buffer that exceeds the backlog.
+    if has_syncing_replica(info) and int(info.get("mem_clients_slaves", "0")):
+        buffered = int(info["mem_total_replication_buffers"])
+        if near_limit or 0 < replica_limit * REPLICA_BUFFER_SHARE <= buffered:
+            return Pressure.FULL_SYNC
+    return None
+
+
+class MemoryGuard:
+    """The loop that keeps the local server below its container's memory limit."""
+
+    def __init__(self, environment: Environment, local: LocalMember, log: Log) -> None:
+        """Create the guard without starting it."""
+        self._local, self._log = local, log
+        self._has_sentinels = environment.architecture == FAILOVER
+        self._container = ServerContainer(environment.run)
+        self._cap = FragmentationCap(AppliedConfig(environment.run, environment.spec_memory_limit), log)
+        self._events = PodEvents(environment, local.api, log, SOURCE)
+        self._link: ServerConnection | None = None
+        self._throttled_since: float | None = None
+        self._paused_until = self._sentinels_reset_at = 0.0
+        self._max_stall_s = MAX_STALL_S
+        self._ended_child = 0
+        """The PID of the last child that the guard ended, until another child has finished."""
+        self._gave_up = False
+        """Whether writes have waited too long for the current pressure."""
+
+    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
+        """Check the container until `stopping` is set."""
+        interval_s = 0.0
+        while not stopping.wait(interval_s):
+            beat()
+            usage, interval_s = self._container.usage(), IDLE_INTERVAL_S
+            if usage is None:
+                continue
+            counters.MEMORY_USAGE.set(usage.used)
+            counters.MEMORY_LIMIT.set(usage.limit)
+            try:
+                interval_s = self._check(usage)
+            except (OSError, MalformedReplyError) as error:
+                # The monitor reports a server that is down or busy. The next check connects again.
+                self._close()
+                interval_s = IDLE_INTERVAL_S if isinstance(error, ConnectionRefusedError) else BUSY_INTERVAL_S
+
+    def _check(self, usage: Usage) -> float:
+        """Act on one reading, and return the seconds until the next one."""
+        budget = MemoryBudget(usage.limit)
+        if usage.used >= budget.critical_at:
+            self._end_child(usage, "the container was about to be OOM-killed")
+        syncing = has_syncing_replica(self._local.monitor.state.fields)
+        # Copy-on-write can at most double this much, even if the dataset grows until the next check.
+        is_small = usage.used < usage.limit // 4
+        if not is_small:
+            self._connection()  # Connecting to a busy server takes too long once writes must stop.
+        # After a child had to be ended, writes wait for the whole of the next attempt.
+        if usage.child and (usage.used >= budget.throttle_at or (self._ended_child and not is_small)):
+            pressure = Pressure.CHILD
+        elif usage.child or syncing or self._throttled_since or usage.used >= budget.throttle_at or self._cap.active:
+            pressure = self._query_server(usage)
+        else:
+            pressure = None
+        if pressure is None:
+            self._release()
+        elif not self._gave_up:
+            self._throttle(pressure, usage)
+        if self._throttled_since:
+            return BUSY_INTERVAL_S
+        longest_s = BUSY_INTERVAL_S if usage.child or syncing else IDLE_INTERVAL_S
+        until_limit_s = (usage.limit - usage.used) / GROWTH_BYTES_PER_S
+        return longest_s if is_small else min(max(until_limit_s, MIN_INTERVAL_S), longest_s)
+
+    def _query_server(self, usage: Usage) -> Pressure | None:
+        """Return the pressure from the server's buffers. Without one or a child, only fragmentation can remain."""
+        link = self._connection()
+        info_reply, limits = link.execute(("INFO", "memory", "replication"), ("CONFIG", "GET", OUTPUT_BUFFER_LIMIT))
+        if not isinstance(limits, list):
+            raise MalformedReplyError("expected a list in the reply to CONFIG GET")
+        info = info_fields(info_reply)
+        pressure = buffer_pressure(usage, info, int(buffer_limits(string_reply(limits[1]).decode())["replica"][0]))
+        if pressure is None and not usage.child:
+            self._cap.adjust(link, usage, info)
+        return pressure
+
+    def _throttle(self, pressure: Pressure, usage: Usage) -> None:
+        now = time.monotonic()
+        if self._throttled_since and now - self._throttled_since > self._max_stall_s:
+            self._end_child(usage, f"writes had waited {self._max_stall_s:g} s for it")
+            self._max_stall_s *= 2
+            # Without a child, Valkey's own limits apply: it disconnects the replica, or blocks on the volume.
+            self._throttled_since, self._gave_up = None, not usage.child
+            return
+        link, pause_s = self._connection(), THROTTLE_PAUSE_MS / 1000
+        link.execute(("CLIENT", "PAUSE", THROTTLE_PAUSE_MS, "WRITE"))
+        counters.WRITE_THROTTLE.inc(now + pause_s - max(now, self._paused_until))
+        self._paused_until = now + pause_s
+        if self._throttled_since is None:
+            self._throttled_since = self._sentinels_reset_at = now
+            self._warn(THROTTLED_REASON, f"delaying writes: {pressure}")
+        if self._has_sentinels and now - self._sentinels_reset_at >= SENTINEL_RESET_S:
+            # A Sentinel's PUBLISH waits like a write, and its PINGs wait behind that, so it would start a failover.
+            # On a new connection, it sends PING first.
+            link.execute(("CLIENT", "KILL", "USER", SENTINEL, "TYPE", "normal"))
+            self._sentinels_reset_at = now
+
+    def _release(self) -> None:
+        self._gave_up = False
+        if self._throttled_since is not None:
+            self._log.info(SOURCE, f"resuming writes after {self._paused_until - self._throttled_since:.1f} s")
+            self._throttled_since = None
+            self._max_stall_s, self._ended_child = MAX_STALL_S, 0
+
+    def _end_child(self, usage: Usage, cause: str) -> None:
+        """End the child, if there is one. The server, a replica or the backup Job then starts another attempt."""
+        if usage.child:
+            self._container.end_child()
+            if usage.child != self._ended_child:
+                counters.CHILDREN_ENDED.inc()
+                self._warn(CHILD_ENDED_REASON, f"ended the server's child process: {cause}")
+            self._ended_child = usage.child
+
+    def _warn(self, reason: str, line: str) -> None:
+        """Log and record a warning in another thread, because the guard must not wait for the API server."""
+        threading.Thread(target=self._events.warn, args=(reason, line), name="memory-event", daemon=True).start()
+
+    def _connection(self) -> ServerConnection:
+        if self._link is None or self._link.is_closed():
+            self._close()
+            self._link = self._local.open()
+        return self._link
+
+    def _close(self) -> None:
+        if self._link is not None:
+            self._link.close()
+            self._link = None
