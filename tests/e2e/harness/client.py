@@ -7,6 +7,7 @@ A `host` argument is the Service name of a Valkey cluster, or a result of `servi
 import base64
 import io
 import json
+import uuid
 import zipfile
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
@@ -17,7 +18,7 @@ from typing import Any
 import valkey
 
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.writer import DirectWrites, Record, writing, writing_directly
+from tests.e2e.harness.writer import DirectWrites, Flood, Record, flooding, writing, writing_directly
 
 # The local platform's Python image, which includes precompiled bytecode.
 PYTHON = "localhost/python:3.13"
@@ -130,6 +131,14 @@ class Client:
     def fill(self, host: str, count: int, size: int) -> None:
         """Bulk-write `count` keys of `size` random bytes each. Their names differ from those of `write`."""
         assert self._run("fill", host, str(count), str(size), timeout_s=300) == count
+
+    def flood(self, host: str, count: int) -> Flood:
+        """Write `count` new keys of 1 kB to one slot as fast as possible, retrying after errors."""
+        return Flood(**self._run("flood", host, f"{uuid.uuid4().hex[:8]}:", "0", "/none", str(count), timeout_s=300))
+
+    def flooding(self, host: str, rate: float) -> AbstractContextManager[Flood]:
+        """Write such keys during the block. See `writer.flooding`."""
+        return flooding(self._namespace, self._name, host, rate)
 
     def writing(self, host: str, **more: Any) -> AbstractContextManager[Record]:
         """Run a background writer during the block. `more` goes to `writer.writing`."""

@@ -17,6 +17,9 @@ Commands (`python client.py COMMAND ...`):
       "unconfirmed". Unless RECOVERY_S is 0, keep trying for that many seconds after STOP, until one more write
       succeeds ("recovered"). With "strict", a cluster client follows redirections but hides no error by retrying. Print
       "started" on stderr after the first write, and the statistics at the end (see `writer.Record`).
+  flood HOST PREFIX RATE STOP COUNT: Set new keys to 1,000 random bytes in pipelines, RATE per second (0: as fast as
+      possible), until COUNT are acknowledged or the file STOP exists. All keys are in one slot. Print "started" on
+      stderr after the first pipeline, and the statistics at the end (see `writer.Flood`).
   direct HOST,HOST,... FIRST EVERY_MS STOP: Write to all these servers directly and concurrently until the file STOP
       exists. Print "started" on stderr at once, and [[number, sent, acknowledged], ...] for each HOST at the end.
       Times are seconds on the monotonic clock, which all Pods of the local cluster share.
@@ -37,6 +40,7 @@ from pathlib import Path
 from typing import Any
 
 FILL_BATCH = 500
+FLOOD_BATCH, FLOOD_VALUE_BYTES = 100, 1000
 LIBRARY_TIMEOUT_S = 60
 PASSWORD = Path("/password") / os.environ.get("PASSWORD_KEY", "password")
 SENTINELS_PASSWORD = Path("/sentinel/password")
@@ -248,6 +252,44 @@ def record(
     }
 
 
+def flood(host: str, prefix: str, rate: float, stop: str, count: int) -> dict[str, Any]:
+    from valkey.exceptions import ValkeyClusterException, ValkeyError  # noqa: PLC0415
+
+    started = last = time.monotonic()
+    written, gap_s, errors, connection = 0, 0.0, dict[str, int](), None
+    while written < count and not Path(stop).exists():
+        began = time.monotonic()
+        # Encoded here, because valkey-py would use more CPU than the server.
+        keys = (f"{{flood}}{prefix}{written + number}".encode() for number in range(FLOOD_BATCH))
+        template = b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n"
+        batch = b"".join(template % (len(key), key, FLOOD_VALUE_BYTES, os.urandom(FLOOD_VALUE_BYTES)) for key in keys)
+        try:
+            connection = connection or _patient_connection(host)
+            connection.send_packed_command([batch], check_health=False)
+            for _ in range(FLOOD_BATCH):
+                connection.read_response()
+        except (ValkeyError, ValkeyClusterException, OSError) as error:
+            errors[type(error).__name__] = errors.get(type(error).__name__, 0) + 1
+            connection = None
+            time.sleep(0.1)
+            continue
+        if not written:
+            sys.stderr.write("started\n")
+            sys.stderr.flush()
+        written, gap_s, last = written + FLOOD_BATCH, max(gap_s, time.monotonic() - last), time.monotonic()
+        time.sleep(max(0, FLOOD_BATCH / rate - (last - began)) if rate else 0)
+    return {"written": written, "seconds": time.monotonic() - started, "gap_s": gap_s, "errors": errors}
+
+
+def _patient_connection(host: str) -> Any:
+    """Return a connection to the primary of the keys of `flood`, which waits for the longest pause of the agent."""
+    client = client_of(host)
+    node = client if ":" in host else client.get_valkey_connection(client.get_node_from_key("{flood}"))
+    connection = node.connection_pool.get_connection("SET")
+    connection._sock.settimeout(60)
+    return connection
+
+
 def wait_for_library() -> None:
     """Wait up to `LIBRARY_TIMEOUT_S` seconds for the Pod's start command to unpack valkey-py."""
     library = Path(os.environ["PYTHONPATH"])
@@ -305,6 +347,7 @@ COMMANDS: dict[str, Callable[..., object]] = {
     "record": lambda host, first, every_ms, stop, wait, recovery_s, mode="": record(
         host, int(first), float(every_ms), stop, int(wait), recovery_s=float(recovery_s), strict=mode == "strict"
     ),
+    "flood": lambda host, prefix, rate, stop, count: flood(host, prefix, float(rate), stop, int(count)),
     "direct": lambda hosts, first, every_ms, stop: write_directly(hosts.split(","), int(first), float(every_ms), stop),
 }
 

@@ -77,6 +77,10 @@ class Session:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
+    def send(self, *lines: str) -> None:
+        """Send inline commands without reading their replies."""
+        self._connection.send_packed_command(["".join(f"{line}\r\n" for line in lines).encode()], check_health=False)
+
     def execute(self, *words: str) -> str:
         """Send a command and return the reply as `valkey-cli` prints it: flattened, one element per line.
 

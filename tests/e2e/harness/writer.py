@@ -16,6 +16,7 @@ from tests.e2e.harness.environment import environment
 
 _STOP = "/tmp/stop-{writer}"  # noqa: S108 - private to the client Pod
 END_S = 60
+_MAX_FLOOD = 50_000_000
 #: A writer without an acknowledged write for this long is considered hung. `bench/` measures the real write gaps.
 STALL_TIMEOUT_MS = 45_000
 # Each writer gets its own range of key numbers, so that another writer's keys cannot mask a lost write.
@@ -55,6 +56,19 @@ class DirectWrites:
     """The writes that each server accepted, by address and in time order. Filled in when the writers have stopped."""
 
     by_host: dict[str, list[AcceptedWrite]] = field(default_factory=dict[str, list[AcceptedWrite]])
+
+
+@dataclass
+class Flood:
+    """The results of a client that wrote new keys of 1 kB, filled in when it has stopped.
+
+    `gap_s` is the longest time between two acknowledged pipelines. `errors` counts failed ones by exception name.
+    """
+
+    written: int = 0
+    seconds: float = 0.0
+    gap_s: float = 0.0
+    errors: dict[str, int] = field(default_factory=dict[str, int])
 
 
 def find_split_brain(found: Iterable[DirectWrites]) -> list[str]:
@@ -118,6 +132,15 @@ def writing(
     assert result["recovered"] or not must_recover, f"the writer did not recover within {END_S} s: {record.errors}"
     hung = max_gap_ms is not None and record.gap_ms > max_gap_ms
     assert not hung, f"nothing was written for {record.gap_ms / 1000:.1f} s: {record.errors}"
+
+
+@contextmanager
+def flooding(namespace: str, pod: str, host: str, rate: float) -> Generator[Flood]:
+    """Write `rate` new keys per second during the block, or as many as possible if it is 0."""
+    flood, prefix = Flood(), str(next(_FIRST))
+    with _run_attached(namespace, pod, ["flood", host, f"{prefix}:", str(rate)], [str(_MAX_FLOOD)], END_S) as result:
+        yield flood
+    vars(flood).update(result)
 
 
 @contextmanager

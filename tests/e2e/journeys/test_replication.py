@@ -10,6 +10,7 @@ import pytest
 
 from tests.e2e.harness import pod_processes, probe, replication_probe
 from tests.e2e.harness.client import service
+from tests.e2e.harness.full_cache import deploy_full_cache
 from tests.e2e.harness.group_pair import GroupPair, deploy_group_pair
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import Sandbox
@@ -194,3 +195,8 @@ def test_destroy_retains_the_data(deployment: GroupPair, kube: Kube) -> None:
 
 def test_acl_log_has_no_entry_for_a_system_user(deployment: GroupPair) -> None:
     steps.assert_system_users_were_never_denied(deployment)
+
+
+def test_full_cache_survives_a_full_sync_under_load(sandbox: Sandbox) -> None:
+    """This step has its own instance, with the default memory limit. `tests/e2e/memory` has the other topologies."""
+    deploy_full_cache(sandbox, "replica").resync_under_load()

@@ -18,62 +18,72 @@ from valkeyctl.agent.memory.container import Usage
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, MemoryBudget
 
 SOURCE = "memory"
-PURGE_INTERVAL_S = 1.0
+INTERVAL_S = 1.0
+"""Seconds between two `MEMORY PURGE` commands, and between two increases of a lowered `maxmemory`."""
 MAX_REDUCTION = 0.5
-"""The share of the dataset by which `maxmemory` is lowered when the container reaches `MemoryBudget.critical_at`."""
-
-
-def capped_maxmemory(budget: MemoryBudget, used: int, dataset: int) -> int:
-    """Return `maxmemory` for a container that uses `used` bytes, and held `dataset` bytes at `throttle_at`. Pure.
-
-    It depends on the usage alone, not on the last value: eviction may free no page, and must not feed itself.
-    """
-    excess = (used - budget.throttle_at) / (budget.critical_at - budget.throttle_at)
-    return max(MIB, int(dataset * (1 - MAX_REDUCTION * min(excess, 1))) // MIB * MIB)
+"""The share of the dataset that is given up while the usage grows from `throttle_at` to `critical_at`."""
+MIN_GROWTH = 0.05
+"""The share of that range by which the usage must grow before `maxmemory` is lowered again."""
+RECOVERY = 0.02
+"""The share of the configured `maxmemory` that is restored per interval, in the lower half of that range and below."""
 
 
 class FragmentationCap:
-    """The reduction of the local server's `maxmemory`. It is stored, so that the config sync does not revert it."""
+    """The reduction of the local server's `maxmemory`. It is stored, so that the config sync does not revert it.
+
+    Only growth of the usage lowers `maxmemory`, not its level: eviction may free no page, and must not feed itself.
+    """
 
     def __init__(self, applied: AppliedConfig, log: Log) -> None:
         """Continue from the reduction that a previous agent process left, if any."""
         self._applied, self._log = applied, log
-        self._dataset = applied.maxmemory_cap
-        self._purged_at = float("-inf")
+        self._cap = applied.maxmemory_cap
+        self._level = 0
+        """The lowest usage in bytes since the last reduction."""
+        self._purged_at = self._raised_at = float("-inf")
 
     @property
     def active(self) -> bool:
         """Return whether `maxmemory` is lowered."""
-        return self._dataset is not None
+        return self._cap is not None
 
     def adjust(self, link: ServerConnection, usage: Usage, info: Mapping[str, str]) -> None:
-        """Lower or restore `maxmemory`. `info` has the sections `memory` and `replication`.
+        """Lower or raise `maxmemory`. `info` has the sections `memory` and `replication`.
 
         Call it only while the server has no child process. Raises as `ServerConnection.execute`.
         """
-        budget = MemoryBudget(usage.limit)
-        # Buffers have their own limits, and are no reason to evict.
+        budget, now = MemoryBudget(usage.limit), time.monotonic()
+        span = budget.critical_at - budget.throttle_at
+        # Buffers are no reason to evict. Nor are other processes, such as a child that is still releasing its pages.
         uncounted, clients = int(info["mem_not_counted_for_evict"]), int(info["mem_clients_normal"])
-        used = usage.used - uncounted - clients
-        if used < budget.throttle_at and not self.active:
-            return
-        if used >= budget.throttle_at and time.monotonic() - self._purged_at >= PURGE_INTERVAL_S:
-            # The allocator keeps freed pages for ten seconds. The next reading shows what is really in use.
-            link.execute(("MEMORY", "PURGE"))
-            self._purged_at = time.monotonic()
-            return
-        configured = int(self._applied.fit(read_directives(self._applied.live), capped=False).get(MAXMEMORY, "0"))
-        dataset = self._dataset or int(info["used_memory"]) - uncounted
-        maxmemory = capped_maxmemory(budget, used, dataset)
+        used = min(usage.used, int(info["used_memory_rss"])) - uncounted - clients
+        self._level = max(min(self._level, used), budget.throttle_at)
+        growth = (used - self._level) / span
         # A replica ignores `maxmemory`.
-        is_needed = maxmemory < configured and info["role"] == "master"
-        if is_needed and maxmemory != int(info[MAXMEMORY]):
-            self._applied.write_maxmemory_cap(maxmemory)
-            link.execute(("CONFIG", "SET", MAXMEMORY, maxmemory))
-        if is_needed and not self.active:
+        if growth >= MIN_GROWTH and info["role"] == "master":
+            if now - self._purged_at >= INTERVAL_S:
+                # The allocator keeps freed pages for ten seconds. The next reading shows what is really in use.
+                link.execute(("MEMORY", "PURGE"))
+                self._purged_at = now
+                return
+            dataset = min(int(info["used_memory"]) - uncounted, int(info[MAXMEMORY]))
+            self._level, self._raised_at = used, now
+            self._set(link, max(MIB, int(dataset * (1 - MAX_REDUCTION * min(growth, 1)))))
+        elif self._cap and used < budget.throttle_at + span / 2 and now - self._raised_at >= INTERVAL_S:
+            self._raised_at = now
+            self._set(link, self._cap + int(self._configured() * RECOVERY))
+
+    def _configured(self) -> int:
+        return int(self._applied.fit(read_directives(self._applied.live), capped=False).get(MAXMEMORY, "0"))
+
+    def _set(self, link: ServerConnection, maxmemory: int) -> None:
+        """Set `maxmemory`, but not above the configured value. A configured 0, which means no limit, is kept."""
+        configured = self._configured()
+        cap = maxmemory if maxmemory < configured else None
+        if cap and not self._cap:
             self._log.warning(SOURCE, "lowering maxmemory: fragmentation is using up the memory limit")
-        elif self.active and not is_needed:
-            self._applied.write_maxmemory_cap(None)
-            link.execute(("CONFIG", "SET", MAXMEMORY, configured))
+        elif self._cap and not cap:
             self._log.info(SOURCE, "restored maxmemory")
-        self._dataset = dataset if is_needed else None
+        self._applied.write_maxmemory_cap(cap)
+        link.execute(("CONFIG", "SET", MAXMEMORY, cap or configured))
+        self._cap = cap

@@ -1,0 +1,100 @@
+"""The memory guard with real agents, servers and Sentinels. The cgroup's files are simulated, in the format of v2.
+
+`tests/e2e/memory` has the real cgroups.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from collections.abc import Generator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from tests.agent.group_pods import FIRST, SECOND, GroupPods, eventually, run_prestop
+from tests.agent.pods import Pod
+from tests.agent.topologies import LEASE, LEASE_DURATION_S, SENTINEL, formed_group
+from tests.core import core_on
+
+MIB = 1 << 20
+LIMIT, IDLE, THROTTLED, CRITICAL = 256 * MIB, 100 * MIB, 230 * MIB, 250 * MIB
+
+
+@pytest.fixture(autouse=True)
+def cgroups(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give every Pod a cgroup directory."""
+    configure, environment = Pod.configure, cast("Any", Pod).environment.fget
+
+    def configure_with_cgroup(pod: Pod, settings: Any) -> None:
+        configure(pod, settings)
+        (pod.folder / "memory.max").write_text(f"{LIMIT}\n")
+        (pod.folder / "memory.current").write_text(f"{LIMIT}\n")
+        (pod.folder / "cgroup.procs").write_text("")
+        report(pod, IDLE)
+
+    monkeypatch.setattr(Pod, "configure", configure_with_cgroup)
+    monkeypatch.setattr(Pod, "environment", property(lambda pod: environment(pod) | {"VALKEY_CGROUP": str(pod.folder)}))
+
+
+def report(pod: Pod, used: int) -> None:
+    """Report a cgroup that is at its limit, of which all but `used` bytes are clean page cache."""
+    stat = {"anon": used - MIB, "file_dirty": MIB, "inactive_file": LIMIT - used, "active_file": MIB}
+    _replace(pod.folder / "memory.stat", "".join(f"{name} {value}\n" for name, value in stat.items()))
+
+
+def _replace(path: Path, text: str) -> None:
+    path.with_suffix(".new").write_text(text)
+    path.with_suffix(".new").replace(path)
+
+
+def info(pods: GroupPods) -> dict[str, Any]:
+    with pods.client(FIRST) as client:
+        return cast("dict[str, Any]", client.info())
+
+
+@contextmanager
+def throttled(pods: GroupPods) -> Generator[None]:
+    """Start a `BGSAVE` on the primary that never ends, and wait until the guard has paused writes."""
+    pod = pods.pods[FIRST]
+    pods.execute(FIRST, "CONFIG", "SET", "rdb-key-save-delay", 10_000_000)
+    pods.execute(FIRST, "BGSAVE")
+    children = subprocess.check_output(["pgrep", "-P", str(info(pods)["process_id"])], text=True)
+    _replace(pod.folder / "cgroup.procs", children)
+    assert info(pods)["paused_actions"] == "none", "page cache is no reason to pause"
+    report(pod, THROTTLED)
+    eventually(lambda: info(pods)["paused_actions"] == "write", pods)
+    yield
+
+
+@pytest.mark.parametrize("topology", [LEASE, SENTINEL])
+def test_throttling_causes_no_failover_and_ends_a_blocked_child(version: str, topology: str) -> None:
+    with formed_group(version, topology, replicas=1) as (pods, keys), throttled(pods):
+        started = time.monotonic()
+        eventually(lambda: not info(pods)["rdb_bgsave_in_progress"], pods)
+        assert time.monotonic() - started > LEASE_DURATION_S, "Sentinel and the Lease had the time to fail over"
+        assert "writes had waited 10 s" in pods.pods[FIRST].log()
+        assert (info(pods)["role"], info(pods)["rdb_last_bgsave_status"]) == ("master", "ok")
+        assert pods.settled(FIRST)
+        assert pods.has_keys(SECOND, keys | pods.fill(60))
+
+
+@core_on("9.1")
+def test_guard_keeps_a_longer_pause_and_allows_a_switchover(version: str) -> None:
+    with formed_group(version, LEASE, replicas=1) as (pods, keys):
+        pod = pods.pods[FIRST]
+        assert info(pods)["maxmemory"] == LIMIT * 70 // 100, "the Pod template has no limit"
+        with throttled(pods):
+            pods.execute(FIRST, "CLIENT", "PAUSE", 600_000, "WRITE")
+            report(pod, CRITICAL)
+            eventually(lambda: not info(pods)["rdb_bgsave_in_progress"], pods)
+            report(pod, IDLE)
+            eventually(lambda: "resuming writes" in pod.log(), pods)
+            assert info(pods)["paused_timeout_milliseconds"] > 300_000
+            pods.execute(FIRST, "CLIENT", "UNPAUSE")
+        with throttled(pods):
+            assert "CLIENT PAUSE" not in run_prestop(pods, FIRST)
+        eventually(lambda: pods.settled(SECOND), pods)
+        assert pods.has_keys(SECOND, keys)

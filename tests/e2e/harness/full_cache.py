@@ -1,0 +1,97 @@
+"""An instance of any topology with the default memory limit and a full cache, and its faults under load."""
+
+from collections.abc import Generator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+from tests.e2e.harness import probe, replication
+from tests.e2e.harness.cluster import Cluster
+from tests.e2e.harness.kube import eventually
+from tests.e2e.harness.replication import RECOVERY_TIMEOUT_S, ReplicationGroup
+from tests.e2e.harness.sandbox import Sandbox, tiny
+from tests.e2e.harness.writer import Flood
+
+CLUSTER = "cluster"
+#: More values of 1 kB than fit into the default limit of 256Mi, and a number that remains after eviction.
+VALUES, MIN_KEYS = 220_000, 100_000
+WRITES_PER_S = 5000
+
+
+@dataclass(frozen=True)
+class FullCache:
+    """One primary and one replica under `allkeys-lru`."""
+
+    instance: Cluster | ReplicationGroup
+
+    def info(self, pod: str) -> dict[str, str]:
+        """Return the fields of a server's `INFO`."""
+        return probe.parse_info(self.command(pod, "INFO"))
+
+    def command(self, pod: str, text: str) -> str:
+        """Send a command to a server, and return the reply."""
+        return probe.command(self.instance.kube, self.instance.stack.namespace, pod, text)
+
+    def roles(self) -> tuple[str, str]:
+        """Wait until the instance is Ready, and return the Pods of the primary and the replica."""
+        self.instance.healed()
+        primary, replica = sorted(self.instance.pods(), key=lambda pod: self.info(pod)["role"])
+        return primary, replica
+
+    def fill(self) -> Flood:
+        """Write until the cache is full."""
+        return self.instance.client.flood(self.instance.endpoints[0], VALUES)
+
+    def restarts(self) -> int:
+        """Return how often the containers of the current Pods have restarted."""
+        statuses = (pod["status"] for pod in self.instance.pods().values())
+        kinds = ("initContainerStatuses", "containerStatuses")
+        return sum(each["restartCount"] for status in statuses for kind in kinds for each in status.get(kind, []))
+
+    @contextmanager
+    def under_load(self, rate: float = WRITES_PER_S) -> Generator[Flood]:
+        """Write new keys during the block. Assert afterwards that nothing restarted, and that both copies are full."""
+        restarts = self.restarts()
+        with self.instance.client.flooding(self.instance.endpoints[0], rate) as flood:
+            yield flood
+            pods = self.roles()
+        assert self.restarts() <= restarts
+        for pod in pods:
+            assert int(self.command(pod, "DBSIZE")) > MIN_KEYS, pod
+
+    def replace(self, pod: str) -> None:
+        """Delete a Pod, and wait until it has been recreated."""
+        instance = self.instance
+        uid = instance.pods()[pod]["metadata"]["uid"]
+        instance.kube.delete("pods", instance.stack.namespace, pod)
+        eventually(
+            f"{pod} is replaced",
+            lambda: pod in (pods := instance.pods()) and pods[pod]["metadata"]["uid"] != uid,
+            timeout_s=RECOVERY_TIMEOUT_S,
+        )
+
+    def resync_under_load(self) -> None:
+        """Delete the replica's Pod under load. Assert that the same primary process serves its full sync."""
+        primary, replica = self.roles()
+        before = self.info(primary)
+        with self.under_load() as flood:
+            self.replace(replica)
+        after = self.info(primary)
+        assert (after["run_id"], after["role"]) == (before["run_id"], "master")
+        assert int(after["sync_full"]) > int(before["sync_full"])
+        assert flood.errors == {}
+
+
+def deploy_full_cache(sandbox: Sandbox, architecture: str, **changes: Any) -> FullCache:
+    """Deploy an instance in a stack of its own, and fill it. `changes` override top-level keys."""
+    spec = tiny() if architecture == CLUSTER else replication.small(architecture, replicas=1)
+    del spec["resources"]
+    stack = sandbox.stack(config={**spec, "config": {"maxmemory-policy": "allkeys-lru"}, **changes})
+    stack.up()
+    cache = FullCache(
+        Cluster(sandbox.kube, stack, sandbox.client(stack))
+        if architecture == CLUSTER
+        else replication.wrap_deployed(sandbox, stack, architecture, replicas=1)
+    )
+    cache.fill()
+    return cache

@@ -1,0 +1,1 @@
+"""Memory limits and volumes, on real Pods with real cgroup limits."""

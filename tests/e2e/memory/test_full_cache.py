@@ -1,0 +1,150 @@
+"""A full cache with the default limit of 256Mi survives forks, greedy clients and fragmentation."""
+
+from collections.abc import Generator
+from contextlib import contextmanager
+
+import pytest
+
+from tests.e2e.harness import direct
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
+from tests.e2e.harness.full_cache import CLUSTER, MIN_KEYS, FullCache, deploy_full_cache
+from tests.e2e.harness.kube import eventually
+from tests.e2e.harness.sandbox import Sandbox
+from tests.e2e.harness.scraping import AGENT_PORT, Scraper
+
+TIMEOUT_S = 120
+VOLUMES = {"size": "2Gi"}
+#: Each topology with and without volumes, and on both major versions.
+VARIANTS = {
+    "replica-8.1": ("replica", {"version": "8.1"}),
+    "replica-9.1-volumes": ("replica", {"persistence": VOLUMES}),
+    "failover-9.1": ("failover", {}),
+    "failover-8.1-volumes": ("failover", {"version": "8.1", "persistence": VOLUMES}),
+    "cluster-8.1": (CLUSTER, {"version": "8.1"}),
+    "cluster-9.1-volumes": (CLUSTER, {"persistence": VOLUMES}),
+}
+MIB = 1 << 20
+
+
+def events(cache: FullCache, reason: str) -> set[str]:
+    """Return the Pods that have an Event with this reason."""
+    found = cache.instance.kube.items("events", cache.instance.stack.namespace)
+    return {event["involvedObject"]["name"] for event in found if event.get("reason") == reason}
+
+
+def metric(cache: FullCache, pod: str, name: str) -> float:
+    instance = cache.instance
+    scraper = Scraper(instance.kube, instance.stack.namespace, instance.client.name)
+    return scraper.scrape(instance.pods()[pod], AGENT_PORT).value(f"valkey_agent_{name}")
+
+
+@contextmanager
+def unread(cache: FullCache, pod: str, *commands: str, first: str = "PING") -> Generator[None]:
+    """Send commands as an administrator on a connection that reads none of their replies, only that of `first`."""
+    with direct.connect(cache.instance.pods()[pod]) as server:
+        server.execute(*first.split())
+        server.send(*commands)
+        yield
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
+def test_full_sync_and_rolling_update_under_load(sandbox: Sandbox, variant: str) -> None:
+    architecture, changes = VARIANTS[variant]
+    cache = deploy_full_cache(sandbox, architecture, **changes)
+    stack = cache.instance.stack
+    cache.resync_under_load()
+
+    before = {pod["metadata"]["uid"] for pod in cache.instance.pods().values()}
+    with cache.under_load():
+        stack.merge(cache.instance.name, restart="again")
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    assert before.isdisjoint(pod["metadata"]["uid"] for pod in cache.instance.pods().values())
+
+
+def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
+    """Sentinel considers a server down after 2 s here, which is less than the time for which writes wait."""
+    cache = deploy_full_cache(sandbox, "failover", persistence=VOLUMES)
+    primary, replica = cache.roles()
+
+    def is_idle(pod: str) -> bool:
+        info = cache.info(pod)
+        return info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == info["rdb_bgsave_in_progress"] == "0"
+
+    with cache.under_load() as flood:
+        # A backup whose upload hangs.
+        with unread(cache, primary, "SYNC", first="REPLCONF capa eof rdb-only 1"):
+            eventually("the child is ended", lambda: primary in events(cache, "ChildProcessEnded"), timeout_s=TIMEOUT_S)
+        for pod in (primary, replica):
+            saves = int(cache.info(pod)["rdb_saves"])
+            eventually("no child is running", lambda pod=pod: is_idle(pod), timeout_s=TIMEOUT_S)
+            cache.command(pod, "BGSAVE SCHEDULE")
+            eventually(
+                f"{pod} has saved",
+                lambda pod=pod, saves=saves: int(cache.info(pod)["rdb_saves"]) > saves and is_idle(pod),
+                timeout_s=TIMEOUT_S,
+            )
+    assert (cache.roles()[0], flood.errors) == (primary, {})
+    assert primary in events(cache, "WritesThrottled")
+    assert metric(cache, primary, "write_throttle_seconds_total") > 0
+    assert metric(cache, primary, "children_ended_total") > 0
+    assert 0.7 * 256 * MIB < metric(cache, primary, "memory_usage_bytes") < 256 * MIB
+    assert metric(cache, primary, "memory_limit_bytes") == 256 * MIB
+    assert "username\n_" not in cache.command(primary, "ACL LOG")
+
+
+@pytest.mark.parametrize("version", ["8.1", "9.1"])
+def test_greedy_clients_and_fragmentation(sandbox: Sandbox, version: str) -> None:
+    cache = deploy_full_cache(sandbox, "replica", version=version)
+    primary, replica = cache.roles()
+    stack = cache.instance.stack
+
+    def script(body: str) -> str:
+        return cache.command(primary, f'EVAL "{body}" 0')
+
+    def make_room() -> None:
+        script("for _ = 1, 50000 do server.call('del', server.call('randomkey')) end")
+
+    # A client that reads no replies.
+    make_room()
+    script("for _ = 1, 1000 do server.call('rpush', 'list', string.rep('x', 1000)) end")
+    before = cache.info(primary)
+    with unread(cache, primary, *["LRANGE list 0 -1"] * 400):
+
+        def disconnects() -> int:
+            info = cache.info(primary)
+            return int(info["evicted_clients"]) + int(info["client_output_buffer_limit_disconnections"])
+
+        eventually("the client is disconnected", lambda: disconnects() == 1, timeout_s=TIMEOUT_S)
+    assert cache.info(primary)["evicted_keys"] == before["evicted_keys"]
+
+    # The largest value that the documentation promises, and a string that would exceed the limit.
+    with direct.connect(cache.instance.pods()[primary]) as server:
+        value = "v" * (256 * MIB // 10)
+        assert server.execute("SET", "large", value) == "OK\n"
+        assert server.execute("GET", "large") == f"{value}\n"
+        with pytest.raises(direct.CommandRejectedError, match="proto-max-bulk-len"):
+            server.execute("SETRANGE", "large", str(300 * MIB), "x")
+    assert cache.info(primary)["sync_full"] == before["sync_full"]
+
+    # Small values of which a few remain on every page, followed by larger ones.
+    cache.command(primary, "FLUSHALL SYNC")
+    for first in range(0, 600_000, 20_000):
+        script(f"for n = {first}, {first + 19_999} do server.call('set', n, string.rep('x', 200)) end")
+    for first in range(0, 600_000, 20_000):
+        script(f"for n = {first}, {first + 19_999} do if n % 8 > 0 then server.call('del', n) end end")
+    with cache.instance.client.flooding(cache.instance.endpoints[0], 5000):
+        default = int(before["maxmemory"])
+        eventually("maxmemory is lowered", lambda: int(cache.info(primary)["maxmemory"]) < default, timeout_s=TIMEOUT_S)
+        assert stack.up("--expect-no-changes").changes() == {}
+    assert cache.info(primary)["run_id"] == before["run_id"]
+    cache.command(primary, "FLUSHALL SYNC")
+    eventually("maxmemory is restored", lambda: int(cache.info(primary)["maxmemory"]) == default, timeout_s=TIMEOUT_S)
+
+    # No directive bounds a script. It costs its own server, and the replica has the data.
+    cache.fill()
+    assert cache.roles() == (primary, replica)
+    restarts = cache.restarts()
+    with unread(cache, primary, """EVAL "local t = {} for n = 1, 1e6 do t[n] = string.rep('x', 1e5) .. n end" 0"""):
+        eventually("the primary is OOM-killed", lambda: cache.restarts() > restarts, timeout_s=TIMEOUT_S)
+    assert cache.roles() == (replica, primary)
+    assert min(int(cache.command(pod, "DBSIZE")) for pod in (primary, replica)) > MIN_KEYS
