@@ -1,6 +1,6 @@
 #!/bin/sh
-# Starts this Pod's server after the agent's startup gate permits it. POSIX sh; requires od, tr, cat, mv and mkdir,
-# which every Valkey image has.
+# Starts this Pod's server after the agent's startup gate permits it. POSIX sh; requires od, tr, cat, mv, rm and
+# mkdir, which every Valkey image has.
 #
 # The agent makes the decision and writes the configuration. This script writes a random token to `request`, and waits
 # until `permit` contains that token, optionally followed by an error. The FIFOs `wake` and `go` only notify the other
@@ -39,6 +39,15 @@ if [ -n "$error" ]; then
 fi
 
 data="${VALKEY_DATA:-/data}"
+
+# Remove the temporary files of a killed server, which Valkey never does. The AOF manifest names none of them.
+aof_dir="$data/appendonlydir"
+rm -f "$data"/temp-*.aof "$data"/temp-*.rdb "$data"/nodes.conf.tmp-* "$aof_dir/temp-appendonly.aof.manifest" || true
+# While this file is the newest, it shows the agent that the AOF lacks the last full sync. The next sync reuses it.
+unfinished="$aof_dir/temp-appendonly.aof.incr"
+for file in "$aof_dir"/appendonly.aof.*.incr.aof; do
+  if [ "$file" -nt "$unfinished" ]; then rm -f "$unfinished" || true; fi
+done
 
 # Move unloadable files, or those of a former member, to a directory that the server does not read. nodes.conf goes
 # last: if this is interrupted, the agent reads it again and repeats its decision.

@@ -2,6 +2,7 @@
 
 import os
 import secrets
+import signal
 import socket
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from components.config.render import config_data, start_hash
 from tests.core import core_on
 from tests.dataplane.servers import VERSIONS, binary
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
+from valkeyctl.agent.datadir import AOF_DIRECTORY, AOF_MANIFEST, TEMPORARY_AOF
 from valkeyctl.dataplane.acl import ADMIN, OPERATOR, REPLICATION
 
 CHECKOUT = Path(__file__).resolve().parents[3]
@@ -237,6 +239,47 @@ def test_restarted_container_keeps_node_id(pod: Pod) -> None:
     pod.start()
     # A restarted container keeps the Pod's volumes, and with them nodes.conf.
     assert pod.client().execute_command("CLUSTER MYID") == node
+
+
+@pytest.mark.parametrize(("command", "appendonly"), [("BGSAVE", "no"), ("BGREWRITEAOF", "yes")])
+def test_temporary_files_of_a_killed_server_are_removed(pod: Pod, command: str, appendonly: str) -> None:
+    data, config = pod.folder / "data", pod.folder / "config" / "live.conf"
+    config.write_text(config.read_text().replace('appendonly "no"', f'appendonly "{appendonly}"'))
+    pod.start()
+    client = pod.client()
+    client.execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
+    _eventually(lambda: "cluster_state:ok" in pod.sh("cli.sh", "cluster", "info").stdout)
+    client.set("key", "value")
+    client.save()
+    client.pipeline(transaction=False).config_set("rdb-key-save-delay", 60 * 10**6).execute_command(command).execute()
+    _eventually(lambda: any(data.glob("temp-*")))
+    # As when a container is killed, the child gets no chance to clean up.
+    assert pod.process is not None
+    pod.process.send_signal(signal.SIGSTOP)
+    os.kill(int(next(data.glob("temp-*")).stem.rpartition("-")[2]), signal.SIGKILL)
+    pod.stop()
+    pod.start()
+    assert list(data.rglob("temp-*")) == []
+    _eventually(lambda: pod.sh("cli.sh", "dbsize").stdout == "1\n")
+
+
+@core_on("9.1")
+@pytest.mark.parametrize("sync_is_unfinished", [True, False])
+def test_start_keeps_the_aof_and_the_sign_of_an_unfinished_sync(pod: Pod, *, sync_is_unfinished: bool) -> None:
+    data, unfinished = pod.folder / "data", f"{AOF_DIRECTORY}/{TEMPORARY_AOF}"
+    kept = {f"{AOF_DIRECTORY}/appendonly.aof.{name}" for name in ("manifest", "1.incr.aof")}
+    temporary = {"temp-7.rdb", "temp-1766.7.rdb", "temp-rewriteaof-bg-7.aof", "nodes.conf.tmp-7-1766"}
+    (data / AOF_DIRECTORY).mkdir()
+    for name in (*kept, *temporary, f"{AOF_DIRECTORY}/temp-appendonly.aof.manifest", unfinished):
+        (data / name).touch()
+    (data / AOF_DIRECTORY / AOF_MANIFEST).write_text("file appendonly.aof.1.incr.aof seq 1 type i\n")
+    written_at = time.time() + (10 if sync_is_unfinished else -10)
+    os.utime(data / unfinished, (written_at, written_at))
+    pod.start()
+    _eventually(lambda: pod.sh("cli.sh", "ping").stdout == "PONG\n")
+    files = {str(path.relative_to(data)) for path in data.rglob("*") if path.is_file()}
+    assert files & {*kept, *temporary, unfinished} == kept | ({unfinished} if sync_is_unfinished else set())
+    assert f"{AOF_DIRECTORY}/temp-appendonly.aof.manifest" not in files
 
 
 @core_on("9.1")

@@ -26,6 +26,7 @@ class Container:
         server.chmod(0o700)
         self._run = run
         self._environment = {"PATH": os.environ["PATH"], "VALKEY_RUN": str(run), "VALKEY_SERVER": str(server)}
+        self._environment["VALKEY_DATA"] = str(run)
         self._processes: list[subprocess.Popen[str]] = []
 
     def start(self) -> subprocess.Popen[str]:
