@@ -56,6 +56,7 @@ from valkeyctl.kube.lock import held_by
 from valkeyctl.kube.pod_diagnosis import (
     describe_pod_problems,
     log_hints,
+    mark_served_data,
     overload_advice,
     paused_condition,
     pending_rollout,
@@ -276,7 +277,7 @@ def _current(recorded: Overview, status: InstanceStatus | None, observation: _Ob
     bootstrap = status.incomplete_bootstrap if status else None
     if bootstrap and phase is Phase.READY:
         phase = Phase.INITIALIZING
-    hints, rollout = suggest_fixes(pods), pending_rollout(pods)
+    hints, rollout = suggest_fixes(mark_served_data(pods, observation.outcomes.values())), pending_rollout(pods)
     # Check the phase too, because wrong EndpointSlices or a full disk do not show in the plans.
     failure = _failure(status, pods) if status and (todo or rollout or phase is not Phase.READY) else ""
     # If the user has to fix a Pod, omit the steps that wait for a missing Pod.

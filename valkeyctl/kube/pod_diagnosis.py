@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from enum import Enum
 
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.dataplane.view import Condition, Status, Unreachable, UnreachableReason
+from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, Unreachable, UnreachableReason
 from valkeyctl.kube.client import age_s
-from valkeyctl.kube.labels import CONTAINER_KEYS, CORE_CONTAINERS, SENTINEL_CONTAINER, SERVER_CONTAINER
+from valkeyctl.kube.labels import CONTAINER_KEYS, CORE_CONTAINERS, DATA_VOLUME, SENTINEL_CONTAINER, SERVER_CONTAINER
 from valkeyctl.kube.pods import (
     DATA_DAMAGED,
     NO_WORKLOAD_REASONS,
@@ -126,6 +128,27 @@ def pending_rollout(states: Sequence[PodState]) -> tuple[str, ...]:
     """Describe the rolling update that `pulumi up` would perform, or return () if no Pod is outdated."""
     outdated = [state for state in states if state.outdated]
     return (f"replace outdated Pods: {_names(outdated)}",) if outdated else ()
+
+
+def mark_served_data(states: Iterable[PodState], outcomes: Iterable[object]) -> list[PodState]:
+    """Return the states with `data_on` for each server whose shard has another member as its working primary.
+
+    `outcomes` has the result of querying each member. A replica does not count, because a missing primary may have
+    newer writes. Neither does an empty primary of a replication group, which may have restarted without its data.
+    """
+    primaries = {
+        one.member.shard: one.endpoint.pod
+        for one in outcomes
+        if isinstance(one, NodeView | ServerView)
+        and one.role is Role.PRIMARY
+        and (one.slots and one.state_ok if isinstance(one, NodeView) else one.keys)
+    }
+    return [
+        replace(state, data_on=primary)
+        if not _is_sentinel(state) and (primary := primaries.get(state.member.shard, state.pod)) != state.pod
+        else state
+        for state in states
+    ]
 
 
 def suggest_fixes(states: Sequence[PodState]) -> list[str]:
@@ -244,6 +267,7 @@ def _advice(group: Sequence[PodState]) -> Iterator[str]:
         yield f"restore the labels: `{command}`; `pulumi up` also does this if it may `patch` Pods"
     elif state.reason == "PodUnschedulable":
         yield from _scheduling_advice(state)
+        yield from _discard_advice(group)
     elif state.reason == "CreateContainerConfigError":
         no_user = "set `podSecurityContext.runAsUser`, because the platform assigns no UID"
         yield no_user if _NO_USER in state.message else "create the missing Secret, ConfigMap or key"
@@ -323,6 +347,16 @@ def _scheduling_advice(state: PodState) -> Iterator[str]:
         yield f"add a node that satisfies {scope}`scheduling`, or relax it, e.g. change a Required spread to Preferred"
     if not (lacks_volume or is_elsewhere or violates_rule) or "Insufficient" in state.message:
         yield "add node capacity, or lower `resources`"
+
+
+def _discard_advice(group: Sequence[PodState]) -> Iterator[str]:
+    """Yield the command that replaces the volume of each Pod that cannot reach it, if another member has the data."""
+    for state in [pod for pod in group if pod.data_on and _VOLUME_ELSEWHERE.search(pod.message)][:_NAMES_SHOWN]:
+        yield (
+            f"if the volume of {state.pod} is permanently lost with its node, discard it with `kubectl -n "
+            f"{state.namespace} delete pvc/{DATA_VOLUME}-{state.pod} pod/{state.pod}`, and the member resynchronizes "
+            f"from {state.data_on}"
+        )
 
 
 def _image_setting(state: PodState) -> str:

@@ -118,6 +118,7 @@ class PodState:
         workload_kind: The kind of the member's workload.
         held_by: The Deployment that keeps the Pod on an old template until it is resumed, or "".
         unready_sidecars: The names of the containers other than `CORE_CONTAINERS` that are not ready.
+        data_on: The Pod of another member that serves this member's data, or "" if unknown. See `mark_served_data`.
     """
 
     member: Member
@@ -149,6 +150,7 @@ class PodState:
     workload_kind: WorkloadKind = WorkloadKind.STATEFULSET
     held_by: str = ""
     unready_sidecars: tuple[str, ...] = ()
+    data_on: str = ""
 
     @property
     def stuck(self) -> bool:

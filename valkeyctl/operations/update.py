@@ -21,6 +21,7 @@ from valkeyctl.kube.ownership import prune_stale_managed_fields
 from valkeyctl.kube.pod_diagnosis import (
     as_remedy,
     describe_pod_problems,
+    mark_served_data,
     overload_advice,
     paused_condition,
     repair_advice,
@@ -190,6 +191,7 @@ def _report_failure(error: ValkeyctlError, updater: Updater, reporter: ProgressR
     """Record the failure in the status, and return the error to show to the user."""
     pods = updater.watch.read_pods(updater.session.spec.all_members)
     if isinstance(view := getattr(error, "view", None), View | ReplicationView):
+        pods = mark_served_data(pods, view.outcomes.values())
         # The planner knows only that these members are missing, and its remedy may discard their data.
         fixes = [*repair_advice(pods), *overload_advice(updater.session.ref.namespace, view.missing.values())]
         error.remedy = " Alternatively: ".join(filter(None, (as_remedy(fixes), error.remedy)))
