@@ -121,6 +121,16 @@ RULES: tuple[Rule, ...] = (
         valkey_only=True,
     ),
     Rule(
+        "volume-size",
+        "Volumes must have room for an AOF rewrite or an RDB save at maxmemory.",
+        "a server writes the new file before it deletes the old ones, and rejects writes once its volume is full",
+        "raise `persistence.size` to 3 times maxmemory with AOF, 2 times with RDB, or 4 times with both; or lower "
+        "`config.maxmemory`",
+        stack_check=resources.volume_size,
+        valkey_only=True,
+        limitations="volumes that do not come from a `volumeClaimTemplate`, and PVCs that were expanded outside Pulumi",
+    ),
+    Rule(
         "grace-period",
         "Servers must have enough time to shut down gracefully.",
         "a primary that is killed before its switchover completes loses the writes that are not yet replicated",

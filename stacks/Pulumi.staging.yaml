@@ -17,7 +17,7 @@ config:
         # Only Pods in the applications' namespace may connect.
         clients:
           - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: apps}}
-    persistence: {size: 1Gi}
+    persistence: {size: 2Gi}
     resources:
       requests: {cpu: 100m, memory: 512Mi}
       limits: {memory: 512Mi}

@@ -13,7 +13,7 @@ from typing import Any
 from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.dataplane.info import directive, loadmodule_directive
-from valkeyctl.dataplane.memory_budget import MAXMEMORY, OUTPUT_BUFFER_LIMIT, MemoryBudget
+from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget
 
 from ..args.cluster import ClusterSettings
 from ..args.modules import is_module_setting
@@ -244,6 +244,33 @@ def configuration_warnings(args: Settings) -> dict[str, str]:
         "GracePeriodTooShort": f"terminationGracePeriodSeconds is {actual_s}, but a switchover and the shutdown can "
         f"take {minimum_s} s; a primary that is killed earlier can lose acknowledged writes"
     }
+
+
+def volume_warning(args: Settings) -> str:
+    """Return a warning if a volume cannot hold the files of a full server while it rewrites them, or "".
+
+    Each copy counts as `maxmemory`, because compression depends on the data. The policy `volume-size` has the same sum.
+    """
+    if args.persistence is None or not persists_data(args):
+        return ""
+    settings, limit = _effective_settings(args), args.resources.limits.memory
+    data = memory_bytes(settings.get(MAXMEMORY, "0")) or (size_bytes(limit) if limit else 0)
+    uses_aof, uses_rdb = settings["appendonly"] == "yes", bool(settings["save"].strip())
+    # By default, an AOF grows to twice its base before it is rewritten. The new file is written next to the old ones.
+    copies = 2 * uses_aof + uses_rdb + 1
+    if size_bytes(args.persistence.size) >= copies * data:
+        return ""
+    return (
+        f"persistence.size is {args.persistence.size}, but {'an AOF rewrite' if uses_aof else 'an RDB save'} can need "
+        f"{copies} times the {data // MIB}Mi of data that a server may hold, and a server with a full volume rejects "
+        f"writes. Set persistence.size to at least {_rounded_up(copies * data)}, or lower config.maxmemory"
+    )
+
+
+def _rounded_up(size: int) -> str:
+    """Return a number of bytes as a Kubernetes quantity in whole Gi, or in whole Mi if it is smaller."""
+    mebibytes = math.ceil(size / MIB)
+    return f"{mebibytes}Mi" if mebibytes < 1024 else f"{math.ceil(mebibytes / 1024)}Gi"
 
 
 def _effective_settings(args: Settings) -> dict[str, str]:

@@ -1,19 +1,30 @@
-"""Checks for resource requests and limits, maxmemory, and the termination grace period."""
+"""Checks for resource requests and limits, maxmemory, the volume size, and the termination grace period."""
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
 from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown, parse_arguments, parse_memory, parse_quantity
-from ..pods import containers, mounted_volume_names, once_per_instance, pod_spec
+from ..pods import (
+    INSTANCE_LABEL,
+    containers,
+    mounted_volume_names,
+    namespace_of,
+    once_per_instance,
+    pod_labels,
+    pod_spec,
+)
 from ..scope import workloads_in_scope
 from ..server_config import server_settings
 from ..servers import data_containers, data_workloads, is_sentinel, server_command, server_container
 
+PREFLIGHT = "pulumi-python:dynamic/valkey:Preflight"
 _DEFAULT_GRACE_S = 30
+_MIB = 1 << 20
 #: Values that a variable, a script or a template computes at run time.
 _COMPUTED = re.compile(r"[$`]|\{\{|^$")
 #: The keys of a volume that does not keep data after its Pod is deleted.
@@ -53,14 +64,17 @@ def maxmemory(resources: Sequence[Resource], params: Params, _: Context) -> Iter
 def _maxmemory_violations(resources: Sequence[Resource], params: Params) -> Iterator[Violation]:
     for workload in data_workloads(resources):
         for server in data_containers(workload):
-            # A Pod-level limit also applies to each container.
-            declared = (at(spec, "resources", "limits", "memory") for spec in (server.spec, pod_spec(workload)))
-            limits = [limit for limit in map(parse_quantity, declared) if limit]
+            limit = _memory_limit(workload, server.spec)
             maxmemory = _configured_maxmemory(workload, server.spec, resources)
-            if limits and maxmemory is not None:
-                yield from (
-                    Violation(workload, problem) for problem in _maxmemory_problems(maxmemory, int(min(limits)), params)
-                )
+            if limit and maxmemory is not None:
+                yield from (Violation(workload, problem) for problem in _maxmemory_problems(maxmemory, limit, params))
+
+
+def _memory_limit(workload: Resource, server: Any) -> int:
+    """Return the server's memory limit in bytes, or 0 if it has none or it is unknown."""
+    # A Pod-level limit also applies to each container.
+    declared = (at(spec, "resources", "limits", "memory") for spec in (server, pod_spec(workload)))
+    return int(min(filter(None, map(parse_quantity, declared)), default=0))
 
 
 def _configured_maxmemory(workload: Resource, server: Any, resources: Sequence[Resource]) -> str | None:
@@ -86,6 +100,55 @@ def _maxmemory_problems(configured: str, limit: int, params: Params) -> Iterator
     elif value is not None and value > maximum:
         share = f"{params['maxPercent']}% of the {limit}-byte memory limit"
         yield f"maxmemory is {value} bytes; the maximum is {maximum}, {share}"
+
+
+def volume_size(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report servers whose volume cannot hold the files of a full server while it rewrites them."""
+    found = (
+        Violation(workload, problem)
+        for workload in data_workloads(resources)
+        if (problem := _volume_size_problem(workload, resources))
+    )
+    yield from once_per_instance(found, params)
+
+
+def _volume_size_problem(workload: Resource, resources: Sequence[Resource]) -> str:
+    size, settings = _volume_bytes(workload, resources), server_settings(workload, resources)
+    if not size or settings is None or "include" in settings:
+        return ""
+    maxmemory = parse_memory(" ".join(settings.get("maxmemory", ["0"])))
+    data = _memory_limit(workload, server_container(workload)) if maxmemory == 0 else maxmemory or 0
+    # Valkey has save points unless `save ""` removes them.
+    uses_aof, uses_rdb = settings.get("appendonly") == ["yes"], settings.get("save") != [""]
+    # By default, an AOF grows to twice its base before it is rewritten. The new file is written next to the old ones.
+    copies = 2 * uses_aof + uses_rdb + 1
+    if not (uses_aof or uses_rdb) or size >= copies * data:
+        return ""
+    return (
+        f"the volume has {size // _MIB}Mi, but {'an AOF rewrite' if uses_aof else 'an RDB save'} can need "
+        f"{math.ceil(copies * data / _MIB)}Mi, {copies} times the data that the server may hold"
+    )
+
+
+def _volume_bytes(workload: Resource, resources: Sequence[Resource]) -> int:
+    """Return the size of the largest volume that the server gets from a claim template, or 0 if it is unknown."""
+    if workload.is_from_component:
+        # The components ignore changes to the size in claim templates and PVCs, so only `Preflight` has the new one.
+        instance = (namespace_of(workload), at(pod_labels(workload), INSTANCE_LABEL))
+        preflights = (resource.props for resource in resources if resource.type == PREFLIGHT)
+        sizes = [
+            at(props, "storage", "size")
+            for props in preflights
+            if (at(props, "namespace"), at(props, "instance")) == instance
+        ]
+    else:
+        mounted = mounted_volume_names(server_container(workload))
+        sizes = [
+            at(template, "spec", "resources", "requests", "storage")
+            for template in as_list(at(workload.props, "spec", "volumeClaimTemplates"))
+            if not mounted or as_str(at(template, "metadata", "name")) in mounted
+        ]
+    return 0 if has_unknown(sizes) else int(max((parse_quantity(size) or 0 for size in sizes), default=0))
 
 
 def grace_period(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:

@@ -94,7 +94,7 @@ def scaled_down(config: Config) -> Config:
         section.pop("agent", None)
         section.pop("exporter", None)
         if "persistence" in section:
-            section["persistence"] = {**section["persistence"], "size": "64Mi", "storageClassName": STORAGE_CLASS}
+            section["persistence"] = {**section["persistence"], "size": "256Mi", "storageClassName": STORAGE_CLASS}
     result["valkey:instances"] = {"sessions": {**instance, "resources": resources, "replicas": 1}}
     return result
 

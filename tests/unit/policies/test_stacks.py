@@ -98,8 +98,11 @@ def test_commands_in_the_stack_file_name_their_stack(environment: str) -> None:
 
 
 @pytest.mark.parametrize("environment", ENVIRONMENTS)
-def test_stack_passes_its_profile(environment: str) -> None:
+def test_stack_passes_its_profile_without_warnings(environment: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    warnings: list[str] = []
+    monkeypatch.setattr("pulumi.log.warn", lambda text, *_: warnings.append(text))
     assert violations_of(environment, config_of(environment)) == []
+    assert warnings == []
 
 
 def with_architecture(environment: str, architecture: str, **overrides: Any) -> Config:
@@ -117,6 +120,25 @@ def with_architecture(environment: str, architecture: str, **overrides: Any) -> 
 @pytest.mark.parametrize("architecture", ["replica", "failover"])
 def test_stack_passes_its_profile_with_replication_topologies(environment: str, architecture: str) -> None:
     assert violations_of(environment, with_architecture(environment, architecture)) == []
+
+
+@pytest.mark.parametrize("architecture", ["cluster", "replica", "failover"])
+def test_small_volume_violates_prod_until_it_has_the_size_in_the_warning(
+    architecture: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def volume_violations(size: str) -> list[tuple[str, str, str]]:
+        spec = {"architecture": architecture, "resources": {"limits": {"memory": "8Gi"}}, "persistence": {"size": size}}
+        found = violations_of("prod", {"valkey:instances": {"big": spec}})
+        return [violation for violation in found if violation[0] == "volume-size"]
+
+    warnings: list[str] = []
+    monkeypatch.setattr("pulumi.log.warn", lambda text, *_: warnings.append(text))
+    ((_, level, message),) = volume_violations("16Gi")
+    assert level == "mandatory"
+    assert "17204Mi" in message
+    assert volume_violations("17Gi") == []
+    (warning,) = warnings
+    assert "at least 17Gi" in warning
 
 
 def test_documented_scale_in_passes_with_the_documented_exceptions() -> None:

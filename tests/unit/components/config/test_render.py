@@ -5,7 +5,7 @@ import json
 import pytest
 
 from components import ClusterArgs, FailoverArgs, ReplicaArgs
-from components.config.render import config_data, persists_data
+from components.config.render import config_data, persists_data, volume_warning
 from components.config.versions import DEFAULTS, START_ONLY
 
 MIGRATION_LIMIT = "slot-migration-max-failover-repl-bytes"
@@ -104,3 +104,26 @@ def test_appendonly_value_is_case_insensitive(args: type[ClusterArgs | ReplicaAr
     assert 'shutdown-on-sigterm "save"' in config_data(paused)["live.conf"]
     assert not persists_data(paused)
     assert persists_data(args.model_validate({"persistence": {"size": "1Gi"}, "config": {"appendonly": "Yes"}}))
+
+
+@pytest.mark.parametrize(
+    ("limit", "config", "needed"),
+    [
+        ("8Gi", {}, "17Gi"),
+        ("8Gi", {"maxmemory": "100mb"}, "300Mi"),
+        ("8Gi", {"maxmemory": "100mb", "appendonly": "no", "save": "60 1"}, "200Mi"),
+        ("8Gi", {"maxmemory": "100mb", "save": "60 1"}, "400Mi"),
+        ("8Gi", {"maxmemory": "0"}, "24Gi"),
+        (None, {"maxmemory": "1gb"}, "3Gi"),
+        (None, {}, None),
+        ("8Gi", {"appendonly": "no"}, None),
+    ],
+)
+def test_volume_warning_names_a_size(limit: str | None, config: dict[str, str], needed: str | None) -> None:
+    def warning(size: str) -> str:
+        resources = {"limits": {"memory": limit} if limit else {}}
+        spec = {"resources": resources, "config": config, "persistence": {"size": size}}
+        return volume_warning(ReplicaArgs.model_validate(spec))
+
+    assert warning(needed or "64Mi") == ""
+    assert needed is None or f"at least {needed}," in warning("199Mi")

@@ -1,9 +1,10 @@
-"""Cases for the rules on resources, maxmemory and the grace period."""
+"""Cases for the rules on resources, maxmemory, the volume size and the grace period."""
 
 from __future__ import annotations
 
 from base64 import b64encode
 
+from policies.model import UNKNOWN, Resource
 from tests.unit.policies.cases.case import Case, Cases, one
 from tests.unit.policies.objects import (
     MEMORY,
@@ -17,6 +18,15 @@ from tests.unit.policies.objects import (
     statefulset,
     with_server,
 )
+
+
+def with_volume(size: object) -> Resource:
+    template = {"metadata": {"name": "data"}, "spec": {"resources": {"requests": {"storage": size}}}}
+    return statefulset(volumeClaimTemplates=[template])
+
+
+AOF_ONLY = config_map('maxmemory 500mb\nappendonly yes\nsave ""\n')
+RDB_ONLY = config_map("maxmemory 500mb\n")
 
 BAD: Cases = {
     "resources-declared": {
@@ -136,6 +146,12 @@ BAD: Cases = {
             ["maxmemory is 2147483648 bytes"],
         ),
     },
+    "volume-size": {
+        "AOF": Case([with_volume("1499Mi"), AOF_ONLY], ["has 1499Mi, but an AOF rewrite can need 1500Mi"]),
+        "default save points": Case([with_volume("999Mi"), RDB_ONLY], ["an RDB save can need 1000Mi"]),
+        "AOF and RDB": Case([with_volume("1500Mi"), config_map("maxmemory 500mb\nappendonly yes\n")], ["2000Mi"]),
+        "only a memory limit": Case([with_volume("1Gi"), config_map("port 6379\n")], ["2048Mi"]),
+    },
     "grace-period": {
         "too short": one(pods(terminationGracePeriodSeconds=10.0), "is 10; the minimum is 60"),
         "unset with a persistent volume": one(pods(terminationGracePeriodSeconds=None), "is 30; the minimum is 60"),
@@ -184,6 +200,14 @@ GOOD: Cases = {
             resource("CronJob", "backup", {"spec": {"jobTemplate": {"spec": {"template": {"spec": pod_spec()}}}}})
         ),
         "Bitnami image": Case([with_server(image="bitnami/valkey:9.1.2", command=None), config_map("port 6379\n")]),
+    },
+    "volume-size": {
+        "AOF": Case([with_volume("1500Mi"), AOF_ONLY]),
+        "RDB": Case([with_volume("1000Mi"), RDB_ONLY]),
+        "nothing is written": Case([with_volume("1Mi"), config_map('maxmemory 500mb\nsave ""\n')]),
+        "no volume": Case([statefulset(volumeClaimTemplates=None), AOF_ONLY]),
+        "unknown size": Case([with_volume(UNKNOWN), AOF_ONLY]),
+        "unknown configuration": one(with_volume("1Mi")),
     },
     "grace-period": {
         "in memory": one(statefulset(spec=pod_spec(terminationGracePeriodSeconds=30.0), volumeClaimTemplates=[])),
