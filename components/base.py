@@ -54,6 +54,7 @@ from .config.render import (
     start_hash,
     start_input,
     start_script,
+    volume_warning,
 )
 from .config.versions import is_9_or_newer, version_label
 from .inputs import Inputs
@@ -164,6 +165,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         yield from configuration_warnings(args).values()
         yield from selector_warnings(args.scheduling, self._pod_labels(), selector(self._instance))
         yield from colocation_warnings(args.scheduling) if args.replicas else ()
+        yield volume_warning(args)
 
     @property
     def _users(self) -> tuple[UserSpec, ...]:
@@ -701,7 +703,8 @@ class ValkeyInstance(pulumi.ComponentResource):
                 self._identity.metadata(name, shard=shard, annotations=statefulset.claim_annotations(persistence)),
                 persistence,
                 self._derive,
-                self._child_options(preflight, provider=self._access.objects),
+                preflight=preflight,
+                opts=self._child_options(preflight, provider=self._access.objects),
             )
             for name in self._claim_names(shard)
         ]

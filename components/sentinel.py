@@ -333,7 +333,8 @@ class ValkeySentinel(pulumi.ComponentResource):
                 self._identity.metadata(name, statefulset.claim_annotations(persistence)),
                 persistence,
                 self._derive,
-                self._child_options(preflight, provider=self._access.objects),
+                preflight=preflight,
+                opts=self._child_options(preflight, provider=self._access.objects),
             )
             for name in map(self._names.claim, range(self._args.replicas))
         ]

@@ -207,7 +207,10 @@ class Exporter(Model):
 class Persistence(Model):
     """A PVC for each Pod. For servers, it also enables AOF by default."""
 
-    size: VolumeSize = Field(description="Size of each Pod's volume. It can be increased in place, but not reduced.")
+    size: VolumeSize = Field(
+        description="Size of each Pod's volume. It can be increased in place, but not reduced. A PVC that was "
+        "expanded by hand or by an autoscaler keeps its larger size."
+    )
     storage_class_name: ObjectName | None = Field(
         default=None,
         description="StorageClass of the volumes. Defaults to the cluster's default class. Immutable.",

@@ -8,13 +8,14 @@ import typing
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
-from fractions import Fraction
 from types import UnionType
 from typing import Annotated, Any, NoReturn, cast
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, PlainValidator, ValidationError
 from pydantic.alias_generators import to_camel
 from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError
+
+from valkeyctl.operations.preflight.quantity import quantity
 
 from ..names import object_name_problem
 from .deferred import DeferrableModel
@@ -237,33 +238,12 @@ def _normalize(word: str) -> str:
 # ----------------------------------------------------------------------------------------------------------------------
 # Exact parsing of Kubernetes quantities and Valkey memory values.
 
-_QUANTITY = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(?:([eE][+-]?\d+)|(Ki|Mi|Gi|Ti|Pi|Ei|n|u|m|k|M|G|T|P|E))?", re.ASCII)
-_DECIMAL = {"n": -9, "u": -6, "m": -3, "k": 3, "M": 6, "G": 9, "T": 12, "P": 15, "E": 18}
-_BINARY = {"Ki": 10, "Mi": 20, "Gi": 30, "Ti": 40, "Pi": 50, "Ei": 60}
 _MEMORY = re.compile(r"(\d+)(b|kb?|mb?|gb?)?", re.IGNORECASE | re.ASCII)
 _MEMORY_UNITS = {"b": 1, "k": 10**3, "kb": 2**10, "m": 10**6, "mb": 2**20, "g": 10**9, "gb": 2**30}
 #: Minimum size of memory or a volume. A smaller value means that the unit is missing.
 MIN_BYTES = 2**20
 #: The largest memory value that the server can represent.
 MAX_MEMORY = 2**63 - 1
-
-
-def quantity(text: str) -> Fraction:
-    """Parse a non-negative Kubernetes quantity: "100m" is 1/10, and "1Gi" is 1073741824.
-
-    Raises ValueError if the syntax is invalid or the exponent is out of range.
-    """
-    match = _QUANTITY.fullmatch(text)
-    if not match:
-        raise ValueError("must be a Kubernetes quantity, such as 100m, 0.5, 128Mi or 1Gi")
-    number, exponent, suffix = Fraction(match[1]), match[2], match[3]
-    if exponent:
-        if abs(int(exponent[1:])) > 30:
-            raise ValueError("is out of range for a Kubernetes quantity")
-        return number * Fraction(10) ** int(exponent[1:])
-    if suffix in _BINARY:
-        return number * 2 ** _BINARY[suffix]
-    return number * Fraction(10) ** _DECIMAL.get(suffix or "", 0)
 
 
 def size_bytes(text: str) -> int:

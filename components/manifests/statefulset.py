@@ -9,6 +9,7 @@ import pulumi_kubernetes as kubernetes
 from pulumi import Input, ResourceOptions
 
 from valkeyctl.kube.labels import DATA_VOLUME, RECLAIM_ANNOTATION
+from valkeyctl.providers import Preflight
 
 from ..args.deferred import Derive
 from ..args.instance import Persistence
@@ -25,8 +26,12 @@ if TYPE_CHECKING:
 # ----------------------------------------------------------------------------------------------------------------------
 # PVCs. Pulumi creates one for each Pod, under the name that the StatefulSet controller expects.
 
-#: Immutable PVC fields. On a change, Pulumi would replace the PVC and lose its data.
-IGNORED_CLAIM_CHANGES = ["spec.accessModes", "spec.selector", "spec.storageClassName", "spec.volumeName"]
+IGNORED_CLAIM_CHANGES = [
+    # Immutable fields. On a change, Pulumi would replace the PVC and lose its data.
+    *("spec.accessModes", "spec.selector", "spec.storageClassName", "spec.volumeName"),
+    # `Preflight` resizes the PVCs, because Pulumi would try to shrink one that an autoscaler has expanded.
+    "spec.resources.requests.storage",
+]
 
 
 def claim_annotations(persistence: Persistence) -> dict[str, str]:
@@ -39,14 +44,22 @@ def claim_annotations(persistence: Persistence) -> dict[str, str]:
 
 
 def claim(
-    name: str, metadata: ObjectMetaArgsDict, persistence: Persistence, derive: Derive, opts: ResourceOptions
+    name: str,
+    metadata: ObjectMetaArgsDict,
+    persistence: Persistence,
+    derive: Derive,
+    *,
+    preflight: Preflight,
+    opts: ResourceOptions,
 ) -> kubernetes.core.v1.PersistentVolumeClaim:
     """Create a PVC. With the `Retain` policy, a destroy removes it from Pulumi's state but not from Kubernetes."""
     # None instead of False, so that the PVC inherits `retain_on_delete` from the component.
     retained = True if persistence.reclaim_policy == "Retain" else None
     claim_opts = ResourceOptions(ignore_changes=IGNORED_CLAIM_CHANGES, retain_on_delete=retained)
+    spec = claim_spec(persistence, derive)
+    spec["resources"] = {"requests": {"storage": preflight.claim_size(name, derive(lambda: persistence.size))}}
     return kubernetes.core.v1.PersistentVolumeClaim(
-        name, metadata=metadata, spec=claim_spec(persistence, derive), opts=ResourceOptions.merge(opts, claim_opts)
+        name, metadata=metadata, spec=spec, opts=ResourceOptions.merge(opts, claim_opts)
     )
 
 

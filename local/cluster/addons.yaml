@@ -86,4 +86,6 @@ metadata:
   annotations: {storageclass.kubernetes.io/is-default-class: "true"}
 provisioner: $volume_provisioner
 reclaimPolicy: Delete
+# A directory has no size, so only the PVC's request changes.
+allowVolumeExpansion: true
 volumeBindingMode: WaitForFirstConsumer

@@ -13,7 +13,7 @@ from valkeyctl.operations.preflight.immutable import owners, refuse_access_chang
 from valkeyctl.operations.preview import describe_changes
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, urns, with_secret_outputs
-from valkeyctl.providers.pulumi_compat import engine, requested_urn
+from valkeyctl.providers.pulumi_compat import OutputState, engine, output_of, requested_urn, state_of
 from valkeyctl.providers.replace_guard import refuse_kubernetes_cluster_change, refuse_replaced_provider
 
 _UPDATE_KEYS = (
@@ -51,7 +51,7 @@ class PreflightProvider(Provider):
         the running instance does not allow. If a later resource rejected them, they would already be partly applied.
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
-        from valkeyctl.operations.preflight import checks, pod_templates, source, users  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, pod_templates, source, storage, users  # noqa: PLC0415
 
         refuse_move(olds, news)
         refuse_replaced_provider(olds, news)
@@ -83,10 +83,13 @@ class PreflightProvider(Provider):
             users.check_user_secrets(inputs, engine(), planning=True)
             checks.warn_of_missing_classes(olds, inputs, engine())
             pod_templates.check_pod_templates(olds, inputs, engine())
+            # An input rather than only an output, because Pulumi previews the outputs as equal to the checked inputs.
+            if larger := storage.larger_claims(instance_ref_of(inputs), inputs, checks.objects_of(inputs)):
+                inputs["larger_claims"] = larger
         return inputs
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Report a change if an input changed, or a scale-in, pause or resume is pending. Log the planned steps.
+        """Report a change if an input changed, or a resize, scale-in, pause or resume is pending. Log the steps.
 
         A new namespace or instance name is a replacement. An unknown one is not: `check` refuses it if it differs.
         """
@@ -94,9 +97,12 @@ class PreflightProvider(Provider):
 
         replaces = [key for key in changed(olds, news, ("namespace", "instance")) if not is_unknown(news[key])]
         differs = bool(changed(olds, news, (*_UPDATE_KEYS, "namespace")))
-        if not replaces and not is_unknown(news) and checks.has_servers(news):
-            pending = [*steps.preview_scale_in(news), *steps.preview_pause(news)]
-            for line in (*describe_changes(olds, news), *pending):
+        if not replaces and not is_unknown(news):
+            changes, pending = list[str](), steps.preview_resize(olds, news)
+            if checks.has_servers(news):
+                changes += describe_changes(olds, news)
+                pending += [*steps.preview_scale_in(news), *steps.preview_pause(news)]
+            for line in (*changes, *pending):
                 engine().log_planned(line)
             differs |= bool(pending)
         return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
@@ -120,6 +126,7 @@ class PreflightProvider(Provider):
             checks.check_architecture(props)
         steps.dry_run_config({}, props, engine())
         steps.dry_run_sentinel_image({}, props, engine())
+        steps.resize_claims({}, props, engine())
         if checks.has_servers(props):
             steps.ensure_shared_objects(props)
             steps.pause_or_resume(props, engine())
@@ -140,9 +147,10 @@ class PreflightProvider(Provider):
         steps.delete_replaced_budgets(olds, news)
         steps.dry_run_config(olds, news, engine())
         steps.dry_run_sentinel_image(olds, news, engine())
+        steps.check_capacity(news, engine())
+        steps.resize_claims(olds, news, engine())
         if not checks.has_servers(news):
             return dict(news)
-        steps.check_capacity(news, engine())
         steps.ensure_shared_objects(news)
         steps.prepare_scale_in(news, engine())
         steps.pause_or_resume(news, engine())
@@ -186,7 +194,12 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
     The checks run in `check` during the preview. `create` and `update` repeat the ownership and certificate checks just
     before the first write. The resource also creates the status ConfigMap, the desired-state ConfigMap and the Lease,
     which `pulumi up` and the agents share outside Pulumi's Kubernetes provider. It is deleted last, and removes them.
+
+    Attributes:
+        larger_claims: The size of each existing PVC that is larger than the spec, by name. See `claim_size`.
     """
+
+    larger_claims: pulumi.Output[Mapping[str, str] | None]
 
     def __init__(
         self,
@@ -287,5 +300,17 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
             "sentinel_storage": sentinel_storage,
             "sentinel_start": sentinel_start,
             "source": source,
+            "larger_claims": None,
         }
         super().__init__(PreflightProvider(), name, props, with_secret_outputs(opts))
+
+    def claim_size(self, name: str, size: pulumi.Input[str]) -> pulumi.Output[str]:
+        """Return the size with which Pulumi can create or adopt the PVC `name`: `size`, unless the PVC is larger.
+
+        The result does not depend on this resource, whose replacement would otherwise delete the PVC (ADR 0028).
+        """
+
+        async def existing() -> OutputState:
+            return OutputState(((await state_of(self.larger_claims)).value or {}).get(name))
+
+        return pulumi.Output.all(output_of(existing()), size).apply(lambda sizes: sizes[0] or sizes[1])

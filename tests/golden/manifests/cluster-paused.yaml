@@ -36,7 +36,7 @@ data:
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:a30b7e7991073871>
+  start.sh: <sha256:3250c43525c27f67>
   users.json: |-
     [
      {
@@ -388,8 +388,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: cc6222911b816683
-        valkeyctl/revision: 66f59f95b27219cb
+        valkeyctl/config: 074b8626548ff792
+        valkeyctl/revision: a5144825a0911560
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive

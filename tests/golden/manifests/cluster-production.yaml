@@ -41,7 +41,7 @@ data:
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:a30b7e7991073871>
+  start.sh: <sha256:3250c43525c27f67>
   users.json: |-
     [
      {
@@ -1096,8 +1096,8 @@ spec:
         example.com/owner: payments
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 84e3f74eac2397d3
-        valkeyctl/revision: de4b7813503f445f
+        valkeyctl/config: c83c2b602eba653d
+        valkeyctl/revision: 9294dd804c4fa8a6
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog

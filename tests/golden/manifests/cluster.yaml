@@ -38,7 +38,7 @@ data:
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:a30b7e7991073871>
+  start.sh: <sha256:3250c43525c27f67>
   users.json: |-
     [
      {
@@ -348,8 +348,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: cc6222911b816683
-        valkeyctl/revision: 3da9a018867e3bae
+        valkeyctl/config: 074b8626548ff792
+        valkeyctl/revision: c6bfd27c71da8821
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -725,8 +725,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: cc6222911b816683
-        valkeyctl/revision: 3da9a018867e3bae
+        valkeyctl/config: 074b8626548ff792
+        valkeyctl/revision: c6bfd27c71da8821
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1102,8 +1102,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: cc6222911b816683
-        valkeyctl/revision: 3da9a018867e3bae
+        valkeyctl/config: 074b8626548ff792
+        valkeyctl/revision: c6bfd27c71da8821
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions

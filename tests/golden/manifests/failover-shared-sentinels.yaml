@@ -33,7 +33,7 @@ data:
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:a30b7e7991073871>
+  start.sh: <sha256:3250c43525c27f67>
   users.json: |-
     [
      {
@@ -106,7 +106,7 @@ data:
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:a30b7e7991073871>
+  start.sh: <sha256:3250c43525c27f67>
   users.json: |-
     [
      {
@@ -896,8 +896,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 9b056b43b4f2a677
-        valkeyctl/revision: dcae862ed2cccd4c
+        valkeyctl/config: efa1c6b4ca282fc3
+        valkeyctl/revision: d30afafc30e0380d
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1283,8 +1283,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 9b056b43b4f2a677
-        valkeyctl/revision: f76327802a84935e
+        valkeyctl/config: efa1c6b4ca282fc3
+        valkeyctl/revision: b1e9c366543fe14e
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders

@@ -86,7 +86,7 @@ data:
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:a30b7e7991073871>
+  start.sh: <sha256:3250c43525c27f67>
   users.json: |-
     [
      {
@@ -1425,8 +1425,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 63cd28e8c26a7c79
-        valkeyctl/revision: 3c9f489d4ccc00d6
+        valkeyctl/config: 94110c40c26f6a89
+        valkeyctl/revision: 1bc2438af0e13689
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue

@@ -33,7 +33,7 @@ data:
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
   repair.sh: <sha256:ffb2a8aeda724577>
-  start.sh: <sha256:a30b7e7991073871>
+  start.sh: <sha256:3250c43525c27f67>
   users.json: |-
     [
      {
@@ -878,9 +878,9 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 9b056b43b4f2a677
+        valkeyctl/config: efa1c6b4ca282fc3
         valkeyctl/restart: first
-        valkeyctl/revision: 63eee940eb561537
+        valkeyctl/revision: 1210a8421f04cc7e
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache

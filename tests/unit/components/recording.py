@@ -81,7 +81,7 @@ class Program:
         return dependencies
 
 
-class _Engine(mocks.Mocks):
+class Engine(mocks.Mocks):
     """Mocks that echo the inputs, and add plausible outputs for this project's dynamic resources."""
 
     def new_resource(self, args: mocks.MockResourceArgs) -> tuple[str, dict[str, Any]]:
@@ -105,7 +105,7 @@ def record(
     # An `Output` is bound to the event loop that created it, so each program gets a new loop.
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
-    mocks.set_mocks(_Engine(), project=project, stack=stack_name, preview=preview, organization=organization)
+    mocks.set_mocks(Engine(), project=project, stack=stack_name, preview=preview, organization=organization)
     monitor = settings.get_monitor()
     register = monitor.RegisterResource
 

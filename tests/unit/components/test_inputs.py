@@ -276,7 +276,7 @@ def test_invalid_output_gives_the_same_error_as_the_plain_value(args: Callable[[
 def test_no_child_is_registered_if_an_output_is_invalid(monkeypatch: pytest.MonkeyPatch) -> None:
     created: list[str] = []
     monkeypatch.setattr(
-        "tests.unit.components.recording._Engine.new_resource", lambda _, args: (created.append(args.typ), {})
+        "tests.unit.components.recording.Engine.new_resource", lambda _, args: (created.append(args.typ), {})
     )
     error_of(ValkeyFailover, lambda: {"monitoring": {"runbook_url": known("not a URL")}})
     assert [kind for kind in created if not kind.startswith(("valkey:index:", "pulumi:"))] == []

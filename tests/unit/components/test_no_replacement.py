@@ -8,10 +8,11 @@ from typing import Any
 import pulumi
 import pulumi_kubernetes as kubernetes
 import pytest
+from pulumi.runtime import MockResourceArgs
 
 from components import Connection, create_instance
 from components.args.defaults import INSTANCE_MODELS, to_args
-from tests.unit.components.recording import Program, Registered, record
+from tests.unit.components.recording import Engine, Program, Registered, record
 from valkeyctl.providers.agent_bundle import Bundle
 
 # Fields, besides name and namespace, that make pulumi-kubernetes replace an object (see its provider/diff.go).
@@ -344,3 +345,19 @@ def _at(inputs: dict[str, Any], path: str) -> Any:
     for part in path.split("."):
         value = value.get(part) if isinstance(value, dict) else None
     return value
+
+
+def test_pvc_is_adopted_with_its_larger_size_and_never_resized_by_pulumi(monkeypatch: pytest.MonkeyPatch) -> None:
+    echo = Engine.new_resource
+
+    def with_larger_claims(engine: Engine, args: MockResourceArgs) -> tuple[str, dict[str, Any]]:
+        id_, outputs = echo(engine, args)
+        return id_, {**outputs, "larger_claims": {"data-sessions-s0-1": "5Gi"}}
+
+    monkeypatch.setattr(Engine, "new_resource", with_larger_claims)
+    stack = program({}, custom_provider=False, architecture="replica")
+    claims = [stack[f"PersistentVolumeClaim data-sessions-s0-{ordinal}"] for ordinal in range(2)]
+    assert [claim.inputs["spec"]["resources"]["requests"]["storage"] for claim in claims] == ["1Gi", "5Gi"]
+    for claim in claims:
+        assert "spec.resources.requests.storage" in claim.ignore_changes
+        assert not claim.property_dependencies, "a replacement of Preflight would delete the PVC"

@@ -163,7 +163,7 @@ def test_storage_of_failed_first_update_can_change_after_cleanup(fake: FakeApi, 
 def test_remedy_never_suggests_deleting_retained_pvcs(fake: FakeApi) -> None:
     olds, news = props(fake, **storage_inputs("fast")), props(fake, **storage_inputs("standard"))
     fake.put(STATUS, created_at(THEN, data={"phase": "Degraded"}))
-    fake.put(CLAIM, created_at(BEFORE))
+    fake.put(CLAIM, created_at(BEFORE, spec={"resources": {"requests": {"storage": "1Gi"}}}))
     assert PreflightProvider().check(olds, news).failures == []
     fake.put(SET, created_at(AFTER))
     (failure,) = PreflightProvider().check(olds, news).failures

@@ -1,14 +1,15 @@
-"""The steps that the preflight resource runs before Pods change: config dry run, scale-in and pause."""
+"""The steps that the preflight resource runs before Pods change: config dry run, PVC resize, scale-in and pause."""
 
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.kube.client import Object
 from valkeyctl.kube.desired_state import ensure_desired_state, layout_of
 from valkeyctl.kube.lock import ensure_lease
@@ -18,6 +19,7 @@ from valkeyctl.kube.workloads import shard_of
 from valkeyctl.operations import scale_in
 from valkeyctl.operations.config_check import ConfigUnderTest, dry_run
 from valkeyctl.operations.pause import PauseSpec, describe_pause, pause, resume
+from valkeyctl.operations.preflight import storage
 from valkeyctl.operations.preflight.checks import (
     architecture_of,
     claims_of,
@@ -60,6 +62,29 @@ def preview_pause(props: Props) -> list[str]:
         instance_ref_of(props), paused=bool(props.get("paused")), shards=shards_of(props), pods_suffix=suffix
     )
     return [line] if line else []
+
+
+def preview_resize(olds: Props, news: Props) -> list[str]:
+    """Return the preview lines for the PVCs that `resize_claims` would change."""
+    with suppress(ValkeyctlError):  # Other checks report an unreachable API server.
+        resizes = storage.pending_resizes(instance_ref_of(news), olds, news, objects_of(news))
+        return [f"resize {line}" for line in _describe_resizes(resizes)]
+    return []
+
+
+def resize_claims(olds: Props, news: Props, engine: Engine) -> None:
+    """Give the PVCs the size in the spec, except those that were expanded beyond it. Idempotent. Raises KubeError."""
+    ref = instance_ref_of(news)
+    resizes = storage.pending_resizes(ref, olds, news, objects_of(news))
+    for claim, size in resizes.items():
+        storage.resize(kube_client(ref, retry_s=WRITE_RETRY_S), claim, size)
+    for line in _describe_resizes(resizes):
+        engine.info(f"resized {line}")
+
+
+def _describe_resizes(resizes: Mapping[storage.Claim, str]) -> list[str]:
+    counts = Counter((claim.size, size) for claim, size in resizes.items())
+    return [f"{pluralize(count, 'PVC')} from {old} to {new}" for (old, new), count in counts.items()]
 
 
 def wait_for_terminating(props: Props, found: Mapping[ObjectRef, Object], engine: Engine) -> None:

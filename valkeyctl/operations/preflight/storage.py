@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from valkeyctl.dataplane.model import member_of_host
-from valkeyctl.kube.client import Api, Object, path_of
+from valkeyctl.kube.client import Api, Object, path_of, terminating
 from valkeyctl.kube.errors import ApiForbiddenError, ApiInvalidError
 from valkeyctl.kube.labels import sentinel_set_name, status_name, workload_name
 from valkeyctl.kube.ownership import PLURALS, ObjectRef, find_objects
 from valkeyctl.kube.status import read_status
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError, refuse_storage_difference
+from valkeyctl.operations.preflight.quantity import quantity
 from valkeyctl.operations.props import InstanceRef, Props
 from valkeyctl.operations.session import kube_client
 
@@ -20,6 +22,7 @@ from valkeyctl.operations.session import kube_client
 # Storage changes, validated against the existing objects with server-side dry runs.
 #
 # The old inputs are not reliable: the API server may have rejected that change, or Pulumi's state may have been lost.
+# The size in the spec is a minimum: a PVC that a user or an autoscaler has expanded keeps its size (ADR 0006).
 
 #: For each kind of storage: input key, stack config path, owner (for messages), and whether it is the Sentinels'.
 _STORAGES = (
@@ -29,6 +32,72 @@ _STORAGES = (
 _CLAIM, _SET = "PersistentVolumeClaim", "StatefulSet"
 #: Rejections by RBAC or by a webhook without dry-run support. They say nothing about the change itself.
 _DRY_RUN_UNAVAILABLE = re.compile("cannot patch resource|support dry run")
+
+
+@dataclass(frozen=True)
+class Claim:
+    """An existing PVC. `size` is the quantity that it requests, and `pending` means that it has no volume yet."""
+
+    name: str
+    path: str
+    size: str
+    pending: bool
+
+    @property
+    def size_bytes(self) -> int:
+        """Return the requested size in bytes."""
+        return int(quantity(self.size))
+
+
+def _read_claims(ref: InstanceRef, objects: Collection[ObjectRef], *, for_sentinels: bool) -> list[Claim]:
+    """Return the PVCs among `objects` that exist and are not terminating. Raises KubeError."""
+    wanted, claims = set(_paths(ref, objects, _CLAIM, for_sentinels=for_sentinels)), list[Claim]()
+    collection = path_of("v1", PLURALS[_CLAIM], ref.namespace)
+    for item in kube_client(ref).items(collection) if wanted else ():
+        name = str(item["metadata"]["name"])
+        if f"{collection}/{name}" in wanted and not terminating(item):
+            size, phase = item["spec"]["resources"]["requests"]["storage"], (item.get("status") or {}).get("phase")
+            claims.append(Claim(name, f"{collection}/{name}", str(size), pending=phase == "Pending"))
+    return claims
+
+
+def _to_resize(claims: Sequence[Claim], before: Mapping[str, Any], after: Mapping[str, Any]) -> list[Claim]:
+    """Return the PVCs whose request must change: smaller ones, and those that a previous spec made larger.
+
+    Kubernetes allows a request to be lowered after a failed expansion.
+    """
+    old, new = int(before["bytes"]), int(after["bytes"])
+    return [claim for claim in claims if claim.size_bytes < new or new < claim.size_bytes <= old]
+
+
+def pending_resizes(ref: InstanceRef, olds: Props, news: Props, objects: Collection[ObjectRef]) -> dict[Claim, str]:
+    """Return the PVCs that the update must resize, each with its new size. Read-only. Raises KubeError.
+
+    An unbound PVC cannot be resized, so it is left to a later update.
+    """
+    return {
+        claim: str(after["size"])
+        for key, _, _, for_sentinels in _STORAGES
+        if (after := news.get(key))
+        for claim in _to_resize(_read_claims(ref, objects, for_sentinels=for_sentinels), olds.get(key) or after, after)
+        if not claim.pending
+    }
+
+
+def larger_claims(ref: InstanceRef, news: Props, objects: Collection[ObjectRef]) -> dict[str, str]:
+    """Return the size of each existing PVC that is larger than the spec, by name. Read-only. Raises KubeError."""
+    return {
+        claim.name: claim.size
+        for key, _, _, for_sentinels in _STORAGES
+        if (desired := news.get(key))
+        for claim in _read_claims(ref, objects, for_sentinels=for_sentinels)
+        if claim.size_bytes > int(desired["bytes"])
+    }
+
+
+def resize(api: Api, claim: Claim, size: str) -> None:
+    """Request a new size for a PVC, without waiting for the volume to grow. Idempotent. Raises KubeError."""
+    api.merge(claim.path, {"spec": _size_spec(size)})
 
 
 def with_accepted_sizes(ref: InstanceRef, olds: Props, news: Props, objects: Collection[ObjectRef]) -> Props:
@@ -42,14 +111,14 @@ def with_accepted_sizes(ref: InstanceRef, olds: Props, news: Props, objects: Col
         before, after = olds.get(key), news.get(key)
         if not before or not after or int(before["bytes"]) == int(after["bytes"]):
             continue
-        api, growth = kube_client(ref), int(after["bytes"]) - int(before["bytes"])
-        existing = find_objects(api, ref.namespace, [obj for obj in objects if obj.kind == _CLAIM])
-        refusal = _dry_run_resize(api, _paths(ref, existing, _CLAIM, for_sentinels=for_sentinels), after, growth)
+        claims = _read_claims(ref, objects, for_sentinels=for_sentinels)
+        grows = int(after["bytes"]) > int(before["bytes"])
+        refusal = _dry_run_resize(kube_client(ref), _to_resize(claims, before, after), after, grows=grows)
         if not refusal:
             adjusted[key] = {**before, "size": after["size"], "bytes": after["bytes"]}
-        elif growth > 0:
+        elif grows:
             if for_sentinels:
-                _refuse_if_all_pending(ref, _paths(ref, existing, _CLAIM, for_sentinels=True), where)
+                _refuse_if_all_pending(ref, claims, where)
             raise ChangeRefusedError(
                 f"cannot expand the volumes from {before['size']} to {after['size']}",
                 where=f"{where}.size",
@@ -59,12 +128,11 @@ def with_accepted_sizes(ref: InstanceRef, olds: Props, news: Props, objects: Col
     return adjusted
 
 
-def _refuse_if_all_pending(ref: InstanceRef, claims: Sequence[str], where: str) -> None:
+def _refuse_if_all_pending(ref: InstanceRef, claims: Sequence[Claim], where: str) -> None:
     """Raise ChangeRefusedError, naming what to delete, if all Sentinel PVCs are Pending. An unbound PVC cannot grow."""
-    api = kube_client(ref)
-    if any((api.get(path).get("status") or {}).get("phase") != "Pending" for path in claims):
+    if not all(claim.pending for claim in claims):
         return
-    targets = " ".join(f"pvc/{path.rpartition('/')[2]}" for path in claims)
+    targets = " ".join(f"pvc/{claim.name}" for claim in claims)
     raise ChangeRefusedError(
         "cannot expand the volumes",
         cause="all PVCs are Pending: their StorageClass has provisioned no volume of the previous size",
@@ -95,9 +163,8 @@ def refuse_mismatch_with_existing(ref: InstanceRef, news: Props, existing_object
             ):
                 outdated.append(path.rpartition("/")[2])
         if desired:
-            _refuse_mismatched_claims(
-                ref, _paths(ref, existing_objects, _CLAIM, for_sentinels=for_sentinels), desired, where
-            )
+            claims = _read_claims(ref, existing_objects, for_sentinels=for_sentinels)
+            _refuse_mismatched_claims(ref, claims, desired, where)
     if outdated:
         raise ChangeRefusedError(
             f"cannot adopt StatefulSet {', '.join(outdated)}, which is not in Pulumi's state",
@@ -134,9 +201,12 @@ def refuse_without_last_primaries(ref: InstanceRef, replicas: int, last: Mapping
         )
 
 
-def _refuse_mismatched_claims(ref: InstanceRef, claims: Sequence[str], desired: Mapping[str, Any], where: str) -> None:
-    for path in claims:
-        if refusal := _dry_run_patch(kube_client(ref), path, _spec(desired)):
+def _refuse_mismatched_claims(
+    ref: InstanceRef, claims: Sequence[Claim], desired: Mapping[str, Any], where: str
+) -> None:
+    for claim in claims:
+        size = max(claim.size, desired["size"], key=quantity)
+        if refusal := _dry_run_patch(kube_client(ref), claim.path, _spec({**desired, "size": size})):
             raise ChangeRefusedError(
                 "an existing PVC of this instance cannot be changed to match the spec",
                 where=where,
@@ -145,17 +215,18 @@ def _refuse_mismatched_claims(ref: InstanceRef, claims: Sequence[str], desired: 
             )
 
 
-def _dry_run_resize(api: Api, claims: Sequence[str], after: Mapping[str, Any], growth: int) -> str:
-    """Return the API server's objection to growing each PVC by `growth` bytes, or "" if it has none."""
+def _dry_run_resize(api: Api, claims: Sequence[Claim], after: Mapping[str, Any], *, grows: bool) -> str:
+    """Return the API server's objection to giving each PVC the size in `after`, or "" if it has none."""
     # If the dry run is unavailable, allow growth, whose failure the update would report, and refuse shrinking.
-    fallback = "" if growth > 0 else "a dry run is unavailable, so the new size cannot be verified"
-    refusals = (_dry_run_patch(api, path, _size_spec(after["size"]), if_unavailable=fallback) for path in claims)
+    fallback = "" if grows else "a dry run is unavailable, so the new size cannot be verified"
+    refusals = (_dry_run_patch(api, one.path, _size_spec(after["size"]), if_unavailable=fallback) for one in claims)
     if refusal := next(filter(None, refusals), ""):
         return refusal
-    if growth <= 0 or len(claims) < 2:
+    if not grows or len(claims) < 2:
         return ""
     # Each PVC may fit the quota while all together do not. Some would then grow irreversibly, so test the total.
-    total_refusal = _dry_run_patch(api, claims[0], _size_spec(str(int(after["bytes"]) + growth * (len(claims) - 1))))
+    growth = sum(int(after["bytes"]) - claim.size_bytes for claim in claims)
+    total_refusal = _dry_run_patch(api, claims[0].path, _size_spec(str(claims[0].size_bytes + growth)))
     return total_refusal if "exceeded quota" in total_refusal else ""
 
 

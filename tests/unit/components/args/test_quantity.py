@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from components.args.validation import memory_bytes, quantity, size_bytes
+from components.args.validation import memory_bytes, size_bytes
 from components.config.validate import default_maxmemory
+from valkeyctl.operations.preflight.quantity import quantity
 
 
 @pytest.mark.parametrize(

@@ -128,7 +128,7 @@ def test_expanded_pvcs_without_state_require_new_statefulset(fake: FakeApi, key:
     fake.admission = allow_expansion
     news = storage_inputs(fake, 2, key=key)
     assert f"`kubectl -n valkey delete sts {statefulset} --cascade=orphan`" in check_failures({}, news)
-    assert "get pvc" in check_failures({}, storage_inputs(fake, 1, key=key))
+    assert check_failures({}, storage_inputs(fake, 1, key=key)) == ""
     fake.remove(f"{SETS}/{statefulset}")
     assert check_failures({}, news) == ""
 
@@ -143,3 +143,56 @@ def test_storage_change_without_state_is_checked_against_live_objects(fake: Fake
     # The StatefulSet is still terminating after a `pulumi destroy`.
     fake.objects[f"{SETS}/{SERVERS}"]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     assert check_failures({}, without) == ""
+
+
+def sizes_gi(fake: FakeApi, statefulset: str = SERVERS) -> list[int]:
+    return [size_of(fake.objects[f"{CLAIMS}/data-{statefulset}-{ordinal}"]) // GI for ordinal in range(2)]
+
+
+@pytest.mark.parametrize(("key", "statefulset"), [("storage", SERVERS), ("sentinel_storage", SENTINELS)])
+@pytest.mark.parametrize(
+    ("existing", "old", "new", "expected"),
+    [
+        pytest.param([30, 10], 10, 10, [30, 10], id="expanded by hand"),
+        pytest.param([30, 10], 10, 20, [30, 20], id="spec grows less"),
+        pytest.param([30, 10], 10, 40, [40, 40], id="spec grows more"),
+        pytest.param([20, 10], 20, 20, [20, 20], id="recreated from the old claim template"),
+    ],
+)
+def test_only_smaller_pvcs_are_resized(  # noqa: PLR0917
+    fake: FakeApi, key: str, statefulset: str, existing: list[int], old: int, new: int, expected: list[int]
+) -> None:
+    create_volumes(fake, existing, statefulset=statefulset, template=10)
+    fake.admission = allow_expansion
+    olds, news = storage_inputs(fake, old, key=key), storage_inputs(fake, new, key=key)
+    provider = PreflightProvider()
+    checked = provider.check(olds, news)
+    assert checked.failures == []
+    assert provider.diff("id", {**olds, "former_owners": []}, checked.inputs).changes is (existing != expected)
+    assert sizes_gi(fake, statefulset) == existing
+    fake.admission = lambda _current, _changed: ""
+    provider.update("id", olds, checked.inputs)
+    assert sizes_gi(fake, statefulset) == expected
+
+
+def test_failed_expansion_is_reverted_if_the_api_server_allows_it(fake: FakeApi) -> None:
+    create_volumes(fake, [1000, 1000])
+    olds, news = storage_inputs(fake, 1000), storage_inputs(fake, 20)
+    assert check_failures(olds, news) == ""
+    PreflightProvider().update("id", olds, news)
+    assert sizes_gi(fake) == [20, 20]
+
+
+def test_unbound_pvc_is_not_resized(fake: FakeApi) -> None:
+    create_volumes(fake, [10, 10])
+    fake.objects[f"{CLAIMS}/data-{SERVERS}-0"]["status"] = {"phase": "Pending"}
+    PreflightProvider().update("id", storage_inputs(fake, 20), storage_inputs(fake, 20))
+    assert sizes_gi(fake) == [10, 20]
+
+
+def test_larger_pvc_without_state_is_adopted_with_its_size(fake: FakeApi) -> None:
+    create_volumes(fake, [1, 3])
+    fake.admission = allow_expansion
+    checked = PreflightProvider().check({}, storage_inputs(fake, 1))
+    assert checked.failures == []
+    assert checked.inputs["larger_claims"] == {f"data-{SERVERS}-1": "3Gi"}
