@@ -65,8 +65,8 @@ _MEANINGS: Mapping[str, str] = {
     ),
     "client-output-buffer-limit": (
         "Output buffer size at which a client is disconnected. For each client class: a hard limit, a soft limit, and "
-        "the seconds for which the soft limit may be exceeded; 0 for no limit. The replica limit defaults to half of "
-        "the memory that `maxmemory` leaves free"
+        "the seconds for which the soft limit may be exceeded; 0 for no limit. The defaults are shares of the "
+        "memory limit"
     ),
     "client-query-buffer-limit": "Size of unprocessed input at which a client is disconnected, in bytes",
     "cluster-allow-pubsubshard-when-down": "Whether sharded Pub/Sub continues while the cluster is down",

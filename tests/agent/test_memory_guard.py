@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import subprocess
 import time
-from collections.abc import Generator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, cast
 
@@ -55,23 +53,22 @@ def info(pods: GroupPods) -> dict[str, Any]:
         return cast("dict[str, Any]", client.info())
 
 
-@contextmanager
-def throttled(pods: GroupPods) -> Generator[None]:
-    """Start a `BGSAVE` on the primary that never ends, and wait until the guard has paused writes."""
+def throttle(pods: GroupPods, used: int = THROTTLED) -> None:
+    """Start a `BGSAVE` on the primary that never ends, report `used` bytes, and wait until writes are paused."""
     pod = pods.pods[FIRST]
+    assert info(pods)["paused_actions"] == "none"
     pods.execute(FIRST, "CONFIG", "SET", "rdb-key-save-delay", 10_000_000)
     pods.execute(FIRST, "BGSAVE")
     children = subprocess.check_output(["pgrep", "-P", str(info(pods)["process_id"])], text=True)
     _replace(pod.folder / "cgroup.procs", children)
-    assert info(pods)["paused_actions"] == "none", "page cache is no reason to pause"
-    report(pod, THROTTLED)
+    report(pod, used)
     eventually(lambda: info(pods)["paused_actions"] == "write", pods)
-    yield
 
 
 @pytest.mark.parametrize("topology", [LEASE, SENTINEL])
 def test_throttling_causes_no_failover_and_ends_a_blocked_child(version: str, topology: str) -> None:
-    with formed_group(version, topology, replicas=1) as (pods, keys), throttled(pods):
+    with formed_group(version, topology, replicas=1) as (pods, keys):
+        throttle(pods)
         started = time.monotonic()
         eventually(lambda: not info(pods)["rdb_bgsave_in_progress"], pods)
         assert time.monotonic() - started > LEASE_DURATION_S, "Sentinel and the Lease had the time to fail over"
@@ -86,15 +83,16 @@ def test_guard_keeps_a_longer_pause_and_allows_a_switchover(version: str) -> Non
     with formed_group(version, LEASE, replicas=1) as (pods, keys):
         pod = pods.pods[FIRST]
         assert info(pods)["maxmemory"] == LIMIT * 70 // 100, "the Pod template has no limit"
-        with throttled(pods):
-            pods.execute(FIRST, "CLIENT", "PAUSE", 600_000, "WRITE")
-            report(pod, CRITICAL)
-            eventually(lambda: not info(pods)["rdb_bgsave_in_progress"], pods)
-            report(pod, IDLE)
-            eventually(lambda: "resuming writes" in pod.log(), pods)
-            assert info(pods)["paused_timeout_milliseconds"] > 300_000
-            pods.execute(FIRST, "CLIENT", "UNPAUSE")
-        with throttled(pods):
-            assert "CLIENT PAUSE" not in run_prestop(pods, FIRST)
+        throttle(pods)
+        pods.execute(FIRST, "CLIENT", "PAUSE", 600_000, "WRITE")
+        report(pod, CRITICAL)
+        eventually(lambda: not info(pods)["rdb_bgsave_in_progress"], pods)
+        report(pod, IDLE)
+        eventually(lambda: "resuming writes" in pod.log(), pods)
+        assert info(pods)["paused_timeout_milliseconds"] > 300_000
+        pods.execute(FIRST, "CLIENT", "UNPAUSE")
+
+        throttle(pods, used=IDLE)  # After a child was ended, writes wait for the whole next attempt.
+        assert "CLIENT PAUSE" not in run_prestop(pods, FIRST)
         eventually(lambda: pods.settled(SECOND), pods)
         assert pods.has_keys(SECOND, keys)

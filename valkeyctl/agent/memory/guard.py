@@ -87,8 +87,8 @@ class MemoryGuard:
         self._throttled_since: float | None = None
         self._paused_until = self._sentinels_reset_at = 0.0
         self._max_stall_s = MAX_STALL_S
-        self._ended_child = 0
-        """The PID of the last child that the guard ended, until another child has finished."""
+        self._last_child = self._ended_child = 0
+        """The PIDs of the last child, and of the last one that the guard ended, until another one has finished."""
         self._gave_up = False
         """Whether writes have waited too long for the current pressure."""
 
@@ -111,7 +111,7 @@ class MemoryGuard:
 
     def _check(self, usage: Usage) -> float:
         """Act on one reading, and return the seconds until the next one."""
-        budget = MemoryBudget(usage.limit)
+        budget, self._last_child = MemoryBudget(usage.limit), usage.child or self._last_child
         if usage.used >= budget.critical_at:
             self._end_child(usage, "the container was about to be OOM-killed")
         syncing = has_syncing_replica(self._local.monitor.state.fields)
@@ -174,7 +174,8 @@ class MemoryGuard:
         if self._throttled_since is not None:
             self._log.info(SOURCE, f"resuming writes after {self._paused_until - self._throttled_since:.1f} s")
             self._throttled_since = None
-            self._max_stall_s, self._ended_child = MAX_STALL_S, 0
+            if not self._ended_child or self._last_child != self._ended_child:
+                self._max_stall_s, self._ended_child = MAX_STALL_S, 0
 
     def _end_child(self, usage: Usage, cause: str) -> None:
         """End the child, if there is one. The server, a replica or the backup Job then starts another attempt."""

@@ -1,0 +1,38 @@
+"""The division of the memory limit, and its adaptation to a container with another limit."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget, fit_to_limit, limit_for
+
+SPEC = MemoryBudget(256 * MIB).directives()
+
+
+@given(st.integers(min_value=32 * MIB, max_value=1 << 40))
+def test_a_lost_replica_does_not_delay_the_writes_of_a_full_server(limit: int) -> None:
+    budget = MemoryBudget(limit)
+    assert 0.6 * limit < budget.maxmemory + budget.replication_buffer < budget.throttle_at < budget.critical_at < limit
+
+
+@given(st.integers(min_value=0, max_value=1 << 40))
+def test_suggested_limit_holds_the_data(data: int) -> None:
+    assert MemoryBudget(limit_for(data)).maxmemory >= data
+
+
+@pytest.mark.parametrize("actual", [None, 256 * MIB, 1024 * MIB])
+def test_only_a_lower_limit_changes_the_settings(actual: int | None) -> None:
+    assert fit_to_limit(SPEC, spec_limit=256 * MIB, actual_limit=actual) == SPEC
+
+
+@pytest.mark.parametrize(("settings", "spec_limit"), [(SPEC, 256 * MIB), ({}, None), ({"maxmemory": "0"}, None)])
+def test_lower_limit_gets_its_own_defaults(settings: dict[str, str], spec_limit: int | None) -> None:
+    fitted = fit_to_limit({**settings, "hz": "20"}, spec_limit=spec_limit, actual_limit=128 * MIB)
+    assert fitted == {**MemoryBudget(128 * MIB).directives(), "hz": "20"}
+
+
+def test_lower_values_from_the_spec_are_kept() -> None:
+    own = {"maxmemory": str(MIB), "maxmemory-clients": "5%", OUTPUT_BUFFER_LIMIT: "normal 0 0 0 replica 100 50 60"}
+    fitted = fit_to_limit(own, spec_limit=None, actual_limit=128 * MIB)
+    assert (fitted["maxmemory"], fitted["maxmemory-clients"]) == (str(MIB), "5%")
+    assert fitted[OUTPUT_BUFFER_LIMIT].startswith(f"normal {16 * MIB} 0 0 replica 100 50 60 ")
