@@ -1,10 +1,14 @@
 #!/bin/sh
-# Gives the agent access to the server container's cgroup and processes, which its own container cannot see (ADR 0030).
-# start.sh runs `memory.sh SERVER_PID`. POSIX sh; requires mv and mkfifo. Does nothing without a memory limit.
+# Watches the server container's cgroup and processes, which the agent's container cannot see (ADR 0030). start.sh runs
+# `memory.sh SERVER_PID`. POSIX sh; requires mv, mkfifo and a `sleep` that accepts fractions. Does nothing without a
+# memory limit.
 #
-# It writes the limit to the file `memory-limit`, and then answers requests in the background, with shell builtins only.
-# Each line on the FIFO `memory-request` gets the line "LIMIT USED CHILD_PID" on `memory-reply`. Sizes are in bytes, and
-# CHILD_PID is 0 unless the server has forked. The request `end-child` also ends that child process.
+# It writes the limit to the file `memory-limit`, and leaves two loops in the background:
+# - One answers each line on the FIFO `memory-request` with "LIMIT USED CHILD ENDED" on `memory-reply`, using builtins
+#   only. Sizes are in bytes. CHILD is the PID of the server's child process, and ENDED that of the last one that this
+#   script ended; both can be 0. The request `end-child` ends the child first.
+# - The other ends the child shortly before the container would be OOM-killed. It does not depend on the agent, which
+#   may be restarting or short of CPU.
 set -u
 
 server="$1" run="${VALKEY_RUN:-/run/valkey}" cgroup="${VALKEY_CGROUP:-/sys/fs/cgroup}"
@@ -43,17 +47,39 @@ find_child() {
   done <"$cgroup/cgroup.procs"
 }
 
+# Valkey ends its own children with SIGUSR1, and does not count that as a failed save or rewrite.
+end_child() {
+  if [ "$child" != 0 ]; then echo "$child" >"$run/memory-ended" && kill -USR1 "$child"; fi
+}
+
+answer_requests() {
+  while read -r request <&3; do
+    read_used
+    find_child
+    if [ "$request" = end-child ]; then end_child; fi
+    read -r ended <"$run/memory-ended"
+    read_limit
+    echo "$limit $used $child ${ended:-0}" >&4
+  done 3<>"$run/memory-request" 4<>"$run/memory-reply"
+}
+
+prevent_oom_kill() {
+  while kill -0 "$server"; do
+    read -r limit <"$run/memory-limit"
+    read_used
+    find_child
+    # `MemoryBudget.critical_at`: a sixteenth of the limit is left, or 256 MiB.
+    left=$((limit - used))
+    if [ "$limit" != 0 ] && [ "$left" -le $((limit / 16)) ] && [ "$left" -le $((256 << 20)) ]; then end_child; fi
+    if [ "$used" -lt $((limit / 3)) ]; then sleep 2; elif [ "$child" = 0 ]; then sleep 0.2; else sleep 0.02; fi
+  done
+}
+
 read_limit
 [ "$limit" != 0 ] || exit 0
+echo 0 >"$run/memory-ended"
 for fifo in "$run/memory-request" "$run/memory-reply"; do
   [ -p "$fifo" ] || mkfifo "$fifo"
 done
-
-while read -r request <&3; do
-  read_limit
-  read_used
-  find_child
-  # Valkey ends its own children with SIGUSR1, and does not count that as a failed save or rewrite.
-  if [ "$request" = end-child ] && [ "$child" != 0 ]; then kill -USR1 "$child"; fi
-  echo "$limit $used $child" >&4
-done 3<>"$run/memory-request" 4<>"$run/memory-reply" >/dev/null 2>&1 &
+answer_requests >/dev/null 2>&1 &
+prevent_oom_kill >/dev/null 2>&1 &

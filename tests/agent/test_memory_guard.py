@@ -14,11 +14,12 @@ import pytest
 
 from tests.agent.group_pods import FIRST, SECOND, GroupPods, eventually, run_prestop
 from tests.agent.pods import Pod
-from tests.agent.topologies import LEASE, LEASE_DURATION_S, SENTINEL, formed_group
+from tests.agent.topologies import LEASE, LEASE_DURATION_S, MANUAL, SENTINEL, formed_group
 from tests.core import core_on
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 
-MIB = 1 << 20
-LIMIT, IDLE, THROTTLED, CRITICAL = 256 * MIB, 100 * MIB, 230 * MIB, 250 * MIB
+LIMIT, IDLE = 256 * MIB, 100 * MIB
+THROTTLED, CRITICAL = MemoryBudget(LIMIT).critical_at - 1, MemoryBudget(LIMIT).critical_at
 
 
 @pytest.fixture(autouse=True)
@@ -96,3 +97,11 @@ def test_guard_keeps_a_longer_pause_and_allows_a_switchover(version: str) -> Non
         assert "CLIENT PAUSE" not in run_prestop(pods, FIRST)
         eventually(lambda: pods.settled(SECOND), pods)
         assert pods.has_keys(SECOND, keys)
+
+
+def test_child_is_ended_without_the_agent(version: str) -> None:
+    with formed_group(version, MANUAL, replicas=1) as (pods, _):
+        throttle(pods)
+        pods.pods[FIRST].kill_agent()
+        report(pods.pods[FIRST], CRITICAL)
+        eventually(lambda: not info(pods)["rdb_bgsave_in_progress"] and info(pods)["paused_actions"] == "none", pods)

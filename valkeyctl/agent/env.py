@@ -49,8 +49,8 @@ PRESTOP_WAIT_S = 40.0
 PRESTOP_SWITCHOVER_S = 10.0
 """Seconds allowed for the switchover. The server then stops anyway, and a failover follows."""
 
-THROTTLE_PAUSE_MS = 500
-"""The length of the memory guard's `CLIENT PAUSE`. The preStop hook recognizes it by that."""
+THROTTLE_PAUSE_MS = 5000
+"""The length of the memory guard's `CLIENT PAUSE`. It outlasts a lack of CPU, and tells that pause from others."""
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -89,7 +89,7 @@ class PreStop:
 def writes_paused(connect_local: Callable[[], ServerConnection]) -> bool:
     """Return whether `CLIENT PAUSE` is in effect, as before an instance is paused. False on a connection error.
 
-    The short pause of the memory guard does not count.
+    The shorter pause of the memory guard does not count.
     """
     try:
         with connect_local() as link:

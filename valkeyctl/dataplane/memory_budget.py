@@ -83,8 +83,8 @@ class MemoryBudget:
 
     @property
     def critical_at(self) -> int:
-        """Return the container's usage at which the memory guard ends the server's child process."""
-        return self.limit - self.reserve // 4
+        """Return the container's usage at which `memory.sh` ends the server's child process."""
+        return self.limit - self.reserve // 2
 
     def directives(self) -> dict[str, str]:
         """Return the value of each of `DIRECTIVES`, in the form that `CONFIG GET` returns."""

@@ -33,7 +33,7 @@ data:
     cluster-config-save-behavior "best-effort"
     shutdown-on-sigterm "failover"
   memory-limit: '268435456'
-  memory.sh: <sha256:35378946232631c3>
+  memory.sh: <sha256:ddbbfdfa4eafad1e>
   newer.json: '{"8.0": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "8.1": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "9.0": "cluster-config-save-behavior"}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
@@ -115,8 +115,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 074b8626548ff792
-        valkeyctl/revision: 0060dfc098665b04
+        valkeyctl/config: eedbc04ed82cfa34
+        valkeyctl/revision: 811bddbac0ff6c8f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -498,8 +498,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 074b8626548ff792
-        valkeyctl/revision: 0060dfc098665b04
+        valkeyctl/config: eedbc04ed82cfa34
+        valkeyctl/revision: 811bddbac0ff6c8f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache

@@ -31,7 +31,7 @@ data:
     shutdown-timeout "10"
     shutdown-on-sigterm "default"
   memory-limit: '268435456'
-  memory.sh: <sha256:35378946232631c3>
+  memory.sh: <sha256:ddbbfdfa4eafad1e>
   newer.json: '{"8.0": ""}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
@@ -388,8 +388,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 074b8626548ff792
-        valkeyctl/revision: a5144825a0911560
+        valkeyctl/config: eedbc04ed82cfa34
+        valkeyctl/revision: f46353ad6ff1b0a3
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive

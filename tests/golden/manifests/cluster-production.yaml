@@ -36,7 +36,7 @@ data:
     cluster-config-save-behavior "best-effort"
     shutdown-on-sigterm "failover"
   memory-limit: '4294967296'
-  memory.sh: <sha256:35378946232631c3>
+  memory.sh: <sha256:ddbbfdfa4eafad1e>
   newer.json: '{"8.0": "cluster-config-save-behavior io-threads shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "8.1": "cluster-config-save-behavior io-threads shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "9.0": "cluster-config-save-behavior"}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
@@ -1096,8 +1096,8 @@ spec:
         example.com/owner: payments
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: c83c2b602eba653d
-        valkeyctl/revision: 9294dd804c4fa8a6
+        valkeyctl/config: 974a4c6f9fbd95f8
+        valkeyctl/revision: f25ad3d7408486cf
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog

@@ -33,7 +33,7 @@ data:
     cluster-config-save-behavior "best-effort"
     shutdown-on-sigterm "failover"
   memory-limit: '268435456'
-  memory.sh: <sha256:35378946232631c3>
+  memory.sh: <sha256:ddbbfdfa4eafad1e>
   newer.json: '{"8.0": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "8.1": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "9.0": "cluster-config-save-behavior"}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
@@ -348,8 +348,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 074b8626548ff792
-        valkeyctl/revision: c6bfd27c71da8821
+        valkeyctl/config: eedbc04ed82cfa34
+        valkeyctl/revision: 90eefc9c2530bfb6
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -725,8 +725,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 074b8626548ff792
-        valkeyctl/revision: c6bfd27c71da8821
+        valkeyctl/config: eedbc04ed82cfa34
+        valkeyctl/revision: 90eefc9c2530bfb6
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1102,8 +1102,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 074b8626548ff792
-        valkeyctl/revision: c6bfd27c71da8821
+        valkeyctl/config: eedbc04ed82cfa34
+        valkeyctl/revision: 90eefc9c2530bfb6
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions

@@ -28,7 +28,7 @@ data:
     shutdown-on-sigterm "default"
     shutdown-timeout "10"
   memory-limit: '268435456'
-  memory.sh: <sha256:35378946232631c3>
+  memory.sh: <sha256:ddbbfdfa4eafad1e>
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
@@ -101,7 +101,7 @@ data:
     shutdown-on-sigterm "default"
     shutdown-timeout "10"
   memory-limit: '268435456'
-  memory.sh: <sha256:35378946232631c3>
+  memory.sh: <sha256:ddbbfdfa4eafad1e>
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
@@ -896,8 +896,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: efa1c6b4ca282fc3
-        valkeyctl/revision: d30afafc30e0380d
+        valkeyctl/config: 767a06bb8c9428ff
+        valkeyctl/revision: de40b8d55254d421
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1283,8 +1283,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: efa1c6b4ca282fc3
-        valkeyctl/revision: b1e9c366543fe14e
+        valkeyctl/config: 767a06bb8c9428ff
+        valkeyctl/revision: 69f4d26a0efd38a2
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders

@@ -81,7 +81,7 @@ data:
     shutdown-on-sigterm "default"
     shutdown-timeout "10"
   memory-limit: '268435456'
-  memory.sh: <sha256:35378946232631c3>
+  memory.sh: <sha256:ddbbfdfa4eafad1e>
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
@@ -1425,8 +1425,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: 94110c40c26f6a89
-        valkeyctl/revision: 1bc2438af0e13689
+        valkeyctl/config: b95a9e3dcb81e0ce
+        valkeyctl/revision: 3267b0c761be8087
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue

@@ -28,7 +28,7 @@ data:
     shutdown-on-sigterm "default"
     shutdown-timeout "10"
   memory-limit: '268435456'
-  memory.sh: <sha256:35378946232631c3>
+  memory.sh: <sha256:ddbbfdfa4eafad1e>
   newer.json: '{"8.0": "", "8.1": "", "9.0": ""}'
   prestop.sh: <sha256:1c40654c095c2204>
   probe.sh: <sha256:91d9564154ab107d>
@@ -779,8 +779,8 @@ spec:
         cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
         linkerd.io/inject: disabled
         valkeyctl/agent: <agent-digest>
-        valkeyctl/config: efa1c6b4ca282fc3
-        valkeyctl/revision: 4dc606e05d8e5fa3
+        valkeyctl/config: 767a06bb8c9428ff
+        valkeyctl/revision: 7787a84e714ba485
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch

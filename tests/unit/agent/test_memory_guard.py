@@ -72,11 +72,11 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Server:
 
 
 def test_eviction_does_not_feed_itself_and_ends_with_the_fragmentation(server: Server) -> None:
-    server.run(1, rss_mib=240)
+    server.run(1, rss_mib=236)
     lowered = server.maxmemory
     assert MAXMEMORY / 2 < lowered < MAXMEMORY
     assert server.applied.fit({"maxmemory": str(MAXMEMORY)}) == {"maxmemory": str(lowered)}, "it is not drift"
-    server.run(60, rss_mib=240)
+    server.run(60, rss_mib=236)
     assert server.maxmemory == lowered
     server.run(60, rss_mib=200)
     assert (server.maxmemory, server.cap.active, server.applied.maxmemory_cap) == (MAXMEMORY, False, None)

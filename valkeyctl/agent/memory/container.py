@@ -22,11 +22,13 @@ class Usage:
         limit: The memory limit in bytes.
         used: The bytes that the kernel cannot reclaim, which excludes clean page cache.
         child: The PID of the server's child process, or 0 if there is none.
+        ended_child: The PID of the last child that `memory.sh` ended in this container, or 0.
     """
 
     limit: int
     used: int
     child: int = 0
+    ended_child: int = 0
 
 
 class ServerContainer:
@@ -40,9 +42,9 @@ class ServerContainer:
         """Return the current usage, or None if the container is not running or has no memory limit. Never raises."""
         return self._request(b"report\n")
 
-    def end_child(self) -> None:
-        """End the server's child process, if it has one. Never raises."""
-        self._request(b"end-child\n")
+    def end_child(self) -> Usage | None:
+        """End the server's child process, if it has one, and return the result of `usage`."""
+        return self._request(b"end-child\n")
 
     def _request(self, line: bytes) -> Usage | None:
         with suppress(OSError, ValueError, IndexError), ExitStack() as pipes:
@@ -55,6 +57,6 @@ class ServerContainer:
                 os.read(reply, _PIPE_BYTES)  # Discard the replies that came too late.
             os.write(request, line)
             if select.select([reply], [], [], REPLY_TIMEOUT_S)[0]:
-                limit, used, child = map(int, os.read(reply, _PIPE_BYTES).splitlines()[-1].split())
-                return Usage(limit, used, child) if limit > 0 else None
+                limit, used, child, ended = map(int, os.read(reply, _PIPE_BYTES).splitlines()[-1].split())
+                return Usage(limit, used, child, ended) if limit > 0 else None
         return None

@@ -3,8 +3,8 @@
 Copy-on-write during a fork can double the dataset, and `current_cow_size` is stale while the child blocks. So the guard
 reads the container's cgroup, more often the less memory is left.
 
-The guard never sends `CLIENT UNPAUSE`. All callers of `CLIENT PAUSE` share one deadline, and that would also end the
-pause of `pulumi up` or of a Sentinel. It renews a short pause instead, which also expires if the agent dies.
+All callers of `CLIENT PAUSE` share one deadline, the latest. The guard renews a pause that expires if the agent dies,
+and ends it early only if neither `pulumi up` nor a Sentinel has set a longer one.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.client import MalformedReplyError, ServerConnection, info_fields, string_reply
+from valkeyctl.agent.client import MalformedReplyError, Reply, ServerConnection, info_fields, string_reply
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS, Environment, Log
 from valkeyctl.agent.events import PodEvents
@@ -38,6 +38,8 @@ MAX_STALL_S = 10.0
 """Seconds for which writes wait at first. It doubles with each failed attempt, so that a slow child can finish."""
 REPLICA_BUFFER_SHARE = 0.75
 """The share of its output buffer limit at which writes wait for a replica that is in a full sync."""
+RELEASE_MS = 100
+"""What remains of a pause that is ended early. It leaves the time to restore a longer pause of another caller."""
 SENTINEL_RESET_S = 0.5
 """Seconds between closing the Sentinels' connections during a pause."""
 
@@ -73,6 +75,22 @@ def buffer_pressure(usage: Usage, info: Mapping[str, str], replica_limit: int) -
     return None
 
 
+def _end_own_pause(link: ServerConnection) -> None:
+    """End the guard's pause, unless another caller has a longer one. Valkey 8.0 does not report that, so it expires."""
+
+    def remaining_ms(reply: Reply) -> int:
+        return int(info_fields(reply).get("paused_timeout_milliseconds", "0"))
+
+    query = ("INFO", "clients")
+    if not 0 < remaining_ms(link.execute(query)[0]) <= THROTTLE_PAUSE_MS:
+        return
+    # The transaction shows whether a longer pause has begun since the query.
+    shorten = (("CLIENT", "UNPAUSE"), ("CLIENT", "PAUSE", RELEASE_MS, "WRITE"))
+    replies = link.execute(("MULTI",), query, *shorten, ("EXEC",))[-1]
+    if isinstance(replies, list) and (other_ms := remaining_ms(replies[0])) > THROTTLE_PAUSE_MS:
+        link.execute(("CLIENT", "PAUSE", other_ms, "WRITE"))
+
+
 class MemoryGuard:
     """The loop that keeps the local server below its container's memory limit."""
 
@@ -85,10 +103,11 @@ class MemoryGuard:
         self._events = PodEvents(environment, local.api, log, SOURCE)
         self._link: ServerConnection | None = None
         self._throttled_since: float | None = None
-        self._paused_until = self._sentinels_reset_at = 0.0
+        self._paused_at = self._sentinels_reset_at = 0.0
         self._max_stall_s = MAX_STALL_S
         self._last_child = self._ended_child = 0
-        """The PIDs of the last child, and of the last one that the guard ended, until another one has finished."""
+        self._retrying = False
+        """Whether a child was ended, and no other has finished since."""
         self._gave_up = False
         """Whether writes have waited too long for the current pressure."""
 
@@ -112,21 +131,21 @@ class MemoryGuard:
     def _check(self, usage: Usage) -> float:
         """Act on one reading, and return the seconds until the next one."""
         budget, self._last_child = MemoryBudget(usage.limit), usage.child or self._last_child
-        if usage.used >= budget.critical_at:
-            self._end_child(usage, "the container was about to be OOM-killed")
+        self._note_ended_child(usage.ended_child, "the container was about to be OOM-killed")
         syncing = has_syncing_replica(self._local.monitor.state.fields)
         # Copy-on-write can at most double this much, even if the dataset grows until the next check.
         is_small = usage.used < usage.limit // 4
         if not is_small:
             self._connection()  # Connecting to a busy server takes too long once writes must stop.
         # After a child had to be ended, writes wait for the whole of the next attempt.
-        if usage.child and (usage.used >= budget.throttle_at or (self._ended_child and not is_small)):
+        if usage.child and (usage.used >= budget.throttle_at or (self._retrying and not is_small)):
             pressure = Pressure.CHILD
         elif usage.child or syncing or self._throttled_since or usage.used >= budget.throttle_at or self._cap.active:
             pressure = self._query_server(usage)
         else:
             pressure = None
         if pressure is None:
+            self._gave_up = False
             self._release()
         elif not self._gave_up:
             self._throttle(pressure, usage)
@@ -149,20 +168,23 @@ class MemoryGuard:
         return pressure
 
     def _throttle(self, pressure: Pressure, usage: Usage) -> None:
-        now = time.monotonic()
+        now, link = time.monotonic(), self._connection()
         if self._throttled_since and now - self._throttled_since > self._max_stall_s:
-            self._end_child(usage, f"writes had waited {self._max_stall_s:g} s for it")
-            self._max_stall_s *= 2
+            cause = f"writes had waited {self._max_stall_s:g} s for it"
+            if usage.child and (after := self._container.end_child()):
+                self._note_ended_child(after.ended_child, cause)
             # Without a child, Valkey's own limits apply: it disconnects the replica, or blocks on the volume.
-            self._throttled_since, self._gave_up = None, not usage.child
+            self._gave_up = not usage.child
+            max_stall_s = 2 * self._max_stall_s
+            self._release()
+            self._max_stall_s = max_stall_s
             return
-        link, pause_s = self._connection(), THROTTLE_PAUSE_MS / 1000
         link.execute(("CLIENT", "PAUSE", THROTTLE_PAUSE_MS, "WRITE"))
-        counters.WRITE_THROTTLE.inc(now + pause_s - max(now, self._paused_until))
-        self._paused_until = now + pause_s
         if self._throttled_since is None:
-            self._throttled_since = self._sentinels_reset_at = now
+            self._throttled_since = self._paused_at = self._sentinels_reset_at = now
             self._warn(THROTTLED_REASON, f"delaying writes: {pressure}")
+        counters.WRITE_THROTTLE.inc(now - self._paused_at)
+        self._paused_at = now
         if self._has_sentinels and now - self._sentinels_reset_at >= SENTINEL_RESET_S:
             # A Sentinel's PUBLISH waits like a write, and its PINGs wait behind that, so it would start a failover.
             # On a new connection, it sends PING first.
@@ -170,21 +192,21 @@ class MemoryGuard:
             self._sentinels_reset_at = now
 
     def _release(self) -> None:
-        self._gave_up = False
-        if self._throttled_since is not None:
-            self._log.info(SOURCE, f"resuming writes after {self._paused_until - self._throttled_since:.1f} s")
-            self._throttled_since = None
-            if not self._ended_child or self._last_child != self._ended_child:
-                self._max_stall_s, self._ended_child = MAX_STALL_S, 0
+        if self._throttled_since is None:
+            return
+        _end_own_pause(self._connection())
+        self._log.info(SOURCE, f"resuming writes after {time.monotonic() - self._throttled_since:.1f} s")
+        self._throttled_since = None
+        if not self._retrying or self._last_child != self._ended_child:
+            self._max_stall_s, self._retrying = MAX_STALL_S, False
 
-    def _end_child(self, usage: Usage, cause: str) -> None:
-        """End the child, if there is one. The server, a replica or the backup Job then starts another attempt."""
-        if usage.child:
-            self._container.end_child()
-            if usage.child != self._ended_child:
-                counters.CHILDREN_ENDED.inc()
-                self._warn(CHILD_ENDED_REASON, f"ended the server's child process: {cause}")
-            self._ended_child = usage.child
+    def _note_ended_child(self, pid: int, cause: str) -> None:
+        """Report a newly ended child. The server, a replica or the backup Job then starts another attempt."""
+        if pid and pid != self._ended_child:
+            self._last_child, self._retrying = pid, True
+            counters.CHILDREN_ENDED.inc()
+            self._warn(CHILD_ENDED_REASON, f"ended the server's child process: {cause}")
+        self._ended_child = pid
 
     def _warn(self, reason: str, line: str) -> None:
         """Log and record a warning in another thread, because the guard must not wait for the API server."""
