@@ -27,6 +27,8 @@ fail() {
 
 case "${1:-}" in
 live)
+  # The agent creates this file while the server does not reply, and a restart would lose the only copy of the data.
+  if [ -e "$run/only-copy" ]; then exit 0; fi
   reply=$(echo PING | run_cli) || true
   case "$reply" in
   *PONG* | *LOADING* | *BUSY* | *MASTERDOWN* | *MISCONF* | *NOAUTH* | *WRONGPASS* | *NOPERM*) exit 0 ;;

@@ -1,9 +1,10 @@
-"""Recovery of a server that is stuck in a script, or whose clients have used up `maxclients`."""
+"""Recovery of a server that is stuck in a script or a slow command, or whose clients have used up `maxclients`."""
 
 from __future__ import annotations
 
 import os
 import socket
+import subprocess
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -13,13 +14,14 @@ import pytest
 
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD
-from tests.agent.pods import NAMESPACE, PASSWORD, Pod, Pods, eventually
+from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventually
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
 from tests.core import core_on
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.config.files import LIVE
 from valkeyctl.dataplane.acl import DEFAULT
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.view import Unreachable, UnreachableReason
 from valkeyctl.kube.labels import config_name
@@ -35,6 +37,13 @@ def run_script(pod: Pod, script: str, key: str) -> None:
         os.setpriority(os.PRIO_PROCESS, int(cast("dict[str, str]", client.info("server"))["process_id"]), 19)
     with connect_authenticated(pod.address, PORT, (PASSWORD,), 5.0, user=DEFAULT) as link:
         link.send(("EVAL", script, 1, key))
+
+
+def passes_liveness_probe(pod: Pod) -> bool:
+    """Run the liveness probe of a server that does not reply. `false` stands in for the `PING` that would time out."""
+    command = ["sh", str(CHECKOUT / "components" / "scripts" / "probe.sh"), "live"]
+    environment = {**pod.environment, "VALKEY_CLI": "false"}
+    return subprocess.run(command, env=environment, capture_output=True, check=False).returncode == 0
 
 
 @contextmanager
@@ -86,6 +95,47 @@ def test_busy_only_copy_outlives_its_lease_duration(version: str) -> None:
         assert outcome.reason is UnreachableReason.BUSY
         pods.execute(FIRST, "SCRIPT", "KILL")
         eventually(lambda: pods.settled(FIRST) and pods.has_keys(SECOND, keys), pods)
+
+
+@pytest.mark.parametrize("topology", ["cluster", SENTINEL, LEASE, MANUAL])
+def test_command_that_blocks_every_member_does_not_get_the_last_copy_restarted(version: str, topology: str) -> None:
+    """A client retries a slow command on the promoted replica. A frozen server behaves like a blocked one."""
+    with ExitStack() as stack:
+        if topology == "cluster":
+            pods = stack.enter_context(Pods(cluster.SPEC, version))
+            cluster.form(pods)
+            keys = cluster.fill(pods, 0)
+        else:
+            pods, keys = stack.enter_context(formed_group(version, topology, replicas=1))
+        old, new = pods.pods[FIRST], pods.pods[SECOND]
+        old.freeze_server()
+        if topology == MANUAL:
+            eventually(lambda: passes_liveness_probe(old), pods)
+            pods.execute(SECOND, "REPLICAOF", "NO", "ONE")
+        eventually(lambda: cluster.is_primary(pods, SECOND) and not passes_liveness_probe(old), pods)
+        eventually(lambda: new.probe("/ready")[0] == 200, pods)
+        new.freeze_server()
+        eventually(lambda: passes_liveness_probe(new), pods)
+        old.kill_server()
+        eventually(old.is_listening, pods)
+        assert passes_liveness_probe(new)
+        new.thaw_server()
+        eventually(lambda: not passes_liveness_probe(new), pods)
+        eventually(lambda: cluster.ready(pods) and cluster.has_keys(pods, SECOND, keys), pods)
+
+
+def test_frozen_cluster_primary_fails_the_liveness_probe_if_its_replica_cannot_be_elected(version: str) -> None:
+    """Without a majority, only the restart lets the replica take over. Its link has timed out by then."""
+    with Pods(cluster.SPEC, version, {"repl-timeout": "3", "repl-ping-replica-period": "1"}) as pods:
+        cluster.form(pods)
+        keys = cluster.fill(pods, 0)
+        for shard in range(3):
+            pods.pods[Member(shard, 0)].freeze_server()
+        eventually(lambda: "not failing over: the primary's server may start" in pods.pods[SECOND].log(), pods)
+        assert not passes_liveness_probe(pods.pods[FIRST])
+        pods.pods[FIRST].kill_server()
+        eventually(lambda: cluster.is_primary(pods, SECOND), pods)
+        assert pods.execute(SECOND, "DBSIZE") == len(keys)
 
 
 @core_on("9.1")

@@ -189,7 +189,7 @@ class ClusterAgentTopology:
         self._promotion = TakeoverLoop(
             monitor, self._status, self.peers, log, connect=local.connect, timeouts=files.startup_rules
         )
-        self._busy = BusyServerGuard(monitor, local.connect, self._other_copy, log)
+        self._busy = BusyServerGuard(monitor, local.connect, self._other_copy, environment.run, log)
         teardown = TeardownShutdown(environment, local.api, partial(disable_failover_on_sigterm, local.connect), log)
         self._pre_stop = PreStop(
             IpcChannel(environment.run / "prestop"),
@@ -307,7 +307,7 @@ class ReplicationAgentTopology:
             before=self._before_switchover,
             after=self._after_switchover,
         )
-        self._busy = BusyServerGuard(monitor, local.connect, self._other_copy, log)
+        self._busy = BusyServerGuard(monitor, local.connect, self._other_copy, environment.run, log)
         monitor.listeners += [
             self.gate.on_poll,
             self._status.record_poll,
@@ -468,11 +468,18 @@ class ReplicationAgentTopology:
         return self._policy.status_for(self._status.poll_for(peer), peer)
 
     def _other_copy(self) -> Member | None:
-        """Return the primary according to the failover mode, if that is another member which has the local data."""
-        primary = self._last_upstream if isinstance(self._mode, ManualMode) else self._refresh_primary()
-        status = None if primary is None else self.peers.query([primary], PEER_TIMEOUT_S).get(primary)
+        """Return the primary according to the failover mode, if that is another member which has the local data.
+
+        Without automatic failover, nothing records the successor of a primary, so it may be any other member.
+        """
         was_replica = self._last_upstream is not None
-        return primary if status and has_group_copy(self._local_status(), status, was_replica=was_replica) else None
+        if isinstance(self._mode, ManualMode):
+            possible = [self._last_upstream] if was_replica else self._desired.others
+        else:
+            possible = [self._refresh_primary()]
+        statuses = self.peers.query([member for member in possible if member is not None], PEER_TIMEOUT_S)
+        me = self._local_status()
+        return next((m for m, peer in statuses.items() if has_group_copy(me, peer, was_replica=was_replica)), None)
 
     def _track_role(self, state: ServerState) -> None:
         live = replication_state(state)

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, Self
 from unittest.mock import Mock
 
@@ -19,7 +20,7 @@ from valkeyctl.agent.env import Log
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.recovery import busy
-from valkeyctl.agent.recovery.busy import BUSY_LIMIT_S, BusyServerGuard, cluster_copy, has_group_copy
+from valkeyctl.agent.recovery.busy import BUSY_LIMIT_S, ONLY_COPY_FILE, BusyServerGuard, cluster_copy, has_group_copy
 from valkeyctl.agent.recovery.reserve import ReservedConnection
 from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
@@ -87,20 +88,43 @@ class ScriptedServer:
     ids=["has written", "read-only", "just finished", "only copy", "within the limit"],
 )
 def test_busy_server_is_shut_down_only_as_a_last_resort(
-    blocked_s: float, copy: Member | None, replies: dict[str, Reply], last_command: list[str]
+    blocked_s: float, copy: Member | None, replies: dict[str, Reply], last_command: list[str], tmp_path: Path
 ) -> None:
     now = time.monotonic()
     monitor: Any = FakeMonitor(ServerState(1, ServerPhase.UNRESPONSIVE, now, now - blocked_s))
     server: Any = ScriptedServer(replies)
-    BusyServerGuard(monitor, lambda: server, lambda: copy, Log(to=io.StringIO())).check()
+    BusyServerGuard(monitor, lambda: server, lambda: copy, tmp_path, Log(to=io.StringIO())).check()
     assert server.received[-1:] == last_command
 
 
-def test_busy_guard_checks_only_while_the_server_is_unresponsive(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("info", "copy", "exempt"),
+    [
+        (b"aof_enabled:0", None, True),
+        (b"aof_enabled:0", OTHER, False),
+        (b"aof_enabled:1", None, False),
+    ],
+    ids=["only copy", "another copy", "AOF"],
+)
+def test_unresponsive_server_is_exempt_from_the_liveness_probe_only_if_a_restart_loses_data(
+    info: bytes, copy: Member | None, tmp_path: Path, *, exempt: bool
+) -> None:
+    monitor: Any = FakeMonitor()
+    guard = BusyServerGuard(monitor, Mock(side_effect=TimeoutError), lambda: copy, tmp_path, Log(to=io.StringIO()))
+    guard.on_poll(ServerState(1, ServerPhase.SERVING, 0, 0, info=info))
+    for phase, expected in ((ServerPhase.UNRESPONSIVE, exempt), (ServerPhase.DOWN, False)):
+        guard.on_poll(monitor.set_phase(phase))
+        guard.check()
+        assert (tmp_path / ONLY_COPY_FILE).exists() is expected
+
+
+def test_busy_guard_checks_only_while_the_server_is_unresponsive(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setattr(busy, "CHECK_INTERVAL_S", 0.0)
     monkeypatch.setattr(busy, "HEARTBEAT_INTERVAL_S", 0.0)
     monitor: Any = FakeMonitor()
-    guard = BusyServerGuard(monitor, Mock(), Mock(), Log(to=io.StringIO()))
+    guard = BusyServerGuard(monitor, Mock(), Mock(), tmp_path, Log(to=io.StringIO()))
     monkeypatch.setattr(guard, "check", check := Mock())
     polls = [ServerPhase.SERVING, ServerPhase.UNRESPONSIVE, ServerPhase.UNRESPONSIVE, ServerPhase.SERVING]
     stopping, checks = threading.Event(), list[int]()

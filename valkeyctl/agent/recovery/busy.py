@@ -1,7 +1,11 @@
-"""Recovery of a server that is stuck in a script or function, and replies BUSY to every command.
+"""Recovery of a server that is blocked by a script or a slow command, unless it has the only copy of the data.
 
-Nothing else ends that state. The server ignores SIGTERM, rejects `REPLICAOF`, passes the liveness probe, and keeps
-responding on the cluster bus. Source: https://valkey.io/topics/programmability/, "Maximum execution time".
+During a script or function, the server replies BUSY to every command, and nothing else ends that state. It ignores
+SIGTERM, rejects `REPLICAOF`, passes the liveness probe, and keeps responding on the cluster bus. Source:
+https://valkey.io/topics/programmability/, "Maximum execution time".
+
+During any other command, the server does not reply at all, and the liveness probe restarts it. A client that retries
+the command after the failover blocks the promoted replica too, so the only copy is exempt from that probe.
 """
 
 from __future__ import annotations
@@ -10,8 +14,10 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from pathlib import Path
 
 from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection
+from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_startup import is_replica_of
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
@@ -25,6 +31,8 @@ CHECK_INTERVAL_S = 1.0
 """Seconds between checks while the server is unresponsive."""
 HEARTBEAT_INTERVAL_S = 10.0
 """Seconds between heartbeats while the server responds. The loop does nothing else then."""
+ONLY_COPY_FILE = "only-copy"
+"""The file on the shared memory volume that makes `probe.sh` succeed without a reply from the server."""
 SOURCE = "busy"
 
 
@@ -54,13 +62,14 @@ def has_group_copy(me: MemberStatus, primary: MemberStatus, *, was_replica: bool
 
 
 class BusyServerGuard:
-    """The loop that ends a script after `BUSY_LIMIT_S`, unless the local server has the only copy of the data."""
+    """The loop that ends a script after `BUSY_LIMIT_S`, and keeps an unresponsive only copy from being restarted."""
 
     def __init__(
         self,
         monitor: ServerPoller,
         connect: Callable[[], ServerConnection],
         other_copy: Callable[[], Member | None],
+        run: Path,
         log: Log,
     ) -> None:
         """Store the dependencies.
@@ -68,9 +77,12 @@ class BusyServerGuard:
         Args:
             connect: Returns an authenticated connection to the local server, or raises OSError or MalformedReplyError.
             other_copy: Queries the peers, and returns a member that can serve the data instead, or None.
+            run: The directory that the agent shares with the server's container.
         """
         self._monitor, self._connect, self._other_copy, self._log = monitor, connect, other_copy, log
         self._unresponsive = threading.Event()
+        self._only_copy_file = run / ONLY_COPY_FILE
+        self._restart_loses_data = False
 
     def on_poll(self, state: ServerState) -> None:
         """Wake the loop while the server is unresponsive. Call this after every poll."""
@@ -78,21 +90,44 @@ class BusyServerGuard:
             self._unresponsive.set()
         else:
             self._unresponsive.clear()
+            self._restart_loses_data = state.serving and state.fields.get("aof_enabled") != "1"
 
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Call `check` periodically while the server is unresponsive, until `stopping` is set."""
         while not stopping.is_set():
             beat()
-            if self._unresponsive.wait(HEARTBEAT_INTERVAL_S) and not stopping.wait(CHECK_INTERVAL_S):
+            if not self._unresponsive.wait(HEARTBEAT_INTERVAL_S):
+                self._set_probe_exemption(exempt=False)
+            elif not stopping.wait(CHECK_INTERVAL_S):
                 self.check()
 
     def check(self) -> None:
-        """Kill a script that has exceeded the limit, or shut the server down if the script has written. Idempotent."""
+        """Exempt an only copy from the liveness probe, and end a script that has exceeded the limit. Idempotent."""
         state = self._monitor.state
-        if state.phase is not ServerPhase.UNRESPONSIVE or time.monotonic() - state.since < BUSY_LIMIT_S:
+        if state.phase is not ServerPhase.UNRESPONSIVE:
+            self._set_probe_exemption(exempt=False)
+            return
+        is_overdue = time.monotonic() - state.since >= BUSY_LIMIT_S
+        if not is_overdue and not self._restart_loses_data:
             return
         copy = self._other_copy()
-        # A server that shuts down closes the connection. One that does not reply at all fails the liveness probe.
+        self._set_probe_exemption(exempt=copy is None and self._restart_loses_data)
+        if is_overdue:
+            self._end_script(copy)
+
+    def _set_probe_exemption(self, *, exempt: bool) -> None:
+        try:
+            if not exempt:
+                self._only_copy_file.unlink(missing_ok=True)
+            elif not self._only_copy_file.exists():
+                replace_file(self._only_copy_file, b"")
+                self._log.info(SOURCE, "suspending the liveness probe until another member can serve the data")
+        except OSError as error:
+            self._log.error(SOURCE, f"cannot suspend or resume the liveness probe: {error}")
+
+    def _end_script(self, copy: Member | None) -> None:
+        """Kill the running script, or shut the server down if the script has written. `copy` has the data too."""
+        # A server that shuts down closes the connection, and one in a slow command does not reply at all.
         with suppress(OSError, MalformedReplyError), self._connect() as link:
             if not _is_busy(link):
                 return
