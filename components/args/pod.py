@@ -181,9 +181,10 @@ class PodSettings(Model):
     )
     termination_grace_period_s: Annotated[int, AfterValidator(_grace_period)] | None = Field(
         default=None,
-        description="Seconds that a Pod has to shut down. For servers, defaults to 60, or 120 with `persistence`, and "
-        "grows with a `cluster-manual-failover-timeout` above 10 s. A value that is too short for a switchover is "
-        "honored, with the condition `ConfigurationWarning`. For Sentinels, defaults to 10.",
+        description="Seconds that a Pod has to shut down. For servers, defaults to 120 with `persistence`, and "
+        "otherwise to 60 plus 15 per GiB of the memory limit above 1Gi, at most 600. The default also grows with a "
+        "`cluster-manual-failover-timeout` above 10 s. A value that is too short for a switchover is honored, with the "
+        "condition `ConfigurationWarning`. For Sentinels, defaults to 10.",
     )
 
     @property

@@ -49,6 +49,10 @@ MAX_LAG_S = 10
 SHUTDOWN_TIMEOUT_S = 10
 #: Seconds of the default termination grace period for flushing the AOF or writing the RDB file.
 FLUSH_S = 60
+#: Seconds that a full sync is assumed to take per GiB of the memory limit, which is about 50 MB of data per second.
+SYNC_S_PER_GIB = 15
+#: The most seconds that a large memory limit adds to the grace period. The cluster autoscaler waits 600 s in total.
+MAX_SYNC_S = 540
 #: Default `cluster-node-timeout`. Valkey's default of 15 s leaves a shard without a primary for about 20 s. A much
 #: lower value would mark busy nodes as failed.
 NODE_TIMEOUT_MS = 5000
@@ -229,9 +233,13 @@ def min_grace_period_s(args: Settings) -> int:
 def grace_period_s(args: Settings) -> int:
     """Return the servers' termination grace period in seconds: the one in the spec, or else a safe default.
 
-    The default also covers waiting for a syncing replica if none is in sync, and writing the data to a volume.
+    The default also covers waiting for a syncing replica if none is in sync, and writing the data to a volume. Without
+    a volume, only that replica can save the data, so the wait grows with the memory limit above 1 GiB.
     """
-    default_s = math.ceil(PRESTOP_WAIT_S) + min_grace_period_s(args) + (FLUSH_S if args.persistence else 0)
+    limit = args.resources.limits.memory
+    extra_gib = max(0.0, size_bytes(limit) / (1 << 30) - 1) if limit else 0.0
+    saving_s = FLUSH_S if args.persistence else min(MAX_SYNC_S, math.ceil(SYNC_S_PER_GIB * extra_gib))
+    default_s = math.ceil(PRESTOP_WAIT_S) + min_grace_period_s(args) + saving_s
     return args.termination_grace_period_s or default_s
 
 

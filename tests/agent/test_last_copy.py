@@ -1,17 +1,21 @@
-"""Readiness of a replica that holds the last copy and awaits promotion. A drain may evict any unready Pod."""
+"""Protection of a replica that holds the last copy and awaits promotion. A drain may evict any unready Pod."""
 
 from __future__ import annotations
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.agent import cluster
-from tests.agent.group_pods import FIRST, SECOND, THIRD, GroupPods, group_pods
+from tests.agent.group_pods import FIRST, PODS, SECOND, THIRD, GroupPods, group_pods
 from tests.agent.group_sentinels import sentinel_group
 from tests.agent.pods import Pods, eventually
 from tests.agent.test_lease_failover import LEASE_STATE, form
+from tests.agent.test_prestop import run_prestop_hook
+from tests.agent.topologies import LEASE, formed_group
 from tests.dataplane.servers import NEWEST
+from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane.model import Member
 
 UNREADY_S = 1.0
@@ -60,3 +64,22 @@ def test_last_copy_stays_ready_with_sentinel_failover() -> None:
     with sentinel_group(NEWEST) as (pods, _):
         kill_all_but_third(pods)
         assert unready_until_promoted(pods, THIRD) == set()
+
+
+def test_data_survives_deletion_of_the_replica_during_the_switchover_to_it() -> None:
+    """The primary's Pod was deleted first, so its hook saw a surviving replica. `FAILOVER` stands in for that hook."""
+    with formed_group(NEWEST, LEASE, replicas=1) as (pods, keys), ThreadPoolExecutor(1) as pool:
+        deletion = {"deletionTimestamp": "2100-01-01T00:00:00Z", "deletionGracePeriodSeconds": 60}
+        for pod in pods.pods.values():
+            pods.api.merge(f"{PODS}/{pod.name}", {"metadata": deletion})
+        hook = pool.submit(run_prestop_hook, pods.pods[SECOND], int(TIMEOUT_S))
+        eventually(lambda: "prestop: " in pods.pods[SECOND].log(), pods)
+        pods.execute(FIRST, "FAILOVER")
+        eventually(lambda: pods.primaries() == [SECOND] and pods.rw() == (pods.pods[SECOND].name,), pods)
+        pods.kill_pod(FIRST)
+        assert not hook.done(), pods.logs()
+        pods.start_pod(FIRST, empty=True)
+        hook.result()
+        pods.kill_pod(SECOND)
+        eventually(lambda: pods.primaries() == [FIRST], pods)
+        assert pods.has_keys(FIRST, keys)

@@ -45,7 +45,7 @@ EXPORTER_PASSWORD_VARIABLE = "AGENT_EXPORTER_PASSWORD_FILE"  # noqa: S105 - the 
 # The time limits of the preStop hook, from which the Pods' default termination grace period is derived.
 
 PRESTOP_WAIT_S = 40.0
-"""Seconds for which a terminating primary waits for a replica to sync, if none is in sync."""
+"""Seconds for which a terminating primary waits for a replica to sync. Without a volume, its grace period decides."""
 PRESTOP_SWITCHOVER_S = 10.0
 """Seconds allowed for the switchover. The server then stops anyway, and a failover follows."""
 

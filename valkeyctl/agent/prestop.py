@@ -26,7 +26,7 @@ from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 from valkeyctl.dataplane.steps import retry_election
 from valkeyctl.kube.desired_state import read_desired_state
 from valkeyctl.kube.errors import ApiForbiddenError
-from valkeyctl.kube.labels import FAILOVER, STILL_SERVING_ANNOTATION
+from valkeyctl.kube.labels import DATA_VOLUME, FAILOVER, STILL_SERVING_ANNOTATION
 
 if TYPE_CHECKING:
     from valkeyctl.kube.client import Api, Object
@@ -404,6 +404,9 @@ def _problem(error: Exception) -> str:
 # The server keeps serving until its preStop hook returns. The hook uses that time to wait for a replica that is
 # starting, as in a rolling update. It does not wait if no replica will come: when the instance is being deleted or
 # paused, or has a single member per shard.
+#
+# Pods that are deleted "at once" are deleted one after the other. A primary that comes first sees a surviving replica,
+# and switches over to it. A terminating replica therefore waits for that switchover, and then acts as the primary.
 
 RESERVE_S = 20.0
 """Seconds of the Pod's grace period that are reserved for the switchover and the server's shutdown."""
@@ -422,11 +425,13 @@ class ShardPods:
         wait_s: Seconds for which that Pod may wait.
         replica_expected: Whether another member exists or will be created.
         surviving: The addresses and host names of the members that exist and are not terminating, or None if unknown.
+        switchover_possible: Whether a terminating peer may be switching over to that Pod, which has no volume.
     """
 
     wait_s: float
     replica_expected: bool
     surviving: frozenset[str] | None
+    switchover_possible: bool = False
 
     def has_surviving_replica(self, state: ServerState) -> bool:
         """Return whether the primary described by `state` has an in-sync replica that will outlive it."""
@@ -462,6 +467,7 @@ class LastCopyGuard:
         while state.phase is ServerPhase.UNRESPONSIVE and time.monotonic() - since < UNRESPONSIVE_S:
             beat()
             state = self._poll(QUERY_S)
+        state = self._await_switchover(state, beat)
         while state.serving and not state.is_replica and state.has_keys:
             beat()
             now = time.monotonic()
@@ -476,12 +482,28 @@ class LastCopyGuard:
                 break
             self._log.info(SOURCE, "delaying shutdown: no replica that outlives this Pod is in sync yet")
             annotated = annotated or (shard_pods is not UNKNOWN and self._annotate_pod("until a replica is in sync"))
-            time.sleep(LAST_COPY_POLL_S)
-            # A primary may be briefly unresponsive, as when it forks for a full sync. Keep its last state.
-            latest = self._poll(QUERY_S)
-            state = state if latest.phase is ServerPhase.UNRESPONSIVE else latest
+            state = self._next_poll(state)
         if annotated:
             self._annotate_pod(None)
+
+    def _await_switchover(self, state: ServerState, beat: Callable[[], None]) -> ServerState:
+        """Block while a terminating primary may still promote the local replica. Return the server's latest state."""
+        since, shard_pods, queried_at = time.monotonic(), UNKNOWN, float("-inf")
+        while state.is_replica and state.has_keys and (now := time.monotonic()) - since < PRESTOP_SWITCHOVER_S:
+            beat()
+            if now - queried_at >= QUERY_S:
+                shard_pods, queried_at = self._query_shard(shard_pods), now
+            if not shard_pods.switchover_possible:
+                break
+            self._log.info(SOURCE, "delaying shutdown: a terminating member may be switching over to this replica")
+            state = self._next_poll(state)
+        return state
+
+    def _next_poll(self, state: ServerState) -> ServerState:
+        """Pause and poll again. Keep `state` while the server is unresponsive, as when it forks for a full sync."""
+        time.sleep(LAST_COPY_POLL_S)
+        latest = self._poll(QUERY_S)
+        return state if latest.phase is ServerPhase.UNRESPONSIVE else latest
 
     def _annotate_pod(self, text: str | None) -> bool:
         """Annotate the Pod as still serving, or remove the annotation if `text` is None. Return whether that worked.
@@ -530,7 +552,13 @@ class LastCopyGuard:
             peer["status"].get("podIP") for peer in surviving.values()
         }
         names |= {address.host for member, address in (state.announced if state else {}).items() if member in surviving}
-        return ShardPods(min(PRESTOP_WAIT_S, grace_s - RESERVE_S), bool(others), frozenset(names))
+        if _has_volume(own_pod):
+            # The rest of the grace period is needed for saving the data.
+            return ShardPods(min(PRESTOP_WAIT_S, grace_s - RESERVE_S), bool(others), frozenset(names))
+        leaving = [peer for peer in others.values() if peer is not None and terminating(peer)]
+        # A primary with the annotation has found no surviving replica, so it does not switch over to this one.
+        waits = any(STILL_SERVING_ANNOTATION in (peer["metadata"].get("annotations") or {}) for peer in leaving)
+        return ShardPods(grace_s - RESERVE_S, bool(others), frozenset(names), bool(leaving) and not waits)
 
     def _other_members(self, api: Api) -> dict[Member, Object | None]:
         """Return the other members that the shard's workloads request, each with its Pod if any. Raises KubeError."""
@@ -547,3 +575,9 @@ class LastCopyGuard:
                 with suppress(ApiForbiddenError):  # A scale-in has already revoked access to this Pod.
                     others[member] = next(iter(env.discovery(api, [member]).pods()), None)
         return others
+
+
+def _has_volume(pod: Object) -> bool:
+    """Return whether a Pod's data directory outlives it."""
+    volumes: list[Object] = pod["spec"].get("volumes", [])
+    return any(volume["name"] == DATA_VOLUME and "persistentVolumeClaim" in volume for volume in volumes)

@@ -18,11 +18,12 @@ from valkeyctl.agent.prestop import LastCopyGuard, TeardownShutdown
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.client import Api, Object
 from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError
-from valkeyctl.kube.labels import STILL_SERVING_ANNOTATION, status_name
+from valkeyctl.kube.labels import DATA_VOLUME, STILL_SERVING_ANNOTATION, status_name
 
 OWN, OTHER, WORKLOAD = "sessions-s0-0", "sessions-s0-1", "sessions-s0"
 ENV = Environment(OWN, "valkey", "sessions", "10.0.0.1", f"{OWN}.sessions-headless.valkey.svc", Member(0, 0))
 NO_REPLICAS = ("role:master", "connected_slaves:0", "db0:keys=3,expires=0,avg_ttl=0")
+REPLICA = ("role:slave", NO_REPLICAS[-1])
 
 
 class FakeKubernetes:
@@ -60,6 +61,10 @@ class FakeKubernetes:
 def terminating(item: Object, grace_s: int = 60) -> Object:
     item["metadata"] |= {"deletionTimestamp": "2026-12-24T00:01:00Z", "deletionGracePeriodSeconds": grace_s}
     return item
+
+
+def add_volume(item: Object) -> None:
+    item["spec"]["volumes"] = [{"name": DATA_VOLUME, "persistentVolumeClaim": {"claimName": f"data-{OWN}"}}]
 
 
 def with_replica(host: str) -> tuple[str, ...]:
@@ -113,6 +118,41 @@ def test_loading_replica_does_not_end_wait(kubernetes: FakeKubernetes) -> None:
 def test_terminating_replica_does_not_end_wait(kubernetes: FakeKubernetes) -> None:
     kubernetes.objects[OTHER] = terminating(kubernetes.objects[OTHER])
     assert count_polls(kubernetes, with_replica("10.0.0.2"), with_replica("10.0.0.2"), ("role:slave",)) == 3
+
+
+def test_replica_that_a_terminating_primary_promotes_waits_for_a_new_replica(kubernetes: FakeKubernetes) -> None:
+    """The primary was deleted first, and began its switchover just before this Pod was deleted too."""
+    terminating(kubernetes.objects[OTHER])
+    assert count_polls(kubernetes, REPLICA, REPLICA, with_replica("10.0.0.2"), ("role:slave",)) == 4
+    assert kubernetes.still_serving == [True, False]
+
+
+@pytest.mark.parametrize("case", ["primary stays", "primary waits", "volume", "no API server", "no switchover in time"])
+def test_replica_stops_if_no_switchover_can_make_it_the_last_copy(
+    kubernetes: FakeKubernetes, monkeypatch: pytest.MonkeyPatch, case: str
+) -> None:
+    if case != "primary stays":
+        terminating(kubernetes.objects[OTHER])
+    if case == "primary waits":
+        kubernetes.objects[OTHER]["metadata"]["annotations"][STILL_SERVING_ANNOTATION] = "until a replica is in sync"
+    elif case == "volume":
+        add_volume(kubernetes.objects[OWN])
+    elif case == "no switchover in time":
+        monkeypatch.setattr(prestop, "PRESTOP_SWITCHOVER_S", 0.0)
+    kubernetes.unreachable = case == "no API server"
+    assert count_polls(kubernetes, REPLICA) == 1
+    assert kubernetes.still_serving == []
+
+
+@pytest.mark.parametrize(("has_volume", "polls"), [(False, 3), (True, 1)])
+def test_long_grace_period_extends_the_wait_unless_it_is_needed_for_saving(
+    kubernetes: FakeKubernetes, monkeypatch: pytest.MonkeyPatch, polls: int, *, has_volume: bool
+) -> None:
+    monkeypatch.setattr(prestop, "PRESTOP_WAIT_S", 0.0)
+    terminating(kubernetes.objects[OWN], grace_s=300)
+    if has_volume:
+        add_volume(kubernetes.objects[OWN])
+    assert count_polls(kubernetes, NO_REPLICAS, NO_REPLICAS, with_replica("10.0.0.2")) == polls
 
 
 def test_deployment_pod_waits_for_the_new_replica_without_patching_itself(kubernetes: FakeKubernetes) -> None:

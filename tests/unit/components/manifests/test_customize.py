@@ -270,6 +270,10 @@ SLOW_FAILOVER = {"config": {"cluster-manual-failover-timeout": 60_500}}
     [
         ({}, 60, False),
         ({"config": {"cluster-manual-failover-timeout": 10_000}}, 60, False),
+        ({"resources": {"limits": {"memory": "1Gi"}}}, 60, False),
+        ({"resources": {"limits": {"memory": "8Gi"}}}, 165, False),
+        ({"resources": {"limits": {"memory": "8Gi"}}, "persistence": {"size": "32Gi"}}, 120, False),
+        ({"resources": {"limits": {"memory": "64Gi"}}}, 600, False),
         (SLOW_FAILOVER, 111, False),
         (SLOW_FAILOVER | {"persistence": {"size": "1Gi"}}, 171, False),
         (SLOW_FAILOVER | {"terminationGracePeriodSeconds": 70}, 70, True),
