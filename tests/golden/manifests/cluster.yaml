@@ -36,7 +36,7 @@ data:
   memory.sh: <sha256:ddbbfdfa4eafad1e>
   newer.json: '{"8.0": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "8.1": "cluster-config-save-behavior shutdown-on-sigterm slot-migration-max-failover-repl-bytes", "9.0": "cluster-config-save-behavior"}'
   prestop.sh: <sha256:1c40654c095c2204>
-  probe.sh: <sha256:91d9564154ab107d>
+  probe.sh: <sha256:b2f984e584609b53>
   repair.sh: <sha256:ffb2a8aeda724577>
   start.sh: <sha256:3250c43525c27f67>
   users.json: |-
