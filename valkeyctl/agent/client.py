@@ -1,8 +1,8 @@
-"""The agent's connections to Valkey servers and Sentinels, on valkey-py.
+"""The agent's connections to Valkey servers and Sentinels.
 
 `ServerConnection` is for what `dataplane.client.Client` cannot do. It reaches the local server over its Unix socket,
 exposes the file descriptor for `select`, returns error replies verbatim, and stays open while the server replies
-LOADING.
+LOADING. It does not use valkey-py, whose import would be 30% of the CPU time for which the server's start waits.
 
 A connection never retries a command and never reconnects. Fencing depends on that (ADR 0015): a command such as
 `REPLICAOF NO ONE` may reach only the server process that was checked over the same connection.
@@ -16,18 +16,16 @@ import socket
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, cast
-
-from valkey import exceptions
-from valkey._parsers import _RESP2Parser  # pyright: ignore[reportPrivateUsage]  # valkey-py is pinned exactly
+from typing import BinaryIO
 
 from valkeyctl.dataplane.acl import NO_EVICT, OPERATOR
-from valkeyctl.dataplane.client import SocketConnection, open_tcp
 from valkeyctl.dataplane.info import parse_info
 
 Command = Sequence[str | int | bytes]
 TlsHandshake = Callable[[socket.socket], socket.socket]
 """A function that does the TLS handshake on a new connection. Raises OSError."""
+MAX_STRING_BYTES = 512 << 20
+"""The longest string in a reply, which is the default of `proto-max-bulk-len`."""
 
 
 @dataclass(frozen=True)
@@ -49,15 +47,36 @@ class MalformedReplyError(Exception):
     """A reply that is not valid RESP, or that has an unexpected type."""
 
 
-class _Parser(_RESP2Parser):
-    """valkey-py's parser, with error replies as values.
+def _encode(command: Command) -> bytes:
+    """Return a command as a RESP array of strings."""
+    words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
 
-    By default valkey-py removes the error code, and closes the connection on LOADING and NOAUTH.
-    """
 
-    @classmethod
-    def parse_error(cls, response: str) -> Any:
-        return RawErrorReply(response)
+def _read_reply(reader: BinaryIO) -> Reply:
+    """Read one RESP2 reply (https://valkey.io/topics/protocol/). Raises OSError, or ValueError if it is invalid."""
+    line = reader.readline()
+    if not line.endswith(b"\n"):
+        raise ConnectionResetError("end of stream")
+    kind, value = line[:1], line[1:-2]
+    match kind:
+        case b"+":
+            return value
+        case b"-":
+            return RawErrorReply(value.decode(errors="replace"))
+        case b":":
+            return int(value)
+        case b"$" | b"*" if value == b"-1":
+            return None
+        case b"$" if 0 <= int(value) <= MAX_STRING_BYTES:
+            data = reader.read(int(value))
+            if reader.read(2) != b"\r\n":
+                raise ConnectionResetError("end of stream")
+            return data
+        case b"*":
+            return [_read_reply(reader) for _ in range(int(value))]
+        case _:
+            raise ValueError("unknown type of reply")
 
 
 class ServerConnection:
@@ -69,25 +88,14 @@ class ServerConnection:
         `timeout_s` limits connecting, and each read and write. Raises ConnectionRefusedError if no server listens,
         TimeoutError if the server does not accept the connection in time, and other kinds of OSError.
         """
-        # Opened here, because valkey-py would replace the error types above with one of its own.
-        plain = _open_unix(address, timeout_s) if address.startswith("/") else open_tcp(address, port, timeout_s)
+        plain = _open_unix(address, timeout_s) if address.startswith("/") else _open_tcp(address, port, timeout_s)
         try:
             sock = plain if tls is None else tls(plain)
         except BaseException:
             plain.close()
             raise
-        self._socket = sock
-        self._connection = SocketConnection(
-            # valkey-py reconnects after a failure. It then gets the same, closed socket, and the command fails.
-            open_socket=lambda: sock,
-            host=address,
-            port=port,
-            socket_timeout=timeout_s,
-            parser_class=_Parser,
-            lib_name=None,  # No CLIENT SETINFO: connecting sends nothing.
-            lib_version=None,
-        )
-        self._connection.connect()
+        sock.settimeout(timeout_s)
+        self._socket, self._reader = sock, sock.makefile("rb")
 
     def authenticate(self, password: bytes, user: str = "") -> RawErrorReply | None:
         """Send AUTH, by default for the `default` user, and return the error reply if any. Raises as `execute`."""
@@ -100,13 +108,14 @@ class ServerConnection:
         Raises TimeoutError or ConnectionResetError, in which case the commands may have run, and MalformedReplyError.
         """
         self.send(*commands)
-        with _translated_errors():
-            return [cast("Reply", self._connection.read_response(disable_decoding=True)) for _ in commands]
+        with self._closing_on_error():
+            return [_read_reply(self._reader) for _ in commands]
 
     def send(self, *commands: Command) -> None:
         """Send commands without reading a reply. Raises TimeoutError or ConnectionResetError."""
-        with _translated_errors():
-            self._connection.send_packed_command(self._connection.pack_commands(commands), check_health=False)
+        request = b"".join(map(_encode, commands))
+        with self._closing_on_error():
+            self._socket.sendall(request)
 
     def fileno(self) -> int:
         """Return the file descriptor, for `select`. It becomes readable when the server closes the connection."""
@@ -123,7 +132,28 @@ class ServerConnection:
 
     def close(self) -> None:
         """Close the connection. Idempotent; never raises."""
-        self._connection.disconnect()
+        self._disconnect()
+
+    def _disconnect(self) -> None:
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)  # Ends a read in another thread, which holds the reader's lock.
+        self._reader.close()
+        with contextlib.suppress(OSError):
+            self._socket.close()
+
+    @contextmanager
+    def _closing_on_error(self) -> Generator[None]:
+        """Close the socket after any failure, so that a late reply cannot be taken for that of the next command."""
+        try:
+            yield
+        except BaseException as error:
+            was_closed = self._reader.closed
+            self._disconnect()
+            if was_closed or (isinstance(error, OSError) and not isinstance(error, TimeoutError)):
+                raise ConnectionResetError(f"the server closed the connection: {error}") from error
+            if isinstance(error, ValueError):
+                raise MalformedReplyError("the reply is not valid RESP") from error
+            raise
 
     def __enter__(self) -> ServerConnection:
         return self
@@ -137,7 +167,7 @@ class BorrowedConnection(ServerConnection):
 
     def __init__(self, lender: ServerConnection, give_back: Callable[[], None]) -> None:
         """Share the socket of `lender`. The first call of `close` calls `give_back`."""
-        self._socket, self._connection = lender._socket, lender._connection  # noqa: SLF001 - the base class
+        self._socket, self._reader = lender._socket, lender._reader  # noqa: SLF001 - the base class
         self._give_back: Callable[[], None] | None = give_back
 
     def close(self) -> None:
@@ -193,17 +223,10 @@ def info_fields(reply: Reply) -> dict[str, str]:
     return parse_info(string_reply(reply))
 
 
-@contextmanager
-def _translated_errors() -> Generator[None]:
-    """Translate valkey-py's exceptions, which do not derive from the built-in ones of the same names."""
-    try:
-        yield
-    except exceptions.TimeoutError as error:
-        raise TimeoutError("timed out") from error
-    except exceptions.ConnectionError as error:
-        raise ConnectionResetError(f"the server closed the connection: {error}") from error
-    except (exceptions.InvalidResponse, ValueError) as error:
-        raise MalformedReplyError("the reply is not valid RESP") from error
+def _open_tcp(address: str, port: int, timeout_s: float) -> socket.socket:
+    sock = socket.create_connection((address, port), timeout_s)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return sock
 
 
 def _open_unix(path: str, timeout_s: float) -> socket.socket:

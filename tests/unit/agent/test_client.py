@@ -55,14 +55,14 @@ def test_sends_a_pipeline_with_binary_safe_arguments(serve: Serve) -> None:
     )
 
 
-@pytest.mark.parametrize("sent", [b"HTTP/1.1 400 Bad Request\r\n", b"$x\r\n", b"%1\r\n"])
+@pytest.mark.parametrize("sent", [b"HTTP/1.1 400 Bad Request\r\n", b"$x\r\n", b"%1\r\n", b"$-2\r\n", b"$99999999999\r\n"])
 def test_an_invalid_reply_raises(serve: Serve, sent: bytes) -> None:
     server = serve(lambda _: sent)
     with ServerConnection("127.0.0.1", server.port, 5) as link, pytest.raises(MalformedReplyError):
         link.execute(("X",))
 
 
-@pytest.mark.parametrize("sent", [b"$10\r\nabc", b""])
+@pytest.mark.parametrize("sent", [b"$10\r\nabc", b"$3\r\nabc", b"+O", b"*2\r\n:1\r\n", b""])
 def test_a_truncated_reply_raises(serve: Serve, sent: bytes) -> None:
     server = serve(lambda _: sent)
     threading.Timer(0.2, server.hang_up).start()
@@ -96,6 +96,13 @@ def test_a_closed_connection_stays_closed(serve: Serve) -> None:
     link.close()
     with pytest.raises(ConnectionResetError):
         link.send(("PING",))
+
+
+def test_close_ends_a_read_in_another_thread(serve: Serve) -> None:
+    link = ServerConnection("127.0.0.1", serve(lambda _: b"").port, 30)
+    threading.Timer(0.1, link.close).start()
+    with pytest.raises(ConnectionResetError):
+        link.execute(("X",))
 
 
 def test_error_replies_keep_their_code_and_the_connection(serve: Serve) -> None:
