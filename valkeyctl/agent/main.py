@@ -10,18 +10,21 @@ import os
 import sys
 import threading
 import time
+from typing import TYPE_CHECKING
 
 from valkeyctl.agent import connectivity
 from valkeyctl.agent.config.users import initialize_users
 from valkeyctl.agent.env import Environment, Log, read_environment
 from valkeyctl.agent.http import AgentHttpServer, probe
 from valkeyctl.agent.memory.guard import MemoryGuard
-from valkeyctl.agent.metrics.endpoint import metrics_server
+from valkeyctl.agent.metrics.endpoint import StatusWatch, metrics_server
 from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
-from valkeyctl.agent.metrics.gauges import AgentCollector, StatusWatch
 from valkeyctl.agent.monitor import ServerPhase, ServerState, is_unattached_primary
 from valkeyctl.agent.runtime import Runtime, ShutdownSignal, Threads
 from valkeyctl.agent.topology import create_topology
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.metrics.gauges import AgentCollector
 
 LONG_HOLD_S = 1.0
 """Seconds after which a held start loads the Kubernetes client, because the gate may need new peer addresses."""
@@ -105,12 +108,18 @@ class Agent:
         self._topology.start(self._threads)
 
     def _start_metrics(self) -> None:
-        gauges = AgentCollector(
-            self._environment,
-            server=lambda: self._local.monitor.state,
-            held_since=lambda: self._topology.gate.held_since,
-            status=StatusWatch(self._environment, self._local.api, self._log).current,
-        )
+        status = StatusWatch(self._environment, self._local.api, self._log)
+
+        def gauges() -> AgentCollector:
+            from valkeyctl.agent.metrics.gauges import AgentCollector  # noqa: PLC0415 - slow import
+
+            return AgentCollector(
+                self._environment,
+                server=lambda: self._local.monitor.state,
+                held_since=lambda: self._topology.gate.held_since,
+                status=status.current,
+            )
+
         if (server := metrics_server(self._environment, gauges, self._log)) is not None:
             self._threads.start_loop("metrics", HEARTBEAT_S, server.run)
 

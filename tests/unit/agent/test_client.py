@@ -55,7 +55,9 @@ def test_sends_a_pipeline_with_binary_safe_arguments(serve: Serve) -> None:
     )
 
 
-@pytest.mark.parametrize("sent", [b"HTTP/1.1 400 Bad Request\r\n", b"$x\r\n", b"%1\r\n", b"$-2\r\n", b"$99999999999\r\n"])
+@pytest.mark.parametrize(
+    "sent", [b"HTTP/1.1 400 Bad Request\r\n", b"$x\r\n", b"%1\r\n", b"$-2\r\n", b"$99999999999\r\n"]
+)
 def test_an_invalid_reply_raises(serve: Serve, sent: bytes) -> None:
     server = serve(lambda _: sent)
     with ServerConnection("127.0.0.1", server.port, 5) as link, pytest.raises(MalformedReplyError):

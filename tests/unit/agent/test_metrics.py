@@ -172,7 +172,7 @@ def test_occupied_metrics_port_does_not_stop_the_agent() -> None:
     log = io.StringIO()
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
-        assert metrics_server(replace(ENVIRONMENT, metrics_port=port), collector(), Log(to=log)) is None
+        assert metrics_server(replace(ENVIRONMENT, metrics_port=port), collector, Log(to=log)) is None
     assert str(port) in log.getvalue()
 
 

@@ -1,29 +1,42 @@
 """The HTTP endpoint that Prometheus scrapes.
 
 It has its own port and connection limit. The NetworkPolicy can therefore admit scrapers without exposing the peer API,
-and scrapers cannot use up the connections of the kubelet's probes.
+and scrapers cannot use up the connections of the kubelet's probes. The first scrape imports prometheus_client, so that
+the server's start does not wait for it.
 """
 
 from __future__ import annotations
 
-from prometheus_client import REGISTRY, generate_latest
-from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
-from prometheus_client.registry import Collector
+import threading
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.http import AgentHttpServer, Request, Response
-from valkeyctl.agent.metrics.gauges import SOURCE
+from valkeyctl.kube.labels import status_name
 
+if TYPE_CHECKING:
+    from prometheus_client.registry import Collector
+
+    from valkeyctl.kube.client import Api, Object
+    from valkeyctl.kube.status import InstanceStatus
+
+SOURCE = "metrics"
 PATH = "/metrics"
 
 
-def metrics_server(environment: Environment, gauges: Collector, log: Log) -> AgentHttpServer | None:
+def metrics_server(environment: Environment, gauges: Callable[[], Collector], log: Log) -> AgentHttpServer | None:
     """Return a server for the counters and `gauges`, or None if the port is taken, which must not stop the agent."""
 
     def scrape(request: Request) -> Response:
+        from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, REGISTRY, generate_latest  # noqa: PLC0415
+
+        # Registers the counters, if nothing has incremented one yet.
+        import valkeyctl.agent.metrics.counters  # noqa: F401, PLC0415 # pyright: ignore[reportUnusedImport]
+
         if request.method not in ("GET", "HEAD"):
             return Response(405, b"method not allowed: use GET\n", {"Allow": "GET"})
-        body = generate_latest(REGISTRY) + generate_latest(gauges)
+        body = generate_latest(REGISTRY) + generate_latest(gauges())
         return Response(200, body, {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4})
 
     try:
@@ -31,3 +44,41 @@ def metrics_server(environment: Environment, gauges: Collector, log: Log) -> Age
     except OSError as error:
         log.warning(SOURCE, f"cannot serve metrics on port {environment.metrics_port}: {error}")
         return None
+
+
+class StatusWatch:
+    """The instance's status, from a watch that the first scrape starts. Unscraped agents send no request for it."""
+
+    def __init__(self, environment: Environment, api: Callable[[], Api], log: Log) -> None:
+        """Create the watch without starting it. `api` returns the API client, or raises KubeError."""
+        self._environment, self._api, self._log = environment, api, log
+        self._running = threading.Lock()
+        self._status: InstanceStatus | None = None
+
+    def current(self) -> InstanceStatus | None:
+        """Return the latest status, or None if none was received. Never blocks. Starts the watch unless it runs."""
+        if self._running.acquire(blocking=False):
+            threading.Thread(target=self._run, name="status-watch", daemon=True).start()
+        return self._status
+
+    def _run(self) -> None:
+        from valkeyctl.kube.client import ObjectWatch, path_of  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.errors import KubeError  # noqa: PLC0415
+        from valkeyctl.kube.status import parse_status  # noqa: PLC0415
+
+        def on_change(config_map: Object | None) -> None:
+            self._status = None if config_map is None else parse_status(config_map)
+
+        def on_error(error: KubeError) -> None:
+            self._log.warning(SOURCE, f"cannot watch the instance's status: {error.problem}")
+
+        env = self._environment
+        try:
+            collection = path_of("v1", "configmaps", env.namespace)
+            ObjectWatch(
+                self._api(), collection, status_name(env.instance), on_change=on_change, on_error=on_error
+            ).run()
+        except KubeError as error:
+            on_error(error)
+        finally:
+            self._running.release()

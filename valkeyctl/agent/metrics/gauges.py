@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
@@ -10,16 +9,13 @@ from typing import TYPE_CHECKING
 from prometheus_client.metrics_core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.monitor import ServerState, is_unattached_primary
 from valkeyctl.dataplane.view import Phase, Role, Status
-from valkeyctl.kube.labels import status_name
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.client import Api, Object
     from valkeyctl.kube.status import InstanceStatus
 
-SOURCE = "metrics"
 STATUS_SHARDS = 8
 """The number of shards whose agents report the instance's status.
 
@@ -124,41 +120,3 @@ def _gauge(
     for label_values, value in values.items():
         family.add_metric(label_values, value)
     return family
-
-
-class StatusWatch:
-    """The instance's status, from a watch that the first scrape starts. Unscraped agents send no request for it."""
-
-    def __init__(self, environment: Environment, api: Callable[[], Api], log: Log) -> None:
-        """Create the watch without starting it. `api` returns the API client, or raises KubeError."""
-        self._environment, self._api, self._log = environment, api, log
-        self._running = threading.Lock()
-        self._status: InstanceStatus | None = None
-
-    def current(self) -> InstanceStatus | None:
-        """Return the latest status, or None if none was received. Never blocks. Starts the watch unless it runs."""
-        if self._running.acquire(blocking=False):
-            threading.Thread(target=self._run, name="status-watch", daemon=True).start()
-        return self._status
-
-    def _run(self) -> None:
-        from valkeyctl.kube.client import ObjectWatch, path_of  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.errors import KubeError  # noqa: PLC0415
-        from valkeyctl.kube.status import parse_status  # noqa: PLC0415
-
-        def on_change(config_map: Object | None) -> None:
-            self._status = None if config_map is None else parse_status(config_map)
-
-        def on_error(error: KubeError) -> None:
-            self._log.warning(SOURCE, f"cannot watch the instance's status: {error.problem}")
-
-        env = self._environment
-        try:
-            collection = path_of("v1", "configmaps", env.namespace)
-            ObjectWatch(
-                self._api(), collection, status_name(env.instance), on_change=on_change, on_error=on_error
-            ).run()
-        except KubeError as error:
-            on_error(error)
-        finally:
-            self._running.release()

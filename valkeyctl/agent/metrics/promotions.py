@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable
 
 from valkeyctl.agent.member_status import PING_S
-from valkeyctl.agent.metrics import counters
 from valkeyctl.agent.monitor import ServerState
 
 Silence = Callable[[ServerState], float]
@@ -74,6 +73,8 @@ class PromotionCounter:
         self._contact_at = state.at - silence_s
 
     def _count(self, since_contact_s: float) -> None:
+        from valkeyctl.agent.metrics import counters  # noqa: PLC0415 - slow import
+
         if self._primary_failed:
             counters.FAILOVERS.inc()
             counters.FAILOVER_DURATION.observe(since_contact_s)
