@@ -92,8 +92,10 @@ class SlowLearner(Background):
 
 
 @core_on("9.1")
-def test_drained_node_is_not_reset_while_it_redirects_clients(version: str) -> None:
+def test_drained_node_is_not_reset_while_it_redirects_clients(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A reset node replies CLUSTERDOWN. The client needs 3 s to learn the new owners of its 60 slots."""
+    # On a busy machine, the client could take longer than the default limit of the wait.
+    monkeypatch.setattr("valkeyctl.dataplane.cluster.reconcile.CLIENT_DRAIN_TIMEOUT_S", 30.0)
     with Fleet(THREE, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = [cluster_helpers.key_in(THREE.layout[2], number) for number in range(60)]

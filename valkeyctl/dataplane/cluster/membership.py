@@ -189,8 +189,12 @@ def _normalize_ip(address: str) -> str:
 # A drained node redirects clients that have an outdated slot map, but a reset node replies CLUSTERDOWN. The reset
 # therefore waits until the redirections end.
 
-CLIENT_DRAIN_TIMEOUT_S = 30.0
-"""How long drained members wait for clients. A client that never refreshes its slot map must not block a scale-in."""
+CLIENT_DRAIN_TIMEOUT_S = 5.0
+"""How long drained members wait for clients.
+
+A client that refreshes its slot map needs a few requests. One that updates a single slot per `MOVED` would have to use
+every migrated slot, so a longer wait does not help it.
+"""
 
 
 class RedirectTracker:
