@@ -1,9 +1,16 @@
 """The Pulumi program: deploys the Valkey instances in the stack config to Kubernetes."""
 
+import atexit
+import gc
+
 import pulumi
 
 from components import ManagedProvider, Namespace, create_instances
 from settings import load
+
+# Most objects are classes of the Kubernetes SDK, which never become garbage. Scan them rarely, and not at the exit.
+gc.set_threshold(100_000)
+atexit.register(gc.freeze)
 
 settings = load()
 kubernetes = ManagedProvider("kubernetes", settings.connection)

@@ -12,7 +12,7 @@ import pulumi_kubernetes as kubernetes
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.providers import AgentCode
-from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE, agent_bundle
+from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE, bundle_digest
 
 from .args.backup import JobSettings
 from .args.deferred import Derive
@@ -65,7 +65,7 @@ def create_job_resources(
             namespace=identity.namespace,
             config_map=name,
             file=JOB_BUNDLE_FILE,
-            digest=agent_bundle(JOB_BUNDLE_FILE).digest,
+            digest=bundle_digest(JOB_BUNDLE_FILE),
             owner=identity.owner,
             labels=identity.labels(),
             opts=child_options(component, preflight),

@@ -34,7 +34,7 @@ from valkeyctl.providers import (
     SystemPasswords,
     UpgradeBackup,
 )
-from valkeyctl.providers.agent_bundle import agent_bundle
+from valkeyctl.providers.agent_bundle import bundle_digest
 
 from .args.backup import JobSettings
 from .args.cluster import ClusterArgs
@@ -554,7 +554,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 connection=self._access.connection,
                 namespace=args.namespace,
                 config_map=names.agent,
-                digest=agent_bundle().digest,
+                digest=bundle_digest(),
                 owner=self._owner,
                 labels=self._identity.labels(),
                 opts=self._child_options(preflight),
@@ -654,7 +654,7 @@ class ValkeyInstance(pulumi.ComponentResource):
                 self._names,
                 args.agent,
                 self._password,
-                agent_bundle().digest,
+                bundle_digest(),
                 self._environment(),
                 self._agent_mounts(),
                 announces_node_ports=args.cluster_mode and is_9_or_newer(args.server_image),

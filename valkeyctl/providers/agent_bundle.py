@@ -203,15 +203,34 @@ def agent_bundle(file: str = BUNDLE_FILE) -> Bundle:
     return build(Path(__file__).parents[1], file)
 
 
+def bundle_digest(file: str = BUNDLE_FILE) -> str:
+    """Return `agent_bundle(file).digest` without the cost of reading the libraries. Raises as `build`."""
+    return _without_libraries(file).digest
+
+
+@cache
+def _without_libraries(file: str) -> Bundle:
+    _library_directories()  # Fail in the preview already if the bundle cannot be built.
+    return _assemble(Path(__file__).parents[1], file, {})
+
+
 def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
     """Build the bundle `file` from the `valkeyctl` package in directory `package` and the installed libraries.
 
     Raises pulumi.RunError if a library is not installed in its pinned version.
     """
-    packages = {"valkeyctl": package, **{name: _library_directory(name) for name in LIBRARIES}}
+    return _assemble(package, file, _library_directories())
+
+
+def _assemble(package: Path, file: str, libraries: Mapping[str, Path]) -> Bundle:
     loader = strip(package / "agent" / "bootstrap.py")
     entry = _ENTRY_MODULES[file]
-    return Bundle(loader.encode(), {**collect(entry, packages), f"{MAIN_MODULE}.py": f"from {entry} import main"})
+    modules = collect(entry, {"valkeyctl": package, **libraries})
+    return Bundle(loader.encode(), {**modules, f"{MAIN_MODULE}.py": f"from {entry} import main"})
+
+
+def _library_directories() -> dict[str, Path]:
+    return {name: _library_directory(name) for name in LIBRARIES}
 
 
 def _library_directory(name: str) -> Path:
@@ -360,7 +379,7 @@ class AgentCode(dynamic.Resource, module="valkey", name="AgentCode"):
         labels: Mapping[str, pulumi.Input[str]] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
-        """`digest` is `agent_bundle(file).digest`; the provider process builds the bundle again and checks it."""
+        """`digest` is `bundle_digest(file)`; the provider process builds the bundle and checks it."""
         props: dict[str, Any] = {
             **connection.props(),
             "namespace": namespace,

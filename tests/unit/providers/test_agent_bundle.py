@@ -16,7 +16,15 @@ import pytest
 
 import valkeyctl
 from valkeyctl.agent.bootstrap import MAIN_MODULE
-from valkeyctl.providers.agent_bundle import BUNDLE_FILE, JOB_BUNDLE_FILE, LIBRARIES, Bundle, agent_bundle, build
+from valkeyctl.providers.agent_bundle import (
+    BUNDLE_FILE,
+    JOB_BUNDLE_FILE,
+    LIBRARIES,
+    Bundle,
+    agent_bundle,
+    build,
+    bundle_digest,
+)
 
 PACKAGE = Path(valkeyctl.__file__).parent
 
@@ -106,6 +114,11 @@ def test_modules_that_the_agent_does_not_import_do_not_change_the_bundle(package
 def test_code_that_the_agent_runs_changes_the_digest(package: Path, path: str) -> None:
     append(package / path, "CHANGED = True\n")
     assert build(package).digest != agent_bundle().digest
+
+
+@pytest.mark.parametrize("file", [BUNDLE_FILE, JOB_BUNDLE_FILE])
+def test_the_program_and_the_provider_compute_the_same_digest(file: str) -> None:
+    assert bundle_digest(file) == agent_bundle(file).digest
 
 
 def test_a_library_counts_by_its_pinned_version(monkeypatch: pytest.MonkeyPatch) -> None:
