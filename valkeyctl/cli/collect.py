@@ -75,7 +75,6 @@ from valkeyctl.kube.replication import (
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
 from valkeyctl.kube.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
 from valkeyctl.kube.workloads import list_workloads, requested_members
-from valkeyctl.operations.topology.source import request_report
 
 _MAX_PARALLEL = 4
 
@@ -239,6 +238,8 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
         else:
             result = _current(recorded, found.status, observation)
     if (source := found.desired.source) is not None:
+        from valkeyctl.operations.topology.source import request_report  # noqa: PLC0415 - slow import
+
         result = replace(result, source=source_overview(source.address, request_report(discovery, transport)))
     secret = (found.desired.credentials or {}).get("tls")
     return replace(result, conditions=(*result.conditions, *certificate_conditions(api, found.namespace, secret)))

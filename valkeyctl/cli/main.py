@@ -1,4 +1,9 @@
-"""The commands, options and exit codes of `valkeyctl`. It needs a kubeconfig, but neither Pulumi nor the stack."""
+"""The commands, options and exit codes of `valkeyctl`. It needs a kubeconfig, but neither Pulumi nor the stack.
+
+Imports are most of a command's CPU time, so each command imports only what it needs.
+"""
+
+# ruff: noqa: PLC0415
 
 from __future__ import annotations
 
@@ -10,24 +15,19 @@ import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 from rich.console import Console
 from rich.text import Text
 
 from valkeyctl.backup.manifest import LATEST, NAME_PATTERN
-from valkeyctl.cli.backups import backups_with_progress, print_backups, print_created, print_verified
-from valkeyctl.cli.collect import FoundInstance, Overview, find_instances, overview, overviews
-from valkeyctl.cli.connect import kubectl, port_forward_arguments, prompt_arguments, select_pod
-from valkeyctl.cli.doctor import Level, diagnose
-from valkeyctl.cli.logs import InstanceLogs
-from valkeyctl.cli.report import Report
-from valkeyctl.cli.tables import as_json, print_findings, print_log, print_overviews
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT
-from valkeyctl.dataplane.view import Phase
-from valkeyctl.kube.client import Api, connect, path_of
+
+if TYPE_CHECKING:
+    from valkeyctl.cli.collect import FoundInstance, Overview
+    from valkeyctl.kube.client import Api
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
 backup_app = typer.Typer(no_args_is_help=True, help="Create, list and verify backups. Each command runs a Job.")
@@ -117,6 +117,9 @@ def status(
 
     Exits with 1 if instances cannot be listed, and otherwise 0. With `--exit-code`, the code reflects their health.
     """
+    from valkeyctl.cli.collect import find_instances, overviews
+    from valkeyctl.cli.tables import as_json, print_overviews
+
     if watch and exit_code:
         raise typer.BadParameter("--watch does not end, so it cannot be combined with --exit-code.")
 
@@ -161,6 +164,9 @@ def connect_to_member(
     transport: Transport = "portForward",
 ) -> None:
     """Open an authenticated valkey-cli prompt on the current primary, or forward a local port to it. Needs kubectl."""
+    from valkeyctl.cli.collect import overview
+    from valkeyctl.cli.connect import kubectl, port_forward_arguments, prompt_arguments, select_pod
+
     if port_forward and command:
         raise typer.BadParameter("--port-forward cannot be combined with a command.")
     with _exit_on_error():
@@ -194,6 +200,9 @@ def logs(
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """Print the logs of all servers, agents and Sentinels of an instance, merged by time."""
+    from valkeyctl.cli.logs import InstanceLogs
+    from valkeyctl.cli.tables import print_log
+
     query = {name: value for name, value in (("sinceSeconds", since), ("tailLines", tail)) if value is not None}
     with _exit_on_error():
         api = _connect(kubeconfig, context)
@@ -222,6 +231,9 @@ def doctor(
 
     Changes nothing. Exits with 1 if a check reports an error.
     """
+    from valkeyctl.cli.doctor import Level, diagnose
+    from valkeyctl.cli.tables import print_findings
+
     with _exit_on_error():
         findings = list(diagnose(_connect(kubeconfig, context), namespace, storage_class))
     print_findings(findings)
@@ -241,6 +253,8 @@ def report(
     transport: Transport = "portForward",
 ) -> None:
     """Write an archive for a bug report: status, Kubernetes objects, logs and INFO, without Secrets or data."""
+    from valkeyctl.cli.report import Report
+
     path = output or Path(f"{instance}-report-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.tar.gz")
     with _exit_on_error():
         api = _connect(kubeconfig, context)
@@ -267,6 +281,8 @@ def create_backup(
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """Take a backup now and wait for it. Like a scheduled backup, it then deletes those beyond the retention."""
+    from valkeyctl.cli.backups import backups_with_progress, print_created
+
     with _exit_on_error():
         api = _connect(kubeconfig, context)
         found = _find_one(api, namespace, instance)
@@ -289,6 +305,8 @@ def list_backups(
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """List the complete backups in the instance's destination, oldest first."""
+    from valkeyctl.cli.backups import backups_with_progress, print_backups
+
     with _exit_on_error():
         api = _connect(kubeconfig, context)
         found = _find_one(api, namespace, instance)
@@ -308,6 +326,8 @@ def verify_backup(
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """Check a backup's checksums, and load its files into a scratch server. Exits with 1 if that fails."""
+    from valkeyctl.cli.backups import backups_with_progress, print_verified
+
     with _exit_on_error():
         api = _connect(kubeconfig, context)
         found = _find_one(api, namespace, instance)
@@ -321,12 +341,16 @@ def _print_json(result: Mapping[str, Any]) -> None:
 
 
 def _connect(kubeconfig: str | None, context: str | None) -> Api:
+    from valkeyctl.kube.client import connect
+
     # Retry reads, because an overloaded API server rejects some requests, as it may during an incident.
     return connect(kubeconfig, context).with_retries(_API_RETRY_S)
 
 
 def _find_one(api: Api, namespace: str | None, instance: str) -> FoundInstance:
     """Return the only instance with this name. Raises ValkeyctlError if there is none, or more than one."""
+    from valkeyctl.cli.collect import find_instances
+
     found = find_instances(api, namespace, instance)
     if not found:
         raise ValkeyctlError(
@@ -365,6 +389,8 @@ def _repeat(action: Callable[[], object]) -> None:
 
 def exit_code_of(results: Sequence[Overview]) -> int:
     """Return the exit code of `status --exit-code`: 0 if all are Ready or Paused, 1 if not, 2 if unknown."""
+    from valkeyctl.dataplane.view import Phase
+
     if not results:
         return _UNKNOWN
     unhealthy = [item for item in results if item.phase not in (Phase.READY, Phase.PAUSED)]
@@ -390,6 +416,8 @@ def _not_found_message(
 
 
 def _namespace_missing(api: Api, namespace: str) -> bool:
+    from valkeyctl.kube.client import path_of
+
     with suppress(ValkeyctlError):
         return api.find(path_of("v1", "namespaces", None, namespace)) is None
     return False
