@@ -16,11 +16,10 @@ from valkeyctl.agent import connectivity
 from valkeyctl.agent.config.users import initialize_users
 from valkeyctl.agent.env import Environment, Log, read_environment
 from valkeyctl.agent.http import AgentHttpServer, probe
-from valkeyctl.agent.memory.guard import MemoryGuard
 from valkeyctl.agent.metrics.endpoint import StatusWatch, metrics_server
 from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
 from valkeyctl.agent.monitor import ServerPhase, ServerState, is_unattached_primary
-from valkeyctl.agent.runtime import Runtime, ShutdownSignal, Threads
+from valkeyctl.agent.runtime import Beat, Runtime, ShutdownSignal, Threads
 from valkeyctl.agent.topology import create_topology
 
 if TYPE_CHECKING:
@@ -104,8 +103,16 @@ class Agent:
         self._threads.start_loop("gate", HEARTBEAT_S, self._topology.gate.run)
         self._threads.start_loop("http", HEARTBEAT_S, self._http.run)
         self._threads.start_loop("reserve", HEARTBEAT_S, self._local.reserve.run)
-        self._threads.start_loop("memory", HEARTBEAT_S, MemoryGuard(self._environment, self._local, self._log).run)
+        self._threads.start_loop("memory", HEARTBEAT_S, self._guard_memory)
         self._topology.start(self._threads)
+
+    def _guard_memory(self, stopping: threading.Event, beat: Beat) -> None:
+        """Run the memory guard from the time at which a server first listens."""
+        while self._local.monitor.state.phase is ServerPhase.DOWN and not stopping.wait(STARTUP_CHECK_S):
+            beat()
+        from valkeyctl.agent.memory.guard import MemoryGuard  # noqa: PLC0415 - slow import
+
+        MemoryGuard(self._environment, self._local, self._log).run(stopping, beat)
 
     def _start_metrics(self) -> None:
         status = StatusWatch(self._environment, self._local.api, self._log)

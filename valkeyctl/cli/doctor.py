@@ -10,8 +10,6 @@ from functools import partial
 
 from valkeyctl.kube.client import Api, path_of
 from valkeyctl.kube.errors import ApiForbiddenError, KubeError
-from valkeyctl.operations.preflight.checks import check_kubernetes_version
-from valkeyctl.operations.preflight.storage import missing_class
 
 _MAX_PARALLEL = 8
 _MANAGE = ("get", "list", "create", "patch", "delete")
@@ -101,6 +99,8 @@ def diagnose(api: Api, namespace: str, storage_class: str = "") -> Iterator[Find
 
 
 def _version(api: Api, version: str) -> Iterator[Finding]:
+    from valkeyctl.operations.preflight.checks import check_kubernetes_version  # noqa: PLC0415 - slow import
+
     check_kubernetes_version(api)
     yield Finding(Level.OK, "version", f"Kubernetes {version}")
 
@@ -151,6 +151,8 @@ def _is_allowed(api: Api, namespace: str, resource: str, verb: str) -> bool:
 
 
 def _storage_class(api: Api, name: str) -> Iterator[Finding]:
+    from valkeyctl.operations.preflight.storage import missing_class  # noqa: PLC0415 - slow import
+
     classes = api.items(path_of("storage.k8s.io/v1", "storageclasses"))
     available = ", ".join(sorted(item["metadata"]["name"] for item in classes)) or "none"
     if missing := missing_class(name, classes):

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.fencing import Clock
 from valkeyctl.agent.failover.lease.state import ObservedLease, Timing
-from valkeyctl.agent.metrics import counters
 from valkeyctl.kube.labels import primary_lease_name
 from valkeyctl.kube.primary_lease import (
     HolderIdentity,
@@ -233,6 +232,7 @@ class LeaseClient:
         self._on_change()
 
     def _write(self, write: LeaseWrite) -> None:
+        from valkeyctl.agent.metrics import counters  # noqa: PLC0415
         from valkeyctl.kube.errors import ApiConflictError, ApiInvalidError, KubeError  # noqa: PLC0415
 
         api = self._connected()

@@ -1,0 +1,69 @@
+"""Limits on the modules that are imported before a server may start, and by `valkeyctl`.
+
+Imports are most of the CPU time of both. If a test fails, import the new module in the function that needs it. Raise a
+limit only for a module that is needed that early.
+"""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+CHECKOUT = Path(__file__).parents[2]
+#: The libraries, and the slowest packages of the standard library that only they import.
+LIBRARIES = {"asyncio", "prometheus_client", "pulumi", "pydantic", "urllib3", "valkey", "websocket", "yaml"}
+
+CREATE_AGENT = """
+from pathlib import Path
+from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.main import Agent
+from valkeyctl.dataplane.model import Member
+
+run = Path({run!r})
+identity = "a-s0-0", "test", "a", "127.0.0.1", "a-s0-0.a-headless.test.svc", Member(0, 0)
+Agent(Environment(*identity, agent_port=0, run=run, data=run, **{settings!r}), Log())
+"""
+RUN_COMMAND = """
+from valkeyctl.__main__ import app
+
+app({arguments!r}, standalone_mode=False)
+"""
+
+
+def imported_by(script: str) -> set[str]:
+    """Return the names of the modules that a new interpreter has imported after running `script`."""
+    command = [sys.executable, "-c", f"{script}\nimport sys; print(*sys.modules)"]
+    result = subprocess.run(command, cwd=CHECKOUT, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    return set(result.stdout.splitlines()[-1].split())
+
+
+def own(modules: set[str]) -> list[str]:
+    return sorted(name for name in modules if name.startswith("valkeyctl."))
+
+
+@pytest.mark.parametrize(
+    ("settings", "limit"),
+    [
+        ({"architecture": "cluster"}, 66),
+        ({"architecture": "replica", "automatic_failover_s": 10.0}, 75),
+        ({"architecture": "failover"}, 69),
+    ],
+    ids=["cluster", "replica", "failover"],
+)
+def test_agent_imports_no_library_before_the_gate_runs(settings: dict[str, object], limit: int, tmp_path: Path) -> None:
+    modules = imported_by(CREATE_AGENT.format(run=str(tmp_path), settings=settings))
+    assert not modules & LIBRARIES
+    assert len(own(modules)) <= limit, own(modules)
+
+
+def test_help_imports_no_client() -> None:
+    modules = imported_by(RUN_COMMAND.format(arguments=["--help"]))
+    assert not modules & LIBRARIES
+    assert len(own(modules)) <= 15, own(modules)
+
+
+def test_status_does_not_import_the_update() -> None:
+    modules = imported_by("import valkeyctl.cli.collect, valkeyctl.cli.tables")
+    assert not modules & {"valkeyctl.operations.preflight", "valkeyctl.operations.topology"}
