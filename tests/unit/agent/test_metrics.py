@@ -177,7 +177,11 @@ def test_occupied_metrics_port_does_not_stop_the_agent() -> None:
 
 
 def test_reference_lists_exactly_the_served_metrics(tmp_path: Path) -> None:
-    text = (generate_latest(REGISTRY) + generate_latest(collector(status=InstanceStatus(""), tls=tmp_path))).decode()
+    gauges = collector(status=InstanceStatus(""), tls=tmp_path)
+    server = metrics_server(replace(ENVIRONMENT, metrics_port=0), lambda: gauges, Log())
+    assert server is not None
+    with server:
+        text = server.dispatch(Request("GET", "/metrics")).body.decode()
     served = set(re.findall(r"^# TYPE (valkey_\w+) (\w+)$", text, re.MULTILINE))
     page = (Path(__file__).parents[3] / "docs" / "reference" / "metrics.md").read_text()
     assert {(name, kind.lower()) for name, kind in re.findall(r"^\| `(\w+)` \| (\w+) ", page, re.MULTILINE)} == served
