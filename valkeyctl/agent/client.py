@@ -47,7 +47,7 @@ class MalformedReplyError(Exception):
     """A reply that is not valid RESP, or that has an unexpected type."""
 
 
-def _encode(command: Command) -> bytes:
+def encode(command: Command) -> bytes:
     """Return a command as a RESP array of strings."""
     words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
@@ -113,7 +113,7 @@ class ServerConnection:
 
     def send(self, *commands: Command) -> None:
         """Send commands without reading a reply. Raises TimeoutError or ConnectionResetError."""
-        request = b"".join(map(_encode, commands))
+        request = b"".join(map(encode, commands))
         with self._closing_on_error():
             self._socket.sendall(request)
 

@@ -14,6 +14,7 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Self
 
+from valkeyctl.agent.client import encode
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import parse_info
@@ -190,12 +191,6 @@ class Connection:
             ) from error
         except ValueError as error:
             raise PermanentError(f"{self.name} does not use the Valkey protocol", remedy=self._remedy) from error
-
-
-def encode(command: Command) -> bytes:
-    """Return a command in the wire format."""
-    words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
 
 
 def _describe(error: OSError | EOFError) -> str:

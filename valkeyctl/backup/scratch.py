@@ -13,7 +13,8 @@ from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError, encode
+from valkeyctl.agent.client import encode
+from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
 from valkeyctl.backup.report import PROGRESS_INTERVAL_S, PermanentError, Reporter, Throttle
 from valkeyctl.dataplane.progress import format_bytes
 

@@ -6,7 +6,8 @@ import time
 from collections.abc import Iterator
 from enum import Enum
 
-from valkeyctl.backup.connection import Connection, encode
+from valkeyctl.agent.client import encode
+from valkeyctl.backup.connection import Connection
 
 Entry = tuple[bytes, int, bytes]
 """A key, its expiration time (Unix time in milliseconds, or 0 for none), and its `DUMP` payload."""
