@@ -24,10 +24,10 @@ DIRECTIVES = (MAXMEMORY, MAXMEMORY_CLIENTS, OUTPUT_BUFFER_LIMIT, QUERY_BUFFER_LI
 
 MAXMEMORY_PERCENT = 70
 """The default `maxmemory`, as a percentage of the limit."""
-LARGEST_VALUE_PERCENT = 10
+LARGEST_VALUE_PERCENT = 5
 """The largest request or reply that the defaults allow, as a percentage of the limit.
 
-It is below the share of all clients, because the allocator rounds a buffer up by as much as a quarter.
+One client can hold a buffer of that size for each direction, and the allocator rounds both up by as much as a quarter.
 """
 # Valkey's own defaults. The budget never raises them.
 _VALKEY_QUERY_BUFFER, _VALKEY_BULK_LENGTH = 1024 * MIB, 512 * MIB

@@ -11,6 +11,7 @@ from tests.e2e.harness.full_cache import CLUSTER, MIN_KEYS, FullCache, deploy_fu
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.harness.scraping import AGENT_PORT, Scraper
+from valkeyctl.dataplane.memory_budget import LARGEST_VALUE_PERCENT, MIB
 
 TIMEOUT_S = 120
 VOLUMES = {"size": "2Gi"}
@@ -23,7 +24,6 @@ VARIANTS = {
     "cluster-8.1": (CLUSTER, {"version": "8.1"}),
     "cluster-9.1-volumes": (CLUSTER, {"persistence": VOLUMES}),
 }
-MIB = 1 << 20
 
 
 def events(cache: FullCache, reason: str) -> set[str]:
@@ -119,7 +119,7 @@ def test_greedy_clients_and_fragmentation(sandbox: Sandbox, version: str) -> Non
 
     # The largest value that the documentation promises, and a string that would exceed the limit.
     with direct.connect(cache.instance.pods()[primary]) as server:
-        value = "v" * (256 * MIB // 10)
+        value = "v" * (256 * MIB * LARGEST_VALUE_PERCENT // 100)
         assert server.execute("SET", "large", value) == "OK\n"
         assert server.execute("GET", "large") == f"{value}\n"
         with pytest.raises(direct.CommandRejectedError, match="proto-max-bulk-len"):

@@ -54,9 +54,9 @@ class Server:
         self.cap = fragmentation.FragmentationCap(self.applied, Log(to=io.StringIO()))
         monkeypatch.setattr(fragmentation, "time", Mock(monotonic=self._clock))
 
-    def run(self, seconds: int, *, rss_mib: int, container_mib: int = 0) -> None:
+    def run(self, seconds: float, *, rss_mib: int, container_mib: int = 0) -> None:
         link = Mock()
-        for _ in range(seconds * 10):
+        for _ in range(round(seconds * 10)):
             self._clock.return_value += 0.1
             sizes = {"used_memory": self.maxmemory, "maxmemory": self.maxmemory, "used_memory_rss": rss_mib * MIB}
             info = {"role": "master", "mem_not_counted_for_evict": 0, "mem_clients_normal": 0, **sizes}
@@ -84,4 +84,11 @@ def test_eviction_does_not_feed_itself_and_ends_with_the_fragmentation(server: S
 
 def test_memory_of_other_processes_evicts_nothing(server: Server) -> None:
     server.run(5, rss_mib=190, container_mib=250)
+    assert server.maxmemory == MAXMEMORY
+
+
+def test_short_peak_evicts_nothing(server: Server) -> None:
+    server.run(0.2, rss_mib=250)
+    server.run(0.2, rss_mib=190)
+    server.run(0.2, rss_mib=250)
     assert server.maxmemory == MAXMEMORY

@@ -19,8 +19,10 @@ from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, MemoryBudget
 
 SOURCE = "memory"
 INTERVAL_S = 1.0
-"""Seconds between two `MEMORY PURGE` commands, and between two increases of a lowered `maxmemory`."""
-MAX_REDUCTION = 0.5
+"""Seconds between two increases of a lowered `maxmemory`."""
+CONFIRM_S = 0.3
+"""Seconds for which growth must last before anything is evicted. The server samples its resident memory at 10 Hz."""
+MAX_REDUCTION = 0.25
 """The share of the dataset that is given up while the usage grows from `throttle_at` to `critical_at`."""
 MIN_GROWTH = 0.05
 """The share of that range by which the usage must grow before `maxmemory` is lowered again."""
@@ -40,17 +42,19 @@ class FragmentationCap:
         self._cap = applied.maxmemory_cap
         self._level = 0
         """The lowest usage in bytes since the last reduction."""
-        self._purged_at = self._raised_at = float("-inf")
+        self._raised_at = float("-inf")
+        self._growing_since: float | None = None
 
     @property
     def active(self) -> bool:
         """Return whether `maxmemory` is lowered."""
         return self._cap is not None
 
-    def adjust(self, link: ServerConnection, usage: Usage, info: Mapping[str, str]) -> None:
-        """Lower or raise `maxmemory`. `info` has the sections `memory` and `replication`.
+    def adjust(self, link: ServerConnection, usage: Usage, info: Mapping[str, str]) -> bool:
+        """Lower or raise `maxmemory`, and return whether writes must wait while growth is being confirmed.
 
-        Call it only while the server has no child process. Raises as `ServerConnection.execute`.
+        `info` has the sections `memory` and `replication`. Call it only while the server has no child process. Raises
+        as `ServerConnection.execute`.
         """
         budget, now = MemoryBudget(usage.limit), time.monotonic()
         span = budget.critical_at - budget.throttle_at
@@ -59,25 +63,28 @@ class FragmentationCap:
         used = min(usage.used, int(info["used_memory_rss"])) - uncounted - clients
         self._level = max(min(self._level, used), budget.throttle_at)
         growth = (used - self._level) / span
-        # A replica ignores `maxmemory`.
-        if growth >= MIN_GROWTH and info["role"] == "master":
-            if now - self._purged_at >= INTERVAL_S:
-                # The allocator keeps freed pages for ten seconds. The next reading shows what is really in use.
+        # A replica ignores `maxmemory`, and 0 means that the spec wants no limit.
+        if growth >= MIN_GROWTH and info["role"] == "master" and info[MAXMEMORY] != "0":
+            if self._growing_since is None:
+                # The allocator keeps freed pages for ten seconds, such as those of a large reply.
                 link.execute(("MEMORY", "PURGE"))
-                self._purged_at = now
-                return
+                self._growing_since = now
+            if now - self._growing_since < CONFIRM_S:
+                return True
             dataset = min(int(info["used_memory"]) - uncounted, int(info[MAXMEMORY]))
             self._level, self._raised_at = used, now
             self._set(link, max(MIB, int(dataset * (1 - MAX_REDUCTION * min(growth, 1)))))
         elif self._cap and used < budget.throttle_at + span / 2 and now - self._raised_at >= INTERVAL_S:
             self._raised_at = now
             self._set(link, self._cap + int(self._configured() * RECOVERY))
+        self._growing_since = None
+        return False
 
     def _configured(self) -> int:
         return int(self._applied.fit(read_directives(self._applied.live), capped=False).get(MAXMEMORY, "0"))
 
     def _set(self, link: ServerConnection, maxmemory: int) -> None:
-        """Set `maxmemory`, but not above the configured value. A configured 0, which means no limit, is kept."""
+        """Set `maxmemory`, but not above the configured value."""
         configured = self._configured()
         cap = maxmemory if maxmemory < configured else None
         if cap and not self._cap:

@@ -50,6 +50,7 @@ class Pressure(StrEnum):
     CHILD = "copy-on-write for a child process is using up the memory limit"
     AOF_BUFFER = "the AOF buffer is using up the memory limit, because the volume is slow"
     FULL_SYNC = "the output buffer of a replica in a full sync is nearly full"
+    FRAGMENTATION = "fragmentation is using up the memory limit"
 
 
 def has_syncing_replica(info: Mapping[str, str]) -> bool:
@@ -137,8 +138,9 @@ class MemoryGuard:
         is_small = usage.used < usage.limit // 4
         if not is_small:
             self._connection()  # Connecting to a busy server takes too long once writes must stop.
-        # After a child had to be ended, writes wait for the whole of the next attempt.
-        if usage.child and (usage.used >= budget.throttle_at or (self._retrying and not is_small)):
+        # Writes wait until the child ends. After one had to be ended, they wait for the whole of the next attempt.
+        must_wait = usage.used >= budget.throttle_at or self._throttled_since or (self._retrying and not is_small)
+        if usage.child and must_wait:
             pressure = Pressure.CHILD
         elif usage.child or syncing or self._throttled_since or usage.used >= budget.throttle_at or self._cap.active:
             pressure = self._query_server(usage)
@@ -163,8 +165,8 @@ class MemoryGuard:
             raise MalformedReplyError("expected a list in the reply to CONFIG GET")
         info = info_fields(info_reply)
         pressure = buffer_pressure(usage, info, int(buffer_limits(string_reply(limits[1]).decode())["replica"][0]))
-        if pressure is None and not usage.child:
-            self._cap.adjust(link, usage, info)
+        if pressure is None and not usage.child and self._cap.adjust(link, usage, info):
+            return Pressure.FRAGMENTATION
         return pressure
 
     def _throttle(self, pressure: Pressure, usage: Usage) -> None:
@@ -181,7 +183,7 @@ class MemoryGuard:
             return
         link.execute(("CLIENT", "PAUSE", THROTTLE_PAUSE_MS, "WRITE"))
         if self._throttled_since is None:
-            self._throttled_since = self._paused_at = self._sentinels_reset_at = now
+            self._throttled_since = self._paused_at = now
             self._warn(THROTTLED_REASON, f"delaying writes: {pressure}")
         counters.WRITE_THROTTLE.inc(now - self._paused_at)
         self._paused_at = now
