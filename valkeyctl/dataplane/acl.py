@@ -92,6 +92,8 @@ def _allow(*commands: str) -> Rules:
 # ----------------------------------------------------------------------------------------------------------------------
 # The commands of `OPERATOR` on the servers. `tests/unit/dataplane/test_acl.py` compares them with the source code.
 
+KEY_SIZE_COMMANDS = ("cluster|getkeysinslot", "hlen", "llen", "memory|usage", "scan", "scard", "type", "xlen", "zcard")
+"""The commands of the scripts that measure keys before they migrate. None of them returns a value."""
 CLUSTER_COMMANDS = (
     "cluster|nodes",
     "cluster|info",
@@ -106,19 +108,19 @@ CLUSTER_COMMANDS = (
     "cluster|failover",
     "cluster|forget",
     "cluster|setslot",
-    "cluster|getkeysinslot",
     "config|get",
     "config|set",
+    "eval_ro",
     "flushall",
     "function|list",
     "function|dump",
     "function|restore",
     "info",
-    "memory|usage",
     "migrate",
     "replconf",
     "restore-asking",
     "select",
+    *KEY_SIZE_COMMANDS,
 )
 """The commands that reconcile a cluster. They need all keys, because `MIGRATE` writes to its target as this user."""
 CLUSTER_COMMANDS_SINCE_9 = ("cluster|getslotmigrations", "cluster|migrateslots")

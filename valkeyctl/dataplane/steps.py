@@ -255,6 +255,13 @@ class MigrateKeys(BaseStep):
     Unfinished slots stay open until a later pass; clients that follow redirections are still served. `begun` is the
     subset of `slots` that is already open. See `MigrateSlots` for `first` and `untouched`, and `Migration` for
     `pipeline`.
+
+    `LargeKeyCheck` sets the remaining fields from the servers' free memory. They vary, so they do not identify a step.
+
+    Attributes:
+        batch_bytes: The maximum size of one `MIGRATE` with several keys.
+        max_key_bytes: The size of a key above which the step fails instead of sending it.
+        timeout_s: How long `MIGRATE` blocks the source while the target does not respond.
     """
 
     member_id: str
@@ -265,6 +272,9 @@ class MigrateKeys(BaseStep):
     first: bool = False
     untouched: bool = False
     pipeline: int = 1000
+    batch_bytes: int = field(default=1 << 20, compare=False)
+    max_key_bytes: int = field(default=1 << 20, compare=False)
+    timeout_s: float = field(default=3.0, compare=False)
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""

@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
 from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, MigrationRefusedError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.plan import Done, Plan, Steps, StepT
 from valkeyctl.dataplane.reconcile import SETTLE_S
@@ -537,15 +537,16 @@ class ClusterRollout(Rollout[Spec, View, Action]):
         """Reconcile the cluster, replace all outdated Pods, and return the final observed state.
 
         Idempotent and resumable. `postpone_migration` postpones slot migration until the Pods are replaced, for slots
-        that need the larger memory of the new Pods. Raises BlockedError, DeadlineExceededError, KubeError, or the
-        errors of `check_interrupted`.
+        that need the larger memory of the new Pods. The Pods are also replaced first if a key is too large for the old
+        ones. Raises BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`.
         """
         self._replacer.wait_for_controller()
-        if postpone_migration and self._replacer.outdated:
-            self._migration_postponed = True
-            self._replace_outdated_pods()
-            self._migration_postponed = False
-        view = self._replace_outdated_pods()
+        try:
+            view = self._roll_out(pods_first=postpone_migration)
+        except MigrationRefusedError:
+            if self._migration_postponed or not self._replacer.outdated:
+                raise
+            view = self._roll_out(pods_first=True)
         self._replacer.pause_deployments()
         return self._place_primaries(view)
 
@@ -553,6 +554,13 @@ class ClusterRollout(Rollout[Spec, View, Action]):
     def has_pending_work(self) -> bool:
         """Return whether Pod replacements or postponed slot migrations remain."""
         return self._migration_postponed or bool(self._replacer.outdated)
+
+    def _roll_out(self, *, pods_first: bool) -> View:
+        if pods_first and self._replacer.outdated:
+            self._migration_postponed = True
+            self._replace_outdated_pods()
+            self._migration_postponed = False
+        return self._replace_outdated_pods()
 
     def _current_spec(self) -> Spec:
         return replace(self._session.spec, primaries={}, keep_slots=self._migration_postponed)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TypeVar, cast
 
@@ -12,75 +12,11 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Client, Command, Reply
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.info import parse_config_get
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.pool import ConnectionPool, fan_out
-from valkeyctl.dataplane.progress import SlotSizes
+from valkeyctl.dataplane.progress import SlotSizes, format_bytes
 from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.steps import MigrateKeys, MigrateSlots
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The check for large keys before a key-by-key migration.
-#
-# MIGRATE blocks both servers while a key is transferred. For a hash of 3 million fields, that exceeds the node timeout
-# of 5 s and triggers failovers, so the key would be lost or sent repeatedly. Atomic migration in Valkey 9 transfers
-# keys incrementally.
-
-BYTES_PER_S = 25_000_000
-"""A conservative `MIGRATE` throughput. Hashes and sorted sets, the slowest types, reached 64 MB/s on two busy cores."""
-_ALL_KEYS = 1 << 30
-"""A count for `CLUSTER GETKEYSINSLOT` that exceeds the size of any slot."""
-USAGE_BATCH_SIZE = 10_000
-"""The number of `MEMORY USAGE` commands per pipeline."""
-SAMPLES = 10_000
-"""The number of elements to sample when measuring a suspiciously large key again."""
-LIMITS: Command = ("CONFIG", "GET", "cluster-node-timeout", "proto-max-bulk-len")
-
-
-def check_key_sizes(session: Client, slots: Iterable[int]) -> None:
-    """Check that every key in `slots` can migrate within the node timeout and `proto-max-bulk-len`. Read-only.
-
-    Skips the per-key check if the whole dataset is below the limit. Raises `errors.ReplyError` for a key that is too
-    large. Errors of the session propagate.
-    """
-    info, limits = session.execute([parse.DATASET, LIMITS])
-    if not isinstance(info, bytes) or not isinstance(limits, list):
-        return  # The queries were rejected, so the check is skipped.
-    config = {name: int(value) for name, value in parse_config_get(limits).items()}
-    max_bytes = min(config["cluster-node-timeout"] * BYTES_PER_S // 1000, config["proto-max-bulk-len"])
-    if parse.dataset_bytes(info) <= max_bytes:
-        return
-    oversized = next(_keys_larger_than(session, list(slots), max_bytes), None)
-    if oversized is None:
-        return
-    slot, size = oversized
-    needed = {"cluster-node-timeout": size * 1000 // BYTES_PER_S, "proto-max-bulk-len": size}
-    settings = " and ".join(f"`{name}: {value}`" for name, value in needed.items() if value > config[name])
-    raise errors.ReplyError(
-        f"slot {slot} has a key of about {size // 1_000_000} MB, which is too large to migrate",
-        cause="before Valkey 9, MIGRATE blocks both nodes until the whole key is sent, which would trigger a failover",
-        where=describe_endpoint(session.endpoint),
-        remedy=f"Upgrade to 9.x first, split that key, or set {settings} under `config` for this `pulumi up`.",
-    )
-
-
-def _keys_larger_than(session: Client, slots: Sequence[int], limit: int) -> Iterator[tuple[int, int]]:
-    """Yield the slot and the size in bytes of each key in `slots` that uses more than `limit` bytes.
-
-    Uses large pipelines, because the latency to the server may be high.
-    """
-    replies = session.execute([("CLUSTER", "GETKEYSINSLOT", slot, _ALL_KEYS) for slot in slots])
-    slot_keys = [(s, key) for s, keys in zip(slots, replies, strict=True) if isinstance(keys, list) for key in keys]
-    for start in range(0, len(slot_keys), USAGE_BATCH_SIZE):
-        batch = cast("list[tuple[int, bytes]]", slot_keys[start : start + USAGE_BATCH_SIZE])
-        sizes = session.execute([("MEMORY", "USAGE", key) for _, key in batch])
-        for (slot, key), size in zip(batch, sizes, strict=True):
-            if isinstance(size, int) and size > limit:
-                # By default MEMORY USAGE samples five elements, so one outlier can inflate the estimate.
-                sampled_size = session.execute([("MEMORY", "USAGE", key, "SAMPLES", SAMPLES)])[0]
-                if isinstance(sampled_size, int) and sampled_size > limit:
-                    yield slot, sampled_size
-
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Execution of slot migrations, either atomic or key by key.
@@ -103,15 +39,28 @@ Failed = dict[Move, errors.ValkeyctlError]
 SEND_DURATION_S = 1.0
 """How long keys are sent before the cluster is observed again."""
 SEND_TIMEOUT_S = 60.0
-"""The timeout of one `MIGRATE`, which must allow for a single large key."""
+"""The timeout of a `MIGRATE` that sends a large key."""
 SLOW_COMMAND_TIMEOUT_S = 2 * SEND_TIMEOUT_S
 FAST_BATCH_S, SLOW_BATCH_S = 0.05, 0.2
 """Batches double if `MIGRATE` blocks the server for less than `FAST_BATCH_S`, and halve above `SLOW_BATCH_S`."""
 INITIAL_BATCH_SIZE = 1
-"""The initial batch size. It is small because key sizes are unknown and a batch blocks the server until it is done."""
+"""The initial batch size. It is small because a batch blocks the server until it is done."""
 SLOTS_PER_QUERY = 64
 LANES = 8
 """The number of parallel connections per member for `CLUSTER SETSLOT`."""
+_MEASURE_KEY = """#!lua flags=no-writes,allow-cross-slot-keys
+local function measure(key)
+  return tonumber(server.pcall('MEMORY', 'USAGE', key, 'SAMPLES', '1000')) or 0
+end"""
+"""The start of a script that measures keys. A key of an open slot that has just expired yields an error, and size 0."""
+_LIST_KEYS = (
+    _MEASURE_KEY
+    + """
+local keys, largest = server.call('CLUSTER', 'GETKEYSINSLOT', ARGV[1], ARGV[2]), 0
+for _, key in ipairs(keys) do largest = math.max(largest, measure(key)) end
+return {keys, largest}
+"""
+)
 
 
 def apply_migrations(pool: ConnectionPool, moves: Sequence[Move], endpoints: Mapping[Member, Endpoint]) -> Failed:
@@ -187,9 +136,8 @@ class _MigrationPass:
     def open(self, moves: Sequence[MigrateKeys]) -> None:
         """Set the slots to IMPORTING on the target, then to MIGRATING on the source.
 
-        A migration fails if a slot that is not open yet has an oversized key or already has keys on the target.
+        A migration fails if a slot that is not open yet already has keys on the target.
         """
-        self._check_key_sizes(moves)
         counts = self._each(
             self.pool,
             self._group_by(moves, lambda move: move.to),
@@ -214,24 +162,6 @@ class _MigrationPass:
             lambda move: ("MIGRATING", move.to_id),
         )
 
-    def _check_key_sizes(self, moves: Sequence[MigrateKeys]) -> None:
-        by_source = self._group_by([move for move in moves if move.slots != move.begun], lambda move: move.member)
-
-        def query(session: Client) -> Failed:
-            failed: Failed = {}
-            for move in by_source[session.endpoint.member]:
-                try:
-                    check_key_sizes(session, move.slots - move.begun)
-                except errors.ReplyError as error:
-                    failed[move] = error
-            return failed
-
-        for member, result in self.slow_pool.each(
-            {member: self.endpoints[member] for member in by_source}, query
-        ).items():
-            is_error = isinstance(result, errors.ValkeyctlError)
-            self.failed.update(dict.fromkeys(by_source[member], result) if is_error else result)
-
     def send(self, moves: Sequence[MigrateKeys]) -> None:
         """Run `MIGRATE` on every source for about `SEND_DURATION_S` seconds, and record the slots that become empty."""
         credentials = self.slow_pool.credentials
@@ -247,9 +177,9 @@ class _MigrationPass:
                     auth = ("AUTH", credentials.password)
                     if credentials.user is not None:
                         auth = ("AUTH2", credentials.user, credentials.password)
-                head: Command = ("MIGRATE", to.address, to.port, "", 0, int(SEND_TIMEOUT_S * 1000), "REPLACE", *auth)
+                head: Command = ("MIGRATE", to.address, to.port, "", 0, int(move.timeout_s * 1000), "REPLACE", *auth)
                 try:
-                    emptied[move] = _Sender(session, head, move.pipeline).send(move.slots, until)
+                    emptied[move] = _Sender(session, head, move).send(until)
                 except errors.ReplyError as error:
                     emptied[move] = error
                 until += SEND_DURATION_S / len(by_source[session.endpoint.member])
@@ -345,22 +275,23 @@ class _MigrationPass:
 
 
 class _Sender:
-    """A sender of `MIGRATE` commands for one source and target, which adapts the batch size to the time taken."""
+    """A sender of `MIGRATE` commands for one source and target, whose batches are bounded in time and in bytes."""
 
-    def __init__(self, session: Client, head: Command, limit: int) -> None:
+    def __init__(self, session: Client, head: Command, move: MigrateKeys) -> None:
         self._session = session
         self._command_prefix = head
-        self._max_keys = limit
-        self._batch_size = min(INITIAL_BATCH_SIZE, limit)
+        self._move = move
+        self._batch_size = INITIAL_BATCH_SIZE
         self._round_trip_s = float("inf")
 
-    def send(self, slots: SlotSet, until: float) -> SlotSet:
+    def send(self, until: float) -> SlotSet:
         """Migrate keys until none is left or the monotonic time `until` has passed. Return the emptied slots.
 
-        Raises `errors.ReplyError` for an error reply and `errors.UnreachableError` if the connection fails.
+        Raises `errors.ReplyError` for an error reply or a key above `max_key_bytes`, and `errors.UnreachableError` if
+        the connection fails.
         """
         empty: list[int] = []
-        left = deque(slots)
+        left = deque(self._move.slots)
         while left:
             chunk = [left.popleft() for _ in range(min(SLOTS_PER_QUERY, len(left)))]
             empty += self._send_some(chunk, until)
@@ -371,20 +302,27 @@ class _Sender:
     def _send_some(self, slots: Sequence[int], until: float) -> list[int]:
         pending = list(slots)
         while pending:
-            key_lists = self._execute([("CLUSTER", "GETKEYSINSLOT", slot, self._max_keys) for slot in pending])
-            batches = deque(
-                batch
-                for keys in cast("list[list[bytes]]", key_lists)
-                for batch in (keys[start : start + self._batch_size] for start in range(0, len(keys), self._batch_size))
-            )
+            listed = self._execute([("EVAL_RO", _LIST_KEYS, 0, slot, self._move.pipeline) for slot in pending])
+            key_lists = cast("list[tuple[list[bytes], int]]", listed)
+            batches = deque(batch for keys, largest in key_lists for batch in self._split(keys, largest))
             if not batches:
                 return list(slots)
             self._send_batches(batches, until)
             if time.monotonic() >= until:
                 counts = self._execute([parse.count_keys(slot) for slot in slots])
                 return [slot for slot, count in zip(slots, counts, strict=True) if count == 0]
-            pending = [slot for slot, keys in zip(pending, key_lists, strict=True) if keys]
+            pending = [slot for slot, (keys, _) in zip(pending, key_lists, strict=True) if keys]
         return list(slots)
+
+    def _split(self, keys: list[bytes], largest_bytes: int) -> list[list[bytes]]:
+        """Split the keys of one slot into batches. The source holds a whole batch in one buffer."""
+        if largest_bytes > self._move.max_key_bytes:
+            raise errors.ReplyError(
+                f"a key has grown to {format_bytes(largest_bytes)} since its slot was measured",
+                where=describe_endpoint(self._session.endpoint),
+            )
+        count = max(1, min(self._batch_size, self._move.batch_bytes // max(1, largest_bytes)))
+        return [keys[start : start + count] for start in range(0, len(keys), count)]
 
     def _send_batches(self, batches: deque[list[bytes]], until: float) -> None:
         """Send single-slot batches, several per pipeline, and adapt the size to limit how long the server blocks."""
@@ -400,7 +338,7 @@ class _Sender:
             if busy_s > SLOW_BATCH_S:
                 self._batch_size = max(1, self._batch_size // 2)
             elif busy_s < FAST_BATCH_S:
-                self._batch_size = min(self._max_keys, self._batch_size * 2)
+                self._batch_size = min(self._move.pipeline, self._batch_size * 2)
             if time.monotonic() >= until:
                 return
 
@@ -458,3 +396,82 @@ def measure_slots(
         keys.update(zip(outgoing[member], counts, strict=True))
         sizes.update((slot, count * per_key) for slot, count in zip(outgoing[member], counts, strict=True))
     return SlotSizes(keys, sizes, union(outgoing.values()) - SlotSet.of(sizes))
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The search for large keys. It runs on the source as a read-only script, because a round trip through Python for each
+# key would take longer than the migration.
+
+_SCANS_PER_PIPELINE = 16
+_SLOTS_PER_SCAN = 64
+# In a cluster, SCAN visits the slots in order, and the low 14 bits of its cursor are the slot.
+_SCAN_SLOTS = (
+    _MEASURE_KEY
+    + """
+local cursor, first, last, small = ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
+local lengths = {list = 'LLEN', hash = 'HLEN', set = 'SCARD', zset = 'ZCARD', stream = 'XLEN'}
+local total, large, seen, done = 0, {}, 0, false
+server.call('SELECT', ARGV[1])
+while not done and seen < 1000 do
+  local page = server.call('SCAN', cursor, 'COUNT', 100)
+  cursor, seen = page[1], seen + 100
+  done = cursor == '0' or tonumber(cursor) % 16384 > last
+  for _, key in ipairs(page[2]) do
+    local size = measure(key)
+    local slot = (done or size > small) and server.call('CLUSTER', 'KEYSLOT', key) or first
+    if slot <= last then
+      total = total + size
+      if size > small then
+        local length = lengths[server.call('TYPE', key).ok]
+        large[#large + 1] = {slot, size, size / math.max(1, (length and server.call(length, key) or 1) / 64)}
+      end
+    end
+  end
+end
+return {done and '' or cursor, total, large}
+"""
+)
+
+
+@dataclass(frozen=True)
+class LargeKey:
+    """The large keys of one slot. Sizes are in bytes.
+
+    Attributes:
+        size: The memory usage of the largest key.
+        command: The size of the largest command in an atomic migration, which sends 64 elements per command.
+        slot_size: The memory usage of all keys in the slot.
+    """
+
+    slot: int
+    size: int
+    command: int
+    slot_size: int
+
+
+def find_large_keys(session: Client, databases: Iterable[str], slots: SlotSet, small_bytes: int) -> dict[int, LargeKey]:
+    """Return each of `slots` that has a key above `small_bytes`. Read-only; raises the errors of the server.
+
+    `databases` are names such as "db0". `slot_size` is the size of all of `slots`.
+    """
+    scans = deque(
+        (database.removeprefix("db"), str(first), first, min(end, first + _SLOTS_PER_SCAN - 1))
+        for database in databases
+        for start, end in slots.ranges
+        for first in range(start, end + 1, _SLOTS_PER_SCAN)
+    )
+    total, found = 0, dict[int, tuple[int, int]]()
+    while scans:
+        batch = [scans.popleft() for _ in range(min(_SCANS_PER_PIPELINE, len(scans)))]
+        replies = session.execute([("EVAL_RO", _SCAN_SLOTS, 0, *scan, small_bytes) for scan in batch])
+        for (database, _, first, last), reply in zip(batch, replies, strict=True):
+            if isinstance(reply, errors.ValkeyctlError):
+                raise reply
+            cursor, scanned_bytes, large = cast("tuple[bytes, int, list[list[int]]]", reply)
+            total += scanned_bytes
+            for slot, size, command in large:
+                known_size, known_command = found.get(slot, (0, 0))
+                found[slot] = max(size, known_size), max(command, known_command)
+            if cursor:
+                scans.append((database, cursor.decode(), first, last))
+    return {slot: LargeKey(slot, size, command, total) for slot, (size, command) in found.items()}

@@ -157,11 +157,6 @@ def bytes_per_key(reply: object) -> float:
     return max(0, dataset - EMPTY_DATASET_BYTES) / keys if keys else 0.0
 
 
-def dataset_bytes(reply: bytes) -> int:
-    """Return `used_memory_dataset` from the reply to `DATASET`."""
-    return int(parse_info(reply)["used_memory_dataset"])
-
-
 def is_replica(reply: bytes) -> bool:
     """Return whether the server is a replica according to its `CLUSTER NODES` reply."""
     return _nodes(reply.decode()).myself.role is Role.REPLICA

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Dialer
 from valkeyctl.dataplane.cluster.apply import apply_all
+from valkeyctl.dataplane.cluster.large_keys import LargeKeyCheck
 from valkeyctl.dataplane.cluster.membership import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
 from valkeyctl.dataplane.cluster.migrate import measure_slots
 from valkeyctl.dataplane.cluster.observe import observe_over
@@ -60,7 +61,8 @@ def reconcile_cluster(
     """Reconcile a cluster to the desired state and return the final observation.
 
     `discovery` and `missing_since` are passed to `MemberTracker`, and `planner` is the planner. Observed progress
-    extends `deadline`. See `dataplane.reconcile.run` for the other arguments and the errors.
+    extends `deadline`. See `dataplane.reconcile.run` for the other arguments and the errors. If a key is too large to
+    migrate, the `errors.BlockedError` is an `errors.MigrationRefusedError`.
     """
     # The wait for clients is not progress, so it must end well before the deadline.
     stall_timeout_s = deadline_s if deadline is None else deadline.stall_timeout_s
@@ -69,15 +71,23 @@ def reconcile_cluster(
         members = MemberTracker[NodeView](
             discovery, lambda at: observe_over(pool, spec, at).outcomes, missing_since=missing_since
         )
-        work = _ClusterReconciler(spec, pool, members, NewNodeTracker(ping_cycle_s(spec)), redirects, planner, deadline)
-        return run(
-            work,
-            deadline_s=deadline_s,
-            deadline=deadline,
-            progress=progress,
-            check_interrupted=check_interrupted,
-            hooks=work,
-        )
+        new_nodes, large_keys = NewNodeTracker(ping_cycle_s(spec)), LargeKeyCheck(spec, pool)
+        work = _ClusterReconciler(spec, pool, members, new_nodes, redirects, large_keys, planner, deadline)
+        try:
+            return run(
+                work,
+                deadline_s=deadline_s,
+                deadline=deadline,
+                progress=progress,
+                check_interrupted=check_interrupted,
+                hooks=work,
+            )
+        except errors.BlockedError as e:
+            if not large_keys.refused:
+                raise
+            raise errors.MigrationRefusedError(
+                e.what, where=e.where, cause=e.cause, remedy=e.remedy, view=e.view, done=e.done
+            ) from e
 
 
 @dataclass
@@ -89,6 +99,7 @@ class _ClusterReconciler(Hooks[View, Action]):
     members: MemberTracker[NodeView]
     new_nodes: NewNodeTracker
     redirects: RedirectTracker
+    large_keys: LargeKeyCheck
     planner: Callable[[Spec, View], ClusterPlan]
     deadline: Deadline | None
     _migration: MigrationProgress = field(default_factory=MigrationProgress)
@@ -108,13 +119,15 @@ class _ClusterReconciler(Hooks[View, Action]):
         return view
 
     def plan(self, view: View) -> ClusterPlan:
-        return self.planner(self.spec, view)
+        return self.large_keys.filter_plan(view, self.planner(self.spec, view))
 
     def apply(self, todo: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
         if any(isinstance(step, MigrateSlots | MigrateKeys) for step in todo):
             self._migration.begin()
         self._started_migrations |= {step for step in todo if isinstance(step, MigrateSlots)}
-        return apply_all(self.pool, todo, self.members.endpoints)
+        failed = apply_all(self.pool, todo, self.members.endpoints)
+        self.large_keys.forget(failed)
+        return failed
 
     def summarize(self, view: View) -> str:
         return f"{len(view.nodes)} of {len(view.outcomes)} members reachable"

@@ -1,4 +1,4 @@
-"""Tests for key-by-key migration: batch sizes on slow connections, and the check for oversized keys."""
+"""Tests for key-by-key migration: batch sizes on slow connections, and the bound on the size of a key."""
 
 from __future__ import annotations
 
@@ -12,11 +12,13 @@ import pytest
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.client import Command, Reply
 from valkeyctl.dataplane.cluster import migrate
-from valkeyctl.dataplane.cluster.migrate import FAST_BATCH_S, SLOW_BATCH_S, _Sender, check_key_sizes
+from valkeyctl.dataplane.cluster.migrate import FAST_BATCH_S, SLOW_BATCH_S, _Sender
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.steps import MigrateKeys
 
 SOURCE = Endpoint(Member(0, 0), "t-s0-0", "t-s0-0.t", "10.0.0.1", 6379)
+MOVE = MigrateKeys(SOURCE.member, "source", Member(1, 0), "target", SlotSet.of([7]))
 MB = 1_000_000
 
 
@@ -41,37 +43,18 @@ def test_high_latency_does_not_keep_batches_small(monkeypatch: pytest.MonkeyPatc
 
     def answer(command: Command) -> Reply:
         if command[0] != "MIGRATE":
-            return list(remaining)
+            return [list(remaining), 100]
         del remaining[: len(command) - command.index("KEYS") - 1]
         return b"OK"
 
     server: Any = RemoteServer(answer, round_trip_s=(FAST_BATCH_S + SLOW_BATCH_S) / 2)
     monkeypatch.setattr(migrate, "time", SimpleNamespace(monotonic=lambda: server.now))
-    assert _Sender(server, ("MIGRATE",), 1000).send(SlotSet.of([7]), 60.0) == SlotSet.of([7])
+    assert _Sender(server, ("MIGRATE",), MOVE).send(60.0) == SlotSet.of([7])
     assert len(server.batches) < 15
 
 
-@pytest.mark.parametrize("exact_size", [1 * MB, 200 * MB])
-def test_sampled_key_size_is_confirmed_before_key_is_rejected(exact_size: int) -> None:
-    def answer(command: Command) -> Reply:
-        match command:
-            case ("INFO", *_):
-                return b"used_memory_dataset:900000000\r\n"
-            case ("CONFIG", *_):
-                return [b"cluster-node-timeout", b"5000", b"proto-max-bulk-len", b"536870912"]
-            case ("CLUSTER", _, slot, _):
-                return [b"key of %d" % int(slot)]
-            case ("MEMORY", _, b"key of 3"):
-                return 250 * MB
-            case ("MEMORY", _, _):
-                return 100
-            case _:
-                return exact_size
-
-    server: Any = RemoteServer(answer)
-    if exact_size > 100 * MB:
-        with pytest.raises(errors.ReplyError, match="slot 3 has a key of about 200 MB"):
-            check_key_sizes(server, range(1000))
-    else:
-        check_key_sizes(server, range(1000))
-    assert len(server.batches) == 4, "commands are pipelined to limit round trips"
+def test_key_that_has_grown_since_its_measurement_is_not_sent() -> None:
+    server: Any = RemoteServer(lambda _: [[b"small", b"grown"], 90 * MB])
+    with pytest.raises(errors.ReplyError, match="90 MB"):
+        _Sender(server, ("MIGRATE",), MOVE).send(float("inf"))
+    assert not any(command[0] == "MIGRATE" for batch in server.batches for command in batch)
