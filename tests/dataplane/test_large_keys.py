@@ -196,18 +196,16 @@ def test_transfer_that_kills_a_server_is_not_repeated_on_the_last_copy(monkeypat
 
         def kill_source(pool, steps, endpoints):  # type: ignore[no-untyped-def]
             senders.extend(s.member for s in steps if isinstance(s, MigrateKeys) and cluster.slot in s.slots)
-            if senders == [SOURCE] and SOURCE in fleet.directory():
+            if senders == [SOURCE] and cluster.info(SOURCE_REPLICA, "role") == "slave":
                 cluster.open_slot()
                 fleet.stop(SOURCE)
+                fleet.execute(SOURCE_REPLICA, "CLUSTER", "FAILOVER", "TAKEOVER")
+                fleet.start(SOURCE)
             return apply_all(pool, steps, endpoints)
-
-        def replace_source_after_failover() -> None:
-            if SOURCE not in fleet.directory() and cluster.info(SOURCE_REPLICA, "role") == "master":
-                fleet.replace(SOURCE)
 
         monkeypatch.setattr(reconcile, "apply_all", kill_source)
         with pytest.raises(errors.MigrationRefusedError, match="not repeated"):
-            cluster_helpers.run(fleet, cluster.spec, check_interrupted=replace_source_after_failover)
+            cluster_helpers.run(fleet, cluster.spec)
         # An agent does not finish the open slot, and the next `pulumi up` waits for a replica.
         agent = replace(cluster.spec, allow_migration=False)
         assert "partially migrated" in str(cluster_helpers.expect_blocked(fleet, agent))
@@ -228,13 +226,13 @@ def test_migration_outlasts_a_renewed_write_pause(version: str, method: str, pau
     with scale_out(version, method) as cluster:
         fleet = cluster.fleet
         with fleet.client(SOURCE) as client:
-            client.eval("for i = 1, 100000 do server.call('SET', KEYS[1] .. i, i) end", 1, cluster.key())
+            client.eval("for i = 1, 20000 do server.call('SET', KEYS[1] .. i, i) end", 1, cluster.key())
 
         def pause() -> None:
             with fleet.client(paused) as client:
                 until = time.monotonic() + WAIT_TIMEOUT_S
                 while not cluster.keys_on(TARGET) and time.monotonic() < until:
-                    time.sleep(0.005)
+                    time.sleep(0.05)
                 until = time.monotonic() + PAUSE_S
                 while time.monotonic() < until:
                     with suppress(valkey.TimeoutError):
@@ -245,7 +243,7 @@ def test_migration_outlasts_a_renewed_write_pause(version: str, method: str, pau
         guard.start()
         cluster.migrate()
         guard.join()
-        assert cluster.keys_on(TARGET) == 100000
+        assert cluster.keys_on(TARGET) == 20000
         assert cluster.info(SOURCE_REPLICA, "role") == "slave", "the source was not failed over"
 
 

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator
+from itertools import chain
 
 import pytest
 
+from tests.dataplane.cluster_helpers import key_in
 from tests.dataplane.test_capacity import fill
 from tests.integration.operations.test_rollout import STATUS, RolloutEnv, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.dataplane.cluster import capacity
+from valkeyctl.dataplane.cluster import capacity, large_keys
 from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import describe_layout
+from valkeyctl.dataplane.slots import SlotSet, describe_layout
 from valkeyctl.kube.client import connect, path_of
 from valkeyctl.kube.labels import desired_state_name
 from valkeyctl.kube.status import read_status
@@ -106,6 +110,25 @@ def test_pods_are_replaced_first_only_if_migration_needs_their_memory(
     assert moved
     assert max(replaced) < min(moved) if pods_first else max(moved) < min(replaced)
     assert sum(int(str(env.fleet.execute(Member(shard, 1), "DBSIZE"))) for shard in range(3)) == 1500
+
+
+def test_refused_large_key_migrates_after_the_rollout_that_raises_the_limit(
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(large_keys, "REFUSAL_GRACE_S", 0.0)
+    low, high = (MemoryBudget(limit * MIB).directives() for limit in (128, 512))
+    for env in rollout_envs(fake, 3, 1, "8.1"):
+        key = key_in(SlotSet.of([5480]), 0)
+        with env.fleet.client(Member(1, 0)) as client:
+            client.set(key, os.urandom(12 * MIB))
+        for member in env.fleet.spec.members:
+            env.fleet.execute(member, "CONFIG", "SET", *chain.from_iterable(low.items()))
+        with pytest.raises(UpdateFailedError, match=r"slot 5480 has a key of about 1\d MB"):
+            env.update(slots=FEW_TO_ONE)
+        env.sets.declare("r2")
+        env.fleet.options = {name: value for name, value in high.items() if name != OUTPUT_BUFFER_LIMIT}
+        assert env.update(slots=FEW_TO_ONE, workload_revision="r2")["phase"] == "Ready"
+        assert [env.fleet.execute(Member(shard, 1), "DBSIZE") for shard in range(3)] == [1, 0, 0]
 
 
 @pytest.mark.core

@@ -234,6 +234,10 @@ MEASUREMENT_MAX_AGE_S = 60.0
 """How long a slot without a large key is not measured again."""
 _RESCAN_FACTOR = 10
 """A measurement is also valid for this multiple of its duration, which bounds the cost of a slot with many keys."""
+_SPLIT_SLOT_REMEDY = (
+    "Split or delete the key (`valkey-cli --memkeys` finds it), and run `pulumi up` again. Its slot is partially "
+    "migrated, which prevents both a rollout and a revert."
+)
 _STATE: Command = ("INFO", "server", "clients", "memory", "persistence", "keyspace")
 _CONFIG: Command = ("CONFIG", "GET", NODE_TIMEOUT, *DIRECTIVES)
 
@@ -346,7 +350,8 @@ class LargeKeyCheck:
                 move.to,
             )
         elif refusal := refusal_of(key, needs, self.spec.leaving):
-            builder.problems.append(refusal)
+            is_split = ends[1].open_slot_keys.get(key.slot) and any(need.lacks_memory for need in needs)
+            builder.problems.append(replace(refusal, remedy=_SPLIT_SLOT_REMEDY) if is_split else refusal)
         elif not self.spec.allow_migration:
             # An agent does not know whether an earlier attempt has killed a server, and would retry forever.
             builder.block(f"{_describe(key)}, and is partially migrated", "Run `pulumi up` to finish it.", move.member)
@@ -369,7 +374,8 @@ class LargeKeyCheck:
         def scan(session: Client) -> Server:
             source = servers[session.endpoint.member]
             for move in moves:
-                if move.member == source.member and servers.keys() >= set(_members_of(view, move)):
+                known = move.member == source.member and servers.keys() >= set(_members_of(view, move))
+                if known and not _fits_unmeasured(view, move, moves, servers):
                     self._scan(session, source, move.slots, _small_bytes(view, move, servers))
             return source
 
@@ -414,6 +420,14 @@ def _query_server(session: Client) -> Server:
 def _has_data(source: NodeView) -> bool:
     """Return whether the node may hold a large key."""
     return source.keys > 0 and source.dataset_bytes > MIN_SMALL_BYTES
+
+
+def _fits_unmeasured(view: View, move: Move, moves: Sequence[Move], servers: Mapping[Member, Server]) -> bool:
+    """Return whether the target of an atomic migration could take all data of its sources even as one command."""
+    size = sum(view.nodes[other.member].dataset_bytes for other in moves if other.to == move.to)
+    source, *targets = (servers[member] for member in _members_of(view, move))
+    needs = needs_of(LargeKey(0, size, size, size), source, targets, by_keys=False)
+    return isinstance(move, MigrateSlots) and not any(need.lacks_memory or need.too_low for need in needs)
 
 
 def _replicas_of(view: View, primary: NodeView) -> Iterator[NodeView]:
