@@ -28,6 +28,7 @@ from valkeyctl.dataplane.steps import MigrateKeys
 
 LIMIT = 128 * MIB
 SOURCE, SOURCE_REPLICA, TARGET = Member(0, 0), Member(0, 1), Member(1, 0)
+LAYOUT = (SlotSet.span(0, 15999), SlotSet.span(16000, 16383))
 NODE_TIMEOUT_MS = 5000
 PAUSE_S = 10.0
 WAIT_TIMEOUT_S = 60.0
@@ -95,9 +96,9 @@ def scale_out(version: str, method: str = "auto", *, replicas: int = 1, aof: str
     first = replace(formed_spec(1, replicas, method=method), node_timeout_ms=NODE_TIMEOUT_MS)
     with Fleet(first, version, {"appendonly": aof, "cluster-node-timeout": str(NODE_TIMEOUT_MS)}) as fleet:
         cluster_helpers.run_fresh(fleet)
-        spec = start_new_members(fleet, replace(first, shards=2, layout=planned_layout(2, first.layout)))
+        spec = start_new_members(fleet, replace(first, shards=2, layout=LAYOUT, explicit=True))
         meet_all(fleet, spec)
-        cluster = ScaleOut(fleet, spec, min(spec.layout[1]) + 1500)
+        cluster = ScaleOut(fleet, spec, min(spec.layout[1]) + 100)
         cluster.set_limit(LIMIT)
         yield cluster
 
@@ -225,6 +226,8 @@ def test_migration_outlasts_a_renewed_write_pause(version: str, method: str, pau
     """The pause begins during the migration, and lasts for twice the node timeout."""
     with scale_out(version, method) as cluster:
         fleet = cluster.fleet
+        # The memory guard delays writes only on a server that uses much of its limit.
+        cluster.set_limit((int(str(cluster.info(TARGET, "used_memory_rss"))) // MIB) * 5 // 2 * MIB)
         with fleet.client(SOURCE) as client:
             client.eval("for i = 1, 20000 do server.call('SET', KEYS[1] .. i, i) end", 1, cluster.key())
 
@@ -245,6 +248,8 @@ def test_migration_outlasts_a_renewed_write_pause(version: str, method: str, pau
         guard.join()
         assert cluster.keys_on(TARGET) == 20000
         assert cluster.info(SOURCE_REPLICA, "role") == "slave", "the source was not failed over"
+        with fleet.client(SOURCE) as client:
+            assert client.info("errorstats").get("errorstat_IOERR", {"count": 0})["count"] <= 1
 
 
 @pytest.mark.parametrize("kills", [2, 100])

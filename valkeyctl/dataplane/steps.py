@@ -262,6 +262,7 @@ class MigrateKeys(BaseStep):
         batch_bytes: The maximum size of one `MIGRATE` with several keys.
         max_key_bytes: The size of a key above which the step fails instead of sending it.
         timeout_s: How long `MIGRATE` blocks the source while the target does not respond.
+        pipelined: Whether several `MIGRATE` commands may share a pipeline, in which their timeouts add up.
     """
 
     member_id: str
@@ -275,6 +276,7 @@ class MigrateKeys(BaseStep):
     batch_bytes: int = field(default=1 << 20, compare=False)
     max_key_bytes: int = field(default=1 << 20, compare=False)
     timeout_s: float = field(default=3.0, compare=False)
+    pipelined: bool = field(default=True, compare=False)
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""

@@ -78,7 +78,7 @@ def commands_in_source() -> Iterator[str]:
 
 def _keyword(node: ast.expr) -> str:
     text = node.value if isinstance(node, ast.Constant) and isinstance(node.value, str) else ""
-    return text.lower() if re.fullmatch(r"[A-Z][A-Z2_-]{2,}", text) else ""
+    return text.lower() if re.fullmatch(r"[A-Z][A-Z2-]{2,}(_RO)?", text) else ""
 
 
 def test_every_command_in_the_source_is_granted() -> None:

@@ -321,14 +321,17 @@ class _Sender:
                 f"a key has grown to {format_bytes(largest_bytes)} since its slot was measured",
                 where=describe_endpoint(self._session.endpoint),
             )
-        count = max(1, min(self._batch_size, self._move.batch_bytes // max(1, largest_bytes)))
+        count = max(1, self._move.batch_bytes // max(1, largest_bytes))
         return [keys[start : start + count] for start in range(0, len(keys), count)]
 
     def _send_batches(self, batches: deque[list[bytes]], until: float) -> None:
         """Send single-slot batches, several per pipeline, and adapt the size to limit how long the server blocks."""
         while batches:
-            pipeline = [batches.popleft()]
-            while batches and sum(map(len, pipeline)) + len(batches[0]) <= self._batch_size:
+            keys = batches.popleft()
+            pipeline = [keys[: self._batch_size]]
+            if rest := keys[self._batch_size :]:
+                batches.appendleft(rest)
+            while self._move.pipelined and batches and sum(map(len, pipeline)) + len(batches[0]) <= self._batch_size:
                 pipeline.append(batches.popleft())
             start = time.monotonic()
             self._execute([(*self._command_prefix, "KEYS", *batch) for batch in pipeline])

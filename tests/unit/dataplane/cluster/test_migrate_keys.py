@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -38,7 +38,8 @@ class RemoteServer:
         return [self.answer(command) for command in commands]
 
 
-def test_high_latency_does_not_keep_batches_small(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("pipelined", [True, False])
+def test_high_latency_does_not_keep_batches_small(monkeypatch: pytest.MonkeyPatch, *, pipelined: bool) -> None:
     remaining = [b"%d" % number for number in range(500)]
 
     def answer(command: Command) -> Reply:
@@ -49,7 +50,7 @@ def test_high_latency_does_not_keep_batches_small(monkeypatch: pytest.MonkeyPatc
 
     server: Any = RemoteServer(answer, round_trip_s=(FAST_BATCH_S + SLOW_BATCH_S) / 2)
     monkeypatch.setattr(migrate, "time", SimpleNamespace(monotonic=lambda: server.now))
-    assert _Sender(server, ("MIGRATE",), MOVE).send(60.0) == SlotSet.of([7])
+    assert _Sender(server, ("MIGRATE",), replace(MOVE, pipelined=pipelined)).send(60.0) == SlotSet.of([7])
     assert len(server.batches) < 15
 
 
