@@ -7,10 +7,11 @@ import re
 import signal
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import cast
 
 import pytest
 import valkey
@@ -88,11 +89,11 @@ class ScaleOut:
 
     def info(self, member: Member, name: str) -> object:
         with self.fleet.client(member) as client:
-            return client.info()[name]
+            return cast("dict[str, object]", client.info("everything")).get(name)
 
 
 @contextmanager
-def scale_out(version: str, method: str = "auto", *, replicas: int = 1, aof: str = "no") -> Iterator[ScaleOut]:
+def scale_out(version: str, method: str = "auto", *, replicas: int = 1, aof: str = "no") -> Generator[ScaleOut]:
     first = replace(formed_spec(1, replicas, method=method), node_timeout_ms=NODE_TIMEOUT_MS)
     with Fleet(first, version, {"appendonly": aof, "cluster-node-timeout": str(NODE_TIMEOUT_MS)}) as fleet:
         cluster_helpers.run_fresh(fleet)
@@ -248,8 +249,7 @@ def test_migration_outlasts_a_renewed_write_pause(version: str, method: str, pau
         guard.join()
         assert cluster.keys_on(TARGET) == 20000
         assert cluster.info(SOURCE_REPLICA, "role") == "slave", "the source was not failed over"
-        with fleet.client(SOURCE) as client:
-            assert client.info("errorstats").get("errorstat_IOERR", {"count": 0})["count"] <= 1
+        assert cluster.info(SOURCE, "errorstat_IOERR") in (None, {"count": 1}), "timeouts did not add up"
 
 
 @pytest.mark.parametrize("kills", [2, 100])
