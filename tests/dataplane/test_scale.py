@@ -335,7 +335,7 @@ def test_oversized_key_blocks_migration_of_its_slot(name: str, short: int, enoug
         for member in four.members:
             fleet.execute(member, "CONFIG", "SET", name, short)
         error = str(cluster_helpers.expect_blocked(fleet, four))
-        assert f"slot {slot} has a key of about 42 MB" in error
+        assert re.search(rf"slot {slot} has a key of about (34|42) MB", error), "the size depends on the allocator"
         assert f"Set `{name}: " in error
         assert f"[{slot}->-" not in str(fleet.execute(source, "CLUSTER", "NODES"))
         for member in four.members:
