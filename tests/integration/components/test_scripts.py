@@ -225,7 +225,7 @@ def test_default_settings_are_in_effect(pod: Pod) -> None:
     assert config["repl-backlog-ttl"] == "0"
     assert config["appendonly"] == "no"
     assert config["save"] == ""
-    assert config["maxmemory"] == str(256 * 2**20 * 75 // 100)
+    assert config["maxmemory"] == str(256 * 2**20 * 70 // 100)
     assert config["shutdown-on-sigterm"] == ("failover" if pod.line == "9.1" else "default")
     assert config.get("slot-migration-max-failover-repl-bytes") == (str(8 << 20) if pod.line == "9.1" else None)
     assert config["bind"] == "* -::*"

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from components.args.validation import memory_bytes, size_bytes
-from components.config.validate import default_maxmemory
+from valkeyctl.dataplane.memory_budget import MemoryBudget
 from valkeyctl.operations.preflight.quantity import quantity
 
 
@@ -66,8 +66,6 @@ def test_invalid_memory_value_is_rejected(text: str) -> None:
         memory_bytes(text)
 
 
-@given(st.integers(min_value=2**25, max_value=2**40), st.booleans())
-def test_default_maxmemory_leaves_headroom_below_limit(limit: int, persistent: bool) -> None:  # noqa: FBT001
-    share = default_maxmemory(limit, persistent=persistent)
-    assert 0.59 * limit < share < 0.76 * limit
-    assert default_maxmemory(limit, persistent=True) < default_maxmemory(limit, persistent=False)
+@given(st.integers(min_value=2**25, max_value=2**40))
+def test_default_maxmemory_leaves_headroom_below_limit(limit: int) -> None:
+    assert 0.69 * limit < MemoryBudget(limit).maxmemory < 0.71 * limit

@@ -76,15 +76,15 @@ def test_settings_unsupported_by_older_versions_are_listed(
 @pytest.mark.parametrize(
     ("more", "buffers"),
     [
-        ({}, "normal 0 0 0 replica 33554432 0 0 pubsub 33554432 8388608 60"),
-        ({"config": {"maxmemory": "128mb"}}, "normal 0 0 0 replica 67108864 0 0 pubsub 33554432 8388608 60"),
+        ({}, "normal 33554432 0 0 replica 40265318 0 0 pubsub 33554432 8388608 60"),
+        ({"config": {"maxmemory": "128mb"}}, "normal 33554432 0 0 replica 67108864 0 0 pubsub 33554432 8388608 60"),
         (
             {"config": {"client-output-buffer-limit": "normal 1gb 0 0"}},
-            "normal 1073741824 0 0 replica 33554432 0 0 pubsub 33554432 8388608 60",
+            "normal 1073741824 0 0 replica 40265318 0 0 pubsub 33554432 8388608 60",
         ),
         (
             {"config": {"client-output-buffer-limit": "replica 64mb 1mb 5"}},
-            "normal 0 0 0 replica 67108864 1048576 5 pubsub 33554432 8388608 60",
+            "normal 33554432 0 0 replica 67108864 1048576 5 pubsub 33554432 8388608 60",
         ),
         ({"resources": {"limits": {"memory": None}}}, None),
     ],
