@@ -10,7 +10,6 @@ import pulumi_kubernetes as kubernetes
 
 from .args.instance import Exporter, InstanceSettings, Location
 from .args.monitoring import SentinelMonitoring
-from .args.validation import size_bytes
 from .inputs import Inputs
 from .manifests import exporter, monitoring
 from .manifests.alerts import AlertScope
@@ -58,7 +57,6 @@ def create_monitoring(
     if _has_alerts(args):
 
         def rules(namespace: str) -> dict[str, Any]:
-            limit = args.resources.limits.memory
             scope = AlertScope(
                 namespace=namespace,
                 instance=names.instance,
@@ -68,7 +66,6 @@ def create_monitoring(
                 exporter=args.exporter.enabled,
                 tls=args.tls is not None,
                 is_cache=str(args.config.get("maxmemory-policy", "")).lower().startswith("allkeys-"),
-                memory_limit=size_bytes(limit) if limit else None,
                 has_source=args.followed_source is not None,
                 max_backup_age_s=args.backup.max_age_s if args.backup else None,
             )

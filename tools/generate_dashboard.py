@@ -148,6 +148,24 @@ def rows() -> dict[str, list[stat.Panel | timeseries.Panel]]:
                 "Includes fragmentation, and counts toward the container's memory limit.",
             ),
             graph(
+                "Use of the memory limit",
+                "percentunit",
+                {_POD: "valkey_agent_memory_usage_bytes / (valkey_agent_memory_limit_bytes > 0)"},
+                "The server's container, including forks and without clean page cache.",
+            ),
+            graph(
+                "Write throttling",
+                "percentunit",
+                {_POD: rate("valkey_agent_write_throttle_seconds_total", "pod")},
+                "The share of the time for which the agent delays writes to stay within the memory limit.",
+            ),
+            graph(
+                "Ended forks",
+                "short",
+                {_POD: increase("valkey_agent_children_ended_total", "pod")},
+                "Full syncs, AOF rewrites and snapshots that the agent ended to prevent an OOM kill.",
+            ),
+            graph(
                 "CPU",
                 "percentunit",
                 {_POD: f"{rate('redis_cpu_user_seconds_total', 'pod')} + {rate('redis_cpu_sys_seconds_total', 'pod')}"},

@@ -27,6 +27,7 @@ ALERT_NAMES = (
     "ValkeyReplicaLagging",
     "ValkeyMemoryNearMaxmemory",
     "ValkeyMemoryNearLimit",
+    "ValkeyWritesThrottled",
     "ValkeyEvictingKeys",
     "ValkeyRejectingConnections",
     "ValkeyPersistenceFailing",
@@ -50,7 +51,6 @@ class AlertScope:
         replicas: The number of replicas per shard.
         exporter: Whether the exporter is enabled. Without it, the alerts on its metrics are omitted.
         is_cache: Whether the eviction policy can evict any key, so that reaching `maxmemory` is normal.
-        memory_limit: The memory limit of the server container in bytes, or None.
         has_source: Whether the instance replicates a source, so that all its members are replicas.
         max_backup_age_s: The age beyond which a scheduled backup is overdue, or None without a schedule.
     """
@@ -63,7 +63,6 @@ class AlertScope:
     exporter: bool = True
     tls: bool = False
     is_cache: bool = False
-    memory_limit: int | None = None
     has_source: bool = False
     max_backup_age_s: int | None = None
 
@@ -87,7 +86,13 @@ def alerting_rules(
     scope: AlertScope, *, runbook_url: str, labels: Mapping[str, str], disabled: Collection[str] = ()
 ) -> list[dict[str, Any]]:
     """Return the rules that apply to the instance, in the format of a Prometheus rule group's `rules`."""
-    alerts = [*_availability(scope), *_agent(scope), *(_server(scope) if scope.exporter else ()), *_backups(scope)]
+    alerts = [
+        *_availability(scope),
+        *_agent(scope),
+        *_memory(scope),
+        *(_server(scope) if scope.exporter else ()),
+        *_backups(scope),
+    ]
     identity = dict(zip(RULE_LABELS, (scope.namespace, scope.instance), strict=True))
     return [
         {
@@ -188,6 +193,29 @@ def _agent(scope: AlertScope) -> Iterator[_Alert]:
         )
 
 
+def _memory(scope: AlertScope) -> Iterator[_Alert]:
+    """Yield the alerts on the container's actual limit, which may differ from the spec or come from a LimitRange."""
+    series = scope.series
+    yield _Alert(
+        "ValkeyMemoryNearLimit",
+        "warning",
+        f"{series('valkey_agent_memory_usage_bytes')} / ({series('valkey_agent_memory_limit_bytes')} > 0) > 0.9",
+        "5m",
+        "A server is close to its container's memory limit.",
+        f"{_POD} uses {{{{ $value | humanizePercentage }}}} of its container's memory limit.",
+    )
+    yield _Alert(
+        "ValkeyWritesThrottled",
+        "warning",
+        # A few seconds during a full sync are expected, and need no action.
+        f"increase({series('valkey_agent_write_throttle_seconds_total')}[10m]) > 10 "
+        f"or increase({series('valkey_agent_children_ended_total')}[10m]) > 0",
+        "1m",
+        "An agent delays writes to keep its server within the memory limit.",
+        f"the agent of {_POD} has delayed writes for more than 10 seconds in 10 minutes, or ended a fork.",
+    )
+
+
 def _backups(scope: AlertScope) -> Iterator[_Alert]:
     if scope.max_backup_age_s is None:
         return
@@ -233,15 +261,6 @@ def _server(scope: AlertScope) -> Iterator[_Alert]:
             "A server is about to reject writes for lack of memory.",
             f"{_POD} uses {{{{ $value | humanizePercentage }}}} of maxmemory.",
         )
-    if scope.memory_limit is not None:
-        yield _Alert(
-            "ValkeyMemoryNearLimit",
-            "warning",
-            f"{series('redis_memory_used_rss_bytes')} / {scope.memory_limit} > 0.9",
-            "5m",
-            "A server is about to be OOM-killed.",
-            f"{_POD} uses {{{{ $value | humanizePercentage }}}} of its container's memory limit.",
-        )
     yield _Alert(
         "ValkeyEvictingKeys",
         "info" if scope.is_cache else "warning",
@@ -273,5 +292,5 @@ def _server(scope: AlertScope) -> Iterator[_Alert]:
         f"{series('valkey_agent_server_up')} == 1 unless on (pod) {series('redis_up')} == 1",
         "10m",
         "An exporter reports nothing about its running server.",
-        f"the alerts on memory, persistence and connections do not cover {_POD}.",
+        f"the alerts on maxmemory, persistence and connections do not cover {_POD}.",
     )

@@ -135,7 +135,7 @@ metadata:
 ---
 apiVersion: v1
 data:
-  valkey.valkey.queue.json: <sha256:e7eedf3564510fb6>
+  valkey.valkey.queue.json: <sha256:9a94d30256f34952>
 kind: ConfigMap
 metadata:
   annotations:
@@ -954,9 +954,20 @@ spec:
       annotations:
         description: 'valkey/queue: {{ $labels.pod }} uses {{ $value | humanizePercentage }} of its container''s memory limit.'
         runbook_url: docs/runbook.md#valkeymemorynearlimit
-        summary: A server is about to be OOM-killed.
-      expr: redis_memory_used_rss_bytes{namespace="valkey", valkey_instance="queue", shard!=""} / 268435456 > 0.9
+        summary: A server is close to its container's memory limit.
+      expr: valkey_agent_memory_usage_bytes{namespace="valkey", valkey_instance="queue", shard!=""} / (valkey_agent_memory_limit_bytes{namespace="valkey", valkey_instance="queue", shard!=""} > 0) > 0.9
       for: 5m
+      labels:
+        namespace: valkey
+        severity: warning
+        valkey_instance: queue
+    - alert: ValkeyWritesThrottled
+      annotations:
+        description: 'valkey/queue: the agent of {{ $labels.pod }} has delayed writes for more than 10 seconds in 10 minutes, or ended a fork.'
+        runbook_url: docs/runbook.md#valkeywritesthrottled
+        summary: An agent delays writes to keep its server within the memory limit.
+      expr: increase(valkey_agent_write_throttle_seconds_total{namespace="valkey", valkey_instance="queue", shard!=""}[10m]) > 10 or increase(valkey_agent_children_ended_total{namespace="valkey", valkey_instance="queue", shard!=""}[10m]) > 0
+      for: 1m
       labels:
         namespace: valkey
         severity: warning
@@ -1029,7 +1040,7 @@ spec:
         valkey_instance: queue
     - alert: ValkeyExporterDown
       annotations:
-        description: 'valkey/queue: the alerts on memory, persistence and connections do not cover {{ $labels.pod }}.'
+        description: 'valkey/queue: the alerts on maxmemory, persistence and connections do not cover {{ $labels.pod }}.'
         runbook_url: docs/runbook.md#valkeyexporterdown
         summary: An exporter reports nothing about its running server.
       expr: valkey_agent_server_up{namespace="valkey", valkey_instance="queue", shard!=""} == 1 unless on (pod) redis_up{namespace="valkey", valkey_instance="queue", shard!=""} == 1

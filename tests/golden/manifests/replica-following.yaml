@@ -280,9 +280,20 @@ spec:
       annotations:
         description: 'valkey/carts: {{ $labels.pod }} uses {{ $value | humanizePercentage }} of its container''s memory limit.'
         runbook_url: docs/runbook.md#valkeymemorynearlimit
-        summary: A server is about to be OOM-killed.
-      expr: redis_memory_used_rss_bytes{namespace="valkey", valkey_instance="carts", shard!=""} / 268435456 > 0.9
+        summary: A server is close to its container's memory limit.
+      expr: valkey_agent_memory_usage_bytes{namespace="valkey", valkey_instance="carts", shard!=""} / (valkey_agent_memory_limit_bytes{namespace="valkey", valkey_instance="carts", shard!=""} > 0) > 0.9
       for: 5m
+      labels:
+        namespace: valkey
+        severity: warning
+        valkey_instance: carts
+    - alert: ValkeyWritesThrottled
+      annotations:
+        description: 'valkey/carts: the agent of {{ $labels.pod }} has delayed writes for more than 10 seconds in 10 minutes, or ended a fork.'
+        runbook_url: docs/runbook.md#valkeywritesthrottled
+        summary: An agent delays writes to keep its server within the memory limit.
+      expr: increase(valkey_agent_write_throttle_seconds_total{namespace="valkey", valkey_instance="carts", shard!=""}[10m]) > 10 or increase(valkey_agent_children_ended_total{namespace="valkey", valkey_instance="carts", shard!=""}[10m]) > 0
+      for: 1m
       labels:
         namespace: valkey
         severity: warning
@@ -344,7 +355,7 @@ spec:
         valkey_instance: carts
     - alert: ValkeyExporterDown
       annotations:
-        description: 'valkey/carts: the alerts on memory, persistence and connections do not cover {{ $labels.pod }}.'
+        description: 'valkey/carts: the alerts on maxmemory, persistence and connections do not cover {{ $labels.pod }}.'
         runbook_url: docs/runbook.md#valkeyexporterdown
         summary: An exporter reports nothing about its running server.
       expr: valkey_agent_server_up{namespace="valkey", valkey_instance="carts", shard!=""} == 1 unless on (pod) redis_up{namespace="valkey", valkey_instance="carts", shard!=""} == 1

@@ -18,7 +18,7 @@ from local.toolchain import prometheus
 from tests.metrics import dashboard_queries
 
 MIB, DAY_S = 2**20, 86400
-CLUSTER = AlertScope("shop", "carts", "cluster", shards=2, replicas=1, tls=True, memory_limit=200 * MIB)
+CLUSTER = AlertScope("shop", "carts", "cluster", shards=2, replicas=1, tls=True)
 FAILOVER = replace(CLUSTER, architecture="failover", shards=1)
 REPLICA = replace(FAILOVER, architecture="replica")
 #: One sample per 30 s for 20 minutes.
@@ -28,6 +28,7 @@ END, START = (f"valkey_agent_certificate_{name}_timestamp_seconds" for name in (
 PRIMARY = 'valkey_agent_role role="primary"'
 OFFSET = 'redis_connected_slave_offset_bytes slave_state="online"'
 BACKUP = "valkey_agent_last_backup_timestamp_seconds"
+USAGE, THROTTLE = "valkey_agent_memory_usage_bytes", "valkey_agent_write_throttle_seconds_total"
 BACKED_UP = replace(REPLICA, max_backup_age_s=600)
 QUORUM = 'valkey_agent_instance_condition condition="Quorum",status="true"'
 
@@ -60,13 +61,16 @@ def healthy(*, primary: bool) -> Series:
         f'{END} file="tls.crt"': 60 * DAY_S,
         QUORUM: 1,
         BACKUP: 0,
+        USAGE: 120 * MIB,
+        "valkey_agent_memory_limit_bytes": 200 * MIB,
+        THROTTLE: 30,
+        "valkey_agent_children_ended_total": 1,
         "redis_up": 1,
         "redis_cluster_slots_ok": 16384,
         "redis_master_repl_offset": f"{100 * MIB}+{1000 * MIB}x{STEPS}",
         **({OFFSET: f"0+{1000 * MIB}x{STEPS}"} if primary else {}),
         "redis_memory_used_bytes": 80 * MIB,
         "redis_memory_max_bytes": 100 * MIB,
-        "redis_memory_used_rss_bytes": 120 * MIB,
         "redis_evicted_keys_total": 7,
         "redis_rejected_connections_total": 7,
         "redis_aof_last_write_status": 1,
@@ -107,8 +111,12 @@ CASES = {
     ),
     "full cache": Case(replace(REPLICA, is_cache=True), {"*": {"redis_memory_used_bytes": 100 * MIB}}),
     "no maxmemory": Case(REPLICA, {"*": {"redis_memory_max_bytes": 0}}),
-    "near the limit": Case(
-        REPLICA, {"0-1": {"redis_memory_used_rss_bytes": 190 * MIB}}, {"ValkeyMemoryNearLimit": "95%"}
+    "near the limit": Case(REPLICA, {"0-1": {USAGE: 190 * MIB}}, {"ValkeyMemoryNearLimit": "95%"}),
+    "no limit": Case(REPLICA, {"*": {"valkey_agent_memory_limit_bytes": 0}}),
+    "writes throttled": Case(REPLICA, {"0-0": {THROTTLE: rising(2)}}, {"ValkeyWritesThrottled": "carts-s0-0"}),
+    "writes throttled briefly": Case(REPLICA, {"0-0": {THROTTLE: "0x30 5x9"}}),
+    "fork ended": Case(
+        REPLICA, {"0-1": {"valkey_agent_children_ended_total": "0x30 1x9"}}, {"ValkeyWritesThrottled": "carts-s0-1"}
     ),
     "evictions": Case(REPLICA, {"0-0": {"redis_evicted_keys_total": rising(60)}}, {"ValkeyEvictingKeys": "2 keys"}),
     "maxclients": Case(
