@@ -48,7 +48,7 @@ def memory_info(fleet: Fleet, shard: int) -> dict[str, str]:
 
 
 def run(fleet: Fleet, spec: Spec, warnings: list[str], **settings: str) -> View:
-    check = CapacityCheck(fleet.dialer, settings, warnings.append)
+    check = CapacityCheck(fleet.dialer, dict.fromkeys(range(fleet.spec.shards), settings), warnings.append)
     return reconcile_cluster(
         spec,
         fleet.directory,

@@ -127,6 +127,8 @@ CLUSTER_COMMANDS_SINCE_9 = ("cluster|getslotmigrations", "cluster|migrateslots")
 """The commands of atomic slot migration. Servers before 9.0 reject these names even in ACL rules."""
 GROUP_COMMANDS = ("client|kill", "config|get", "config|set", "failover", "info", "replconf", "replicaof")
 """The commands that reconcile a replication group."""
+ROLLOUT_COMMANDS = ("bgrewriteaof",)
+"""The commands that prepare a rollout to a lower memory limit."""
 MONITORING_COMMANDS = ("config|get", "config|set", "failover", "info", "replconf")
 """The commands that reconciling the Sentinels of a replication group runs on its servers."""
 PAUSE_COMMANDS = ("client|pause", "client|unpause", "config|set", "info")
@@ -273,7 +275,7 @@ Source: https://valkey.io/topics/sentinel/, "Sentinel and Valkey authentication"
 
 def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
     """Return the rules of `DEFAULT` and the `INSTANCE_USERS` by name, for a cluster or for a replication group."""
-    shared = (*PAUSE_COMMANDS, *AGENT_COMMANDS)
+    shared = (*ROLLOUT_COMMANDS, *PAUSE_COMMANDS, *AGENT_COMMANDS)
     if cluster:
         operator = ("~*", *_allow_cluster_commands_since_9(CLUSTER_COMMANDS), *_allow(*CLUSTER_COMMANDS, *shared))
     else:

@@ -26,6 +26,8 @@ class Milestone(Enum):
     """A kind of progress. The comments name the subject if it is not a member, and the value if there is one."""
 
     ADDRESSES_ASSIGNED = auto()  # An instance, and the number of its external addresses.
+    KEYS_EVICTED = auto()  # The negated bytes in use.
+    AOF_REWRITTEN = auto()  # The number of keys written.
     POD_REMOVED = auto()
     PODS_STOPPED = auto()  # An instance, and the negated number of its remaining Pods.
     DATA_LOADED = auto()  # The bytes read from an AOF or RDB file at startup.

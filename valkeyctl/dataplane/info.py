@@ -134,6 +134,7 @@ class Memory:
         keys: The number of keys.
         expiring: The number of keys with a TTL.
         counted: The usage that the server currently compares with `maxmemory`.
+        resident: The resident set size of the server process.
     """
 
     limit: int
@@ -143,12 +144,21 @@ class Memory:
     keys: int = 0
     expiring: int = 0
     counted: int = field(default=0, compare=False)
+    resident: int = field(default=0, compare=False)
+
+    @property
+    def expiring_data(self) -> float:
+        """Return the estimated part of `data` that keys with a TTL take."""
+        return self.data * min(1.0, self.expiring / self.keys) if self.keys else 0.0
+
+    def can_evict(self, policy: str) -> bool:
+        """Return whether this `maxmemory-policy` would find a key to evict."""
+        return policy.startswith("allkeys-") or (policy.startswith("volatile-") and self.expiring > 0)
 
     @property
     def rejects_writes(self) -> bool:
         """Return whether memory is full and the policy has no key to evict."""
-        can_evict = self.policy.startswith("allkeys-") or (self.policy.startswith("volatile-") and self.expiring > 0)
-        return not can_evict and 0 < _FULL_RATIO * self.limit <= self.counted
+        return not self.can_evict(self.policy) and 0 < _FULL_RATIO * self.limit <= self.counted
 
 
 def parse_memory(info: Mapping[str, str]) -> Memory | None:
@@ -170,6 +180,7 @@ def parse_memory(info: Mapping[str, str]) -> Memory | None:
             int(parse_subfields(value).get("expires", 0)) for name, value in info.items() if is_database(name)
         ),
         counted=total("used_memory") - total("mem_not_counted_for_evict"),
+        resident=total("used_memory_rss"),
     )
 
 

@@ -117,9 +117,10 @@ def fit_to_limit(settings: Mapping[str, str], *, spec_limit: int | None, actual_
         spec_limit: The limit in the Pod template in bytes, or None if it has none.
         actual_limit: The container's limit in bytes, or None if it has none or it is unknown.
     """
-    if actual_limit is None or (spec_limit is not None and actual_limit >= spec_limit):
+    # Whole MiB only: a cgroup rounds its limit down to pages, and `pulumi up` must get the same result from the Pod.
+    if actual_limit is None or (spec_limit is not None and actual_limit // MIB >= spec_limit // MIB):
         return dict(settings)
-    fitted = MemoryBudget(actual_limit).directives()
+    fitted = MemoryBudget(actual_limit // MIB * MIB).directives()
     for name in fitted.keys() & settings.keys():
         lower = _lower_buffer_limits if name == OUTPUT_BUFFER_LIMIT else _lower
         fitted[name] = lower(settings[name], fitted[name])

@@ -14,6 +14,7 @@ from valkeyctl.dataplane.acl import render_users
 from valkeyctl.dataplane.client import Client, Dialer
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.info import changed_settings, directive, loadmodule_directive, parse_config_get
+from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
 from valkeyctl.dataplane.model import Endpoint, Member, one_line
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.user_check import RulesRejectedError, rules_rejected, try_rules, user_differences
@@ -32,6 +33,7 @@ from valkeyctl.kube.labels import (
 from valkeyctl.kube.pods import NO_CAPACITY_REASONS, exit_message_of, pod_state_of, read_pod_states
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import read_credentials, read_user_secret
+from valkeyctl.operations.memory.limits import PodLimits, is_lower, read_limits
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.session import kube_client
@@ -455,10 +457,14 @@ class VerifySession(Protocol):
 
 @dataclass(frozen=True)
 class Difference:
-    """A directive or user that differs on one member. `text` names both."""
+    """A directive or user that differs on one member. `text` names both.
+
+    `is_capped` is whether it is a `maxmemory` that the member's agent may have lowered because of fragmentation.
+    """
 
     member: Member
     text: str
+    is_capped: bool = False
 
     def __str__(self) -> str:
         return self.text
@@ -474,8 +480,8 @@ def verify_config(
     """Wait until every member has the desired live directives and users. Leaves the servers unchanged.
 
     Waits at most `VERIFY_TIMEOUT_S` seconds, and not beyond `deadline` (monotonic time). Returns one warning for each
-    mismatch that remains on an outdated Pod. Raises ConfigMismatchError for any other mismatch, KubeError, or the
-    errors of `check_interrupted`.
+    mismatch that remains on an outdated Pod or `is_capped`. Raises ConfigMismatchError for any other mismatch,
+    KubeError, or the errors of `check_interrupted`.
     """
     if not session.live_settings and not session.users:
         return []
@@ -499,11 +505,11 @@ def _endpoints(session: VerifySession) -> dict[Member, Endpoint]:
 
 
 def _setting_differences(session: VerifySession, pool: ConnectionPool) -> list[Difference]:
-    """Run `CONFIG GET` on every member, and return the directives that differ from the desired ones."""
-    desired = session.live_settings
+    """Run `CONFIG GET` on every member, and return the directives that differ from those for its Pod's memory limit."""
+    limits = read_limits(session.discovery)
 
     def config_get(connection: Client) -> Mapping[str, str]:
-        reply = connection.execute([("CONFIG", "GET", *desired)])[0]
+        reply = connection.execute([("CONFIG", "GET", *{*session.live_settings, *DIRECTIVES})])[0]
         if isinstance(reply, ValkeyctlError):
             raise reply
         return parse_config_get(reply) if isinstance(reply, list) else {}
@@ -513,9 +519,11 @@ def _setting_differences(session: VerifySession, pool: ConnectionPool) -> list[D
     for member in session.members:
         result = replies.get(member, {})
         actual = {} if isinstance(result, ValkeyctlError) else result
-        for name, value in changed_settings(desired, actual).items():
+        limit = limits.get(member, PodLimits())
+        for name, value in changed_settings(limit.fit(session.live_settings), actual).items():
             found = repr(actual[name]) if name in actual else "not reported"
-            mismatches.append(Difference(member, f"{name} on {member} is {found}, expected {value!r}"))
+            capped = name == MAXMEMORY and bool(limit.actual) and is_lower(int(actual.get(name, 0)), int(value))
+            mismatches.append(Difference(member, f"{name} on {member} is {found}, expected {value!r}", capped))
     return mismatches
 
 
@@ -571,9 +579,11 @@ def verify_modules(session: VerifySession, paths: Sequence[str]) -> None:
 def _report_mismatches(session: VerifySession, found: list[Difference]) -> list[str]:
     states = {pod_state.member: pod_state for pod_state in read_pod_states(session.discovery, session.members)}
     deferred = [diff for diff in found if diff.member in states and states[diff.member].outdated]
-    wrong = [diff for diff in found if diff not in deferred]
+    wrong = [diff for diff in found if diff not in deferred and not diff.is_capped]
     if not wrong:
-        return [f"{diff}; the Pod is outdated, and gets the change when it is replaced" for diff in deferred]
+        outdated = "the Pod is outdated, and gets the change when it is replaced"
+        capped = "its agent lowers it while fragmentation uses up the memory limit"
+        return [f"{diff}; {outdated if diff in deferred else capped}" for diff in found]
     shown = "; ".join(str(diff) for diff in wrong[:_MAX_LISTED])
     more = f"; and {len(wrong) - _MAX_LISTED} more" if len(wrong) > _MAX_LISTED else ""
     pods = {states[diff.member].pod for diff in wrong if diff.member in states}

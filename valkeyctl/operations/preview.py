@@ -19,9 +19,6 @@ from valkeyctl.operations.props import Props, is_unknown, settings_of, users_of
 # ----------------------------------------------------------------------------------------------------------------------
 # Changes to the topology, the version and the directives.
 
-NO_LIMIT = 0
-DEFAULT_EVICTION_POLICY = "noeviction"
-"""Valkey's default `maxmemory-policy`."""
 _MAX_LISTED = 8
 _RULE = re.compile(r"\(.*?\)(?= |$)|\S+")
 """An ACL rule, or a selector with its rules."""
@@ -49,7 +46,6 @@ def describe_changes(olds: Props, news: Props) -> Iterator[str]:
         describers = (
             _describe_topology_change,
             _describe_version_change,
-            _describe_memory_decrease,
             _describe_added_replicas,
             _describe_removed_shards,
         )
@@ -209,28 +205,6 @@ def _describe_removed_shards(olds: Props, news: Props) -> str:
     return f"delete the Pods of {leaving} after all their slots and keys have migrated{volumes}"
 
 
-def _describe_memory_decrease(olds: Props, news: Props) -> str:
-    """Describe a lower `maxmemory`, which a server applies immediately to its existing data.
-
-    The values in `settings` have the form that `CONFIG GET` returns, so `maxmemory` is in bytes.
-    """
-    before, after = olds.get("settings") or {}, news.get("settings") or {}
-    if is_unknown([before, after]) or not before or "maxmemory" not in after:
-        return ""
-    old, new = int(before.get("maxmemory", NO_LIMIT)), int(after["maxmemory"])
-    if new == NO_LIMIT or (old != NO_LIMIT and new >= old):
-        return ""
-    policy = str(after.get("maxmemory-policy") or DEFAULT_EVICTION_POLICY)
-    effect = "rejects writes" if policy == DEFAULT_EVICTION_POLICY else f"evicts keys immediately ({policy})"
-    hint = "; add the shards first, and lower it in a later update" if _has_more_shards(olds, news) else ""
-    return f"lower maxmemory from {old or 'no limit'} to {new} bytes: a server above the new limit {effect}{hint}"
-
-
-def _has_more_shards(olds: Props, news: Props) -> bool:
-    old, new = olds.get("shards"), news.get("shards")
-    return old is not None and new is not None and not is_unknown([old, new]) and int(new) > int(old)
-
-
 def _describe_added_replicas(olds: Props, news: Props) -> str:
     """Describe the replicas added to existing shards. Added and removed shards are previewed with their slots."""
     old_count, new_count = olds.get("replicas"), news.get("replicas")
@@ -304,9 +278,9 @@ def _describe_size(size: SlotSizes) -> str:
 
 
 def has_more_memory(olds: Props, news: Props) -> bool:
-    """Return whether `maxmemory` is raised or its limit removed. False unless both properties set it."""
-    old, new = (settings_of(props.get("settings")).get("maxmemory", "") for props in (olds, news))
-    return old.isdigit() and new.isdigit() and int(old) > 0 and (int(new) > int(old) or int(new) == 0)
+    """Return whether `maxmemory` may increase. Where the spec has none, a LimitRange may have supplied one."""
+    old, new = (int(settings_of(props.get("settings")).get("maxmemory", 0)) for props in (olds, news))
+    return old != new and not 0 < new < old
 
 
 def _count(number: int, noun: str) -> str:

@@ -41,6 +41,7 @@ from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.status import InstanceStatus, read_status
 from valkeyctl.kube.workloads import name_of, shard_of
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
+from valkeyctl.operations.memory.limits import settings_by_shard
 from valkeyctl.operations.pause import holds_data
 from valkeyctl.operations.progress import Engine, log_step
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
@@ -360,7 +361,10 @@ def deregister_departing_sentinels(
 
 @dataclass(frozen=True)
 class ShardScaleIn:
-    """The desired state after a scale-in. `slots` is any explicit layout; `settings` are the live directives."""
+    """The desired state after a scale-in.
+
+    `slots` is any explicit layout, `settings` are the live directives, and `revision` is that of the Pod template.
+    """
 
     shards: int
     replicas: int
@@ -368,6 +372,7 @@ class ShardScaleIn:
     settings: Mapping[str, str]
     port: int = 6379
     credentials: Mapping[str, str | None] | None = None
+    revision: str = ""
 
 
 def require_shard_capacity(ref: InstanceRef, desired: ShardScaleIn, engine: Engine, *, api_retry_s: float) -> None:
@@ -394,8 +399,9 @@ def require_shard_capacity(ref: InstanceRef, desired: ShardScaleIn, engine: Engi
         formed=True,
         leaving=leaving,
     )
+    settings = settings_by_shard(cluster.discovery, desired.settings, desired.shards, desired.revision)
     try:
-        CapacityCheck(cluster.dialer, desired.settings, engine.warn).needs_more_memory(
+        CapacityCheck(cluster.dialer, settings, engine.warn).needs_more_memory(
             spec, observe(spec, cluster.discovery(), cluster.dialer)
         )
     except BlockedError as error:

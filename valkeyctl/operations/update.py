@@ -30,6 +30,7 @@ from valkeyctl.kube.pods import TERMINATING, read_pod_states
 from valkeyctl.kube.status import EventRecorder, FailureDetails, InstanceStatus, read_status, write_status
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.config_check import verify_config, verify_modules
+from valkeyctl.operations.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.pod_wait import (
     EgressWatch,
     restore_replica_counts,
@@ -133,6 +134,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         reporter.record_steps(
             restore_selector_labels(context.api, read_pod_states(session.discovery, session.spec.all_members))
         )
+        prepare_lower_limit(session, context)
         updater.reconcile()
         for warning in verify_config(
             session,

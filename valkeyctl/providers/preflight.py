@@ -51,6 +51,7 @@ class PreflightProvider(Provider):
         the running instance does not allow. If a later resource rejected them, they would already be partly applied.
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
+        from valkeyctl.operations.memory.check import check_lower_memory  # noqa: PLC0415
         from valkeyctl.operations.preflight import checks, pod_templates, source, storage, users  # noqa: PLC0415
 
         refuse_move(olds, news)
@@ -79,6 +80,8 @@ class PreflightProvider(Provider):
                 source.check_source(olds, inputs)
                 checks.refuse_unsafe_changes(olds, inputs, running)
                 checks.check_version_change(olds, inputs)
+                if (olds or running) and (line := check_lower_memory(olds, inputs)):
+                    engine().log_planned(line, warn=True)
             checks.check_certificate(inputs, engine(), planning=True)
             users.check_user_secrets(inputs, engine(), planning=True)
             checks.warn_of_missing_classes(olds, inputs, engine())

@@ -134,7 +134,7 @@ def test_refused_large_key_migrates_after_the_rollout_that_raises_the_limit(
 @pytest.mark.core
 @pytest.mark.parametrize(
     ("old", "new", "more"),
-    [("1", "2", True), ("2", "1", False), ("1", "1", False), ("1", "0", True), ("0", "1", False), (None, "1", False)],
+    [("1", "2", True), ("2", "1", False), ("1", "1", False), ("1", "0", True), ("0", "1", True), (None, "1", True)],
 )
 def test_has_more_memory(old: str | None, new: str, *, more: bool) -> None:
     olds = {"settings": {"live": {"maxmemory": old}}} if old is not None else {}

@@ -15,7 +15,8 @@ from tests.dataplane.servers import Fleet
 from tests.example_module import compile_module
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
+from tests.unit.kube.pod_builders import PODS, SETS, pod, with_memory_limit, workload
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.kube.client import connect
@@ -115,6 +116,18 @@ def test_verification_waits_for_agent_to_apply_config(env: UpdateEnv, monkeypatc
     threading.Timer(0.5, lambda: env.config_set(SECOND, hz="10")).start()
     assert env.check() == []
     assert "hz on s0-1 is '50', expected '10'" in env.lines[0]
+
+
+def test_pod_with_less_memory_than_the_spec_needs_the_directives_for_its_own_limit(env: UpdateEnv) -> None:
+    with_memory_limit(env.fake.objects[f"{PODS}/sessions-{SECOND}"], spec=None, actual="128Mi")
+    directives = MemoryBudget(128 * MIB).directives()
+    with pytest.raises(ConfigMismatchError, match="maxmemory on s0-1 is '0'"):
+        env.check()
+    env.config_set(SECOND, **directives)
+    assert env.check() == []
+    env.config_set(SECOND, maxmemory="80mb")
+    (warning,) = env.check()
+    assert "fragmentation" in warning
 
 
 def test_mismatch_error_includes_latest_config_rejected_event(env: UpdateEnv) -> None:

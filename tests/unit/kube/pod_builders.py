@@ -79,6 +79,16 @@ def deployment_pod(shard: int, ordinal: int = 0, suffix: str = "x7k2p", *, minut
     return manifest
 
 
+def with_memory_limit(manifest: Object, *, spec: int | None, actual: str) -> Object:
+    """Give a Pod or Pod template the limit `actual`, and its agent the template's limit in bytes. Return `manifest`."""
+    variable = {"name": "SPEC_MEMORY_LIMIT", **({"value": str(spec)} if spec else {})}
+    manifest.setdefault("spec", {}).update(
+        containers=[{"name": "server", "resources": {"limits": {"memory": actual}}}],
+        initContainers=[{"name": "agent", "env": [variable]}],
+    )
+    return manifest
+
+
 def store(fake: FakeApi, *manifests: Object) -> None:
     """Store Pods and Deployments in the fake API server."""
     for manifest in manifests:

@@ -1,4 +1,4 @@
-"""Tests of the preview lines for changes of `maxmemory`, replicas, version, architecture and settings."""
+"""Tests of the preview lines for changes of replicas, version, architecture and settings."""
 
 import re
 from typing import Any
@@ -7,49 +7,6 @@ import pytest
 from pulumi.runtime import rpc
 
 from valkeyctl.operations.preview import describe_changes, describe_config_changes, describe_sentinel_changes
-
-
-def with_maxmemory(maxmemory: int, policy: str = "noeviction") -> dict[str, Any]:
-    return {"settings": {"maxmemory": str(maxmemory), "maxmemory-policy": policy}}
-
-
-@pytest.mark.parametrize(
-    ("olds", "news", "expected"),
-    [
-        (
-            with_maxmemory(200),
-            with_maxmemory(100),
-            "from 200 to 100 bytes: a server above the new limit rejects writes",
-        ),
-        (with_maxmemory(0), with_maxmemory(100), "from no limit to"),
-        ({"settings": {"hz": "10"}}, with_maxmemory(100), "from no limit to"),
-        (
-            with_maxmemory(200, "allkeys-lru"),
-            with_maxmemory(100, "allkeys-lru"),
-            "evicts keys immediately (allkeys-lru)",
-        ),
-        ({**with_maxmemory(200), "shards": 3}, {**with_maxmemory(100), "shards": 6}, "; add the shards first"),
-    ],
-)
-def test_lower_maxmemory_is_reported(olds: dict[str, Any], news: dict[str, Any], expected: str) -> None:
-    (line,) = describe_changes(olds, news)
-    assert expected in line
-
-
-@pytest.mark.parametrize(
-    ("olds", "news"),
-    [
-        ({}, with_maxmemory(100)),
-        (with_maxmemory(100), with_maxmemory(100)),
-        (with_maxmemory(100), with_maxmemory(200)),
-        (with_maxmemory(100), with_maxmemory(0)),
-        (with_maxmemory(200), {"settings": rpc.UNKNOWN}),
-        (with_maxmemory(200), {}),
-    ],
-    ids=["new", "unchanged", "more", "limit removed", "unknown", "omitted"],
-)
-def test_other_maxmemory_changes_are_not_reported(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    assert list(describe_changes(olds, news)) == []
 
 
 def sized(replicas: Any, shards: Any = 3.0, **more: Any) -> dict[str, Any]:

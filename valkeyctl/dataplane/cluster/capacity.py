@@ -40,13 +40,16 @@ DEFAULT_POLICY = "noeviction"
 _MAX_SHOWN = 4
 _UNKNOWN = Memory(0, "")
 
+ShardSettings = Mapping[int, Mapping[str, str]]
+"""Directives by shard. They differ if the Pods of a shard have less memory than the spec requests."""
+
 
 @dataclass(frozen=True)
 class OverfullShard:
-    """A shard that would exceed `maxmemory` after the migration. Sizes are in bytes.
+    """A shard that would exceed `maxmemory` after a change. Sizes are in bytes.
 
     Attributes:
-        needed: The estimated memory usage after the migration.
+        needed: The estimated memory usage after the change.
         limit: `maxmemory`.
         unevictable: The part of `needed` that `policy` cannot evict.
     """
@@ -57,26 +60,30 @@ class OverfullShard:
     unevictable: float
     policy: str
 
+    @classmethod
+    def of(cls, shard: int, needed: float, expiring: float, limit: int, policy: str) -> OverfullShard:
+        """Create the record of a shard in which keys with a TTL take `expiring` of the `needed` bytes."""
+        evictable = needed if policy.startswith("allkeys-") else expiring if policy.startswith("volatile-") else 0.0
+        return cls(shard, needed, limit, needed - evictable, policy)
+
     @property
     def rejects_writes(self) -> bool:
         """Return whether the shard would certainly reject writes."""
         return self.unevictable > OVERFULL_RATIO * self.limit
 
 
-def overfull_shards(
-    state: ClusterState, keys: Mapping[int, int], settings: Mapping[str, str]
-) -> tuple[OverfullShard, ...]:
+def overfull_shards(state: ClusterState, keys: Mapping[int, int], settings: ShardSettings) -> tuple[OverfullShard, ...]:
     """Return the shards that would grow and exceed `maxmemory`.
 
     Args:
         keys: The key count of each slot to migrate. A missing slot counts as empty.
-        settings: The `maxmemory` and `maxmemory-policy` that all servers are about to get. Missing settings default to
-            each server's live value.
+        settings: The `maxmemory` and `maxmemory-policy` that each shard is about to get. Missing settings default to
+            its primary's live value.
     """
     return _over_limit(state, *_net_bytes(state, keys), settings)
 
 
-def fits_without_counting(state: ClusterState, settings: Mapping[str, str]) -> bool:
+def fits_without_counting(state: ClusterState, settings: ShardSettings) -> bool:
     """Return whether every target could hold all the data of its sources, so that keys need not be counted.
 
     See `overfull_shards` for `settings`.
@@ -91,23 +98,20 @@ def _over_limit(
     state: ClusterState,
     incoming: Mapping[int, float],
     incoming_expiring: Mapping[int, float],
-    settings: Mapping[str, str],
+    settings: ShardSettings,
 ) -> tuple[OverfullShard, ...]:
     primaries = {shard.index: shard.primary for shard in decide_shards(state)}
     result: list[OverfullShard] = []
     for shard in range(state.spec.shards):
         primary = primaries.get(shard)
         memory = (primary.memory if primary is not None else None) or _UNKNOWN
-        limit, policy = (
-            int(settings.get(MAXMEMORY, memory.limit)),
-            settings.get(MAXMEMORY_POLICY, memory.policy) or DEFAULT_POLICY,
-        )
+        desired = settings.get(shard, {})
+        limit = int(desired.get(MAXMEMORY, memory.limit))
+        policy = desired.get(MAXMEMORY_POLICY, memory.policy) or DEFAULT_POLICY
         needs = memory.used + incoming[shard]
         if incoming[shard] <= 0 or not 0 < limit < needs:
             continue
-        expiring = memory.data * _fraction(memory.expiring, memory.keys) + incoming_expiring[shard]
-        evictable = needs if policy.startswith("allkeys-") else expiring if policy.startswith("volatile-") else 0.0
-        result.append(OverfullShard(shard, needs, limit, needs - evictable, policy))
+        result.append(OverfullShard.of(shard, needs, memory.expiring_data + incoming_expiring[shard], limit, policy))
     return tuple(result)
 
 
@@ -141,7 +145,7 @@ def capacity_blocked(shards: Sequence[OverfullShard]) -> Blocked | None:
     if not full:
         return None
     return Blocked(
-        f"the slots do not fit into the memory of their target shards: {_describe(full)}, and "
+        f"the slots do not fit into the memory of their target shards: {describe_overfull(full)}, and "
         f"`{full[0].policy}` would reject writes",
         "Increase `resources.limits.memory` or `config.maxmemory`, add shards, or revert the change to `shards` or "
         "the slot layout.",
@@ -155,11 +159,12 @@ def capacity_warning(shards: Sequence[OverfullShard]) -> str:
         return ""
     policy, over = shards[0].policy, sum(entry.needed - entry.limit for entry in shards)
     if shards[0].unevictable < shards[0].needed:
-        return f"`{policy}` will evict {format_bytes(over)} of keys: {_describe(shards)}"
-    return f"shards will be full, and `{policy}` will reject writes: {_describe(shards)}"
+        return f"`{policy}` will evict {format_bytes(over)} of keys: {describe_overfull(shards)}"
+    return f"shards will be full, and `{policy}` will reject writes: {describe_overfull(shards)}"
 
 
-def _describe(shards: Sequence[OverfullShard]) -> str:
+def describe_overfull(shards: Sequence[OverfullShard]) -> str:
+    """Return the usage and the `maxmemory` of the first few shards."""
     lines = [
         f"shard {entry.shard} would need {format_bytes(entry.needed, of=entry.limit)} of `maxmemory`"
         for entry in shards[:_MAX_SHOWN]
@@ -190,7 +195,7 @@ class CapacityCheck:
     """
 
     dialer: Dialer
-    settings: Mapping[str, str]
+    settings: ShardSettings
     warn: Callable[[str], None]
     keys: Mapping[int, int] | None = None
     _until: float | None = None
@@ -254,7 +259,7 @@ class CapacityCheck:
             memory = shard.primary.memory if shard.primary is not None and shard.index < state.spec.shards else None
             live = {MAXMEMORY: str(memory.limit), MAXMEMORY_POLICY: memory.policy} if memory is not None else {}
             for name, value in live.items():
-                if shard.primary is not None and self.settings.get(name, value) != value:
+                if shard.primary is not None and self.settings.get(shard.index, {}).get(name, value) != value:
                     return Wait(shard.primary.member, f"it has the desired {name}, before slots migrate")
         return None
 

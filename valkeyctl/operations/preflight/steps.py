@@ -179,6 +179,7 @@ def check_capacity(props: Props, engine: Engine) -> None:
         settings=settings_of(props),
         port=int(props.get("port") or 6379),
         credentials=props.get("credentials"),
+        revision=str(props.get("workload_revision") or ""),
     )
     require_shard_capacity(instance_ref_of(props), spec, engine, api_retry_s=WRITE_RETRY_S)
 

@@ -8,7 +8,13 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from valkeyctl.dataplane.cluster.capacity import CapacityCheck, capacity_blocked, capacity_warning, overfull_shards
+from valkeyctl.dataplane.cluster.capacity import (
+    CapacityCheck,
+    ShardSettings,
+    capacity_blocked,
+    capacity_warning,
+    overfull_shards,
+)
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.observe import observe
@@ -31,6 +37,7 @@ from valkeyctl.kube.pod_diagnosis import pod_conditions
 from valkeyctl.kube.pods import PodState, read_pod_states
 from valkeyctl.kube.status import InstanceStatus
 from valkeyctl.kube.workloads import kind_of, name_of
+from valkeyctl.operations.memory.limits import settings_by_shard
 from valkeyctl.operations.pod_wait import check_overloaded, drained_workloads, scale_down_drained_shards
 from valkeyctl.operations.primary_placement import with_placed_primaries
 from valkeyctl.operations.progress import Engine, Health
@@ -175,13 +182,18 @@ def _estimate_migration(
     keys = size.keys if size else {}
     over_capacity_now = overfull_shards(state, keys, {})
     # The desired settings are applied before slots migrate, so check the capacity with them too.
-    over_capacity = overfull_shards(state, keys, session.live_settings) if size else ()
+    over_capacity = overfull_shards(state, keys, _shard_settings(session)) if size else ()
     if size and not size.unknown and not over_capacity_now and not over_capacity:
         _fitting_key_counts[session.ref, session.spec.layout] = time.monotonic(), keys
     problem = capacity_warning(over_capacity)
     if (blocked := capacity_blocked(over_capacity)) is not None:
         problem = f"`pulumi up` will not migrate any slots: {blocked.reason}. {blocked.remedy}"
     return MigrationEstimate(size, migrated, problem), bool(over_capacity_now)
+
+
+def _shard_settings(session: ClusterSession) -> ShardSettings:
+    desired = session.desired
+    return settings_by_shard(session.discovery, desired.live_settings, desired.shards, desired.workload_revision)
 
 
 def _measure_slots(
@@ -207,7 +219,7 @@ class ClusterUpdater:
         self._topology, self._desired = topology, topology.desired
         self._context, self._reporter = context, context.reporter
         self._rollout = ClusterRollout(session, topology.rollout_options, self._pods, self._run_loop)
-        self._capacity = CapacityCheck(session.dialer, session.live_settings, context.engine.warn)
+        self._capacity = CapacityCheck(session.dialer, {}, context.engine.warn)
         self._migrate_after_rollout = False
         self._pods_lack_capacity = False
         self._last_view: View | None = None
@@ -217,7 +229,7 @@ class ClusterUpdater:
         """Raise BlockedError if the slots to migrate do not fit. The agents must not receive an impossible spec."""
         if not self._desired.layout_changed:
             return
-        spec = self.session.spec
+        spec, self._capacity.settings = self.session.spec, _shard_settings(self.session)
         checked_at, keys = _fitting_key_counts.get((self.session.ref, spec.layout), (float("-inf"), {}))
         if time.monotonic() - checked_at < KEY_COUNT_MAX_AGE_S:
             self._capacity.keys = keys

@@ -44,7 +44,7 @@ def view_with_usage(usage: float, policy: str = "noeviction", *, limit: int = LI
 def overfull(
     spec: Spec, observed: View, keys: Mapping[int, int] = EVENLY, settings: Mapping[str, str] | None = None
 ) -> tuple[OverfullShard, ...]:
-    return overfull_shards(ClusterState(spec, observed), keys, settings or {})
+    return overfull_shards(ClusterState(spec, observed), keys, dict.fromkeys(range(spec.shards), settings or {}))
 
 
 def explicit(layout: Layout) -> Spec:
@@ -84,7 +84,7 @@ def test_no_shard_is_overfull_when_data_fits_or_usage_is_unknown(observed: View,
 def test_key_count_is_skipped_when_entire_source_fits(usage: float, settings: Mapping[str, str], *, fits: bool) -> None:
     """The worst case is that all keys of the leaving shard are in one slot."""
     observed = view_with_usage(usage)
-    assert fits_without_counting(ClusterState(THREE, observed), settings) is fits
+    assert fits_without_counting(ClusterState(THREE, observed), dict.fromkeys(range(3), settings)) is fits
     in_one_slot = {next(iter(FOUR.layout[3])): len(FOUR.layout[3])}
     assert (overfull(THREE, observed, in_one_slot, settings) == ()) is fits
 

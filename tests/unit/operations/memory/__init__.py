@@ -1,0 +1,1 @@
+"""Tests of the handling of memory limits during an update."""

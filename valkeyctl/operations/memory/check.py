@@ -1,0 +1,139 @@
+"""The preflight check of a lower memory limit or `maxmemory` against the data that the servers hold."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from valkeyctl.dataplane.cluster.capacity import (
+    DEFAULT_POLICY,
+    MAXMEMORY_POLICY,
+    OverfullShard,
+    capacity_warning,
+    describe_overfull,
+)
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import Memory
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.pool import MAX_PARALLEL, STATUS_TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.operations.live_instance import find_instance
+from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower, limits_of, maxmemory_of, read_limits
+from valkeyctl.operations.memory.servers import read_servers
+from valkeyctl.operations.preflight.checks import settings_of, shards_of
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.preflight.pod_templates import PodTemplate
+from valkeyctl.operations.props import Props, instance_ref_of
+
+_NOT_CHECKED = "lower the memory without checking that the data fits: "
+
+
+@dataclass(frozen=True)
+class MemorySpec:
+    """The desired memory of each server. Sizes are in bytes, and None for no limit.
+
+    Attributes:
+        eviction_blocker: Why no key can be evicted in this update whatever the policy, or "".
+    """
+
+    limit: int | None
+    maxmemory: int | None
+    policy: str = DEFAULT_POLICY
+    eviction_blocker: str = ""
+
+
+def check_lower_memory(olds: Props, news: Props) -> str:
+    """Check the data against a lower limit or `maxmemory` in the inputs of `Preflight`. Read-only.
+
+    Returns a preview line if keys will be evicted or the data cannot be measured, and otherwise "". Raises
+    ChangeRefusedError if the data does not fit.
+    """
+    old, new = _memory_spec(olds), _memory_spec(news)
+    if not is_lower(new.limit, old.limit) and not is_lower(new.maxmemory, old.maxmemory):
+        return ""
+    if olds.get("paused"):
+        return f"{_NOT_CHECKED}the instance is paused. A server cannot start with more data than its limit"
+    try:
+        live = find_instance(
+            instance_ref_of(news), port=int(news.get("port") or 6379), credentials=news.get("credentials")
+        )
+        if live is None:
+            return ""
+        limits = read_limits(live.discovery)
+        with ConnectionPool(live.dialer, timeout_s=STATUS_TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+            servers = read_servers(pool, live.discovery())
+    except ValkeyctlError as error:
+        return f"{_NOT_CHECKED}{error.problem}" if olds else ""
+    # A replica stands in for a primary that does not respond.
+    by_role = sorted(servers.items(), key=lambda item: item[1].is_primary)
+    measured = {member.shard: (member, server.memory) for member, server in by_role}
+    adds_shards = (shards_of(news) or 1) > live.spec.shards
+    line = evaluate(new, dict(measured.values()), limits, adds_shards=adds_shards)
+    silent = [f"s{shard}" for shard in range(live.spec.shards) if shard not in measured]
+    return line or (f"{_NOT_CHECKED}no server of {', '.join(silent)} responds" if silent and olds else "")
+
+
+def _memory_spec(props: Props) -> MemorySpec:
+    settings = settings_of(props)
+    templates = [PodTemplate(*entry).template for entry in json.loads(props.get("pod_templates") or "[]")]
+    blocker = "an instance that replicates a source evicts no keys" if props.get("source") else ""
+    return MemorySpec(
+        limits_of(dict(templates[0])).actual if templates else None,
+        maxmemory_of(settings),
+        settings.get(MAXMEMORY_POLICY) or DEFAULT_POLICY,
+        "an update that pauses the instance evicts no keys" if props.get("paused") else blocker,
+    )
+
+
+def evaluate(
+    spec: MemorySpec,
+    servers: Mapping[Member, Memory],
+    limits: Mapping[Member, PodLimits],
+    *,
+    adds_shards: bool = False,
+) -> str:
+    """Return the preview line about evictions, or "". Raises ChangeRefusedError if the data does not fit. Pure.
+
+    `servers` has one member of each shard. Only a bound below the server's current one counts, so that a full instance
+    can be changed in other ways, and an unfinished increase can be reverted.
+    """
+    policy = DEFAULT_POLICY if spec.eviction_blocker else spec.policy
+    hint = " Or add the shards first, and lower the memory in a later update." if adds_shards else ""
+    overfull = [
+        OverfullShard.of(member.shard, memory.used, memory.expiring_data, spec.maxmemory, policy)
+        for member, memory in sorted(servers.items())
+        if spec.maxmemory and is_lower(spec.maxmemory, memory.limit) and memory.used > spec.maxmemory
+    ]
+    if stuck := [shard for shard in overfull if shard.unevictable > shard.limit]:
+        reason = "too few keys have a TTL for `{}`" if policy.startswith("volatile-") else "`{}` would reject writes"
+        raise ChangeRefusedError(
+            "the data does not fit into the lower `maxmemory`; nothing was changed",
+            cause=f"{describe_overfull(stuck)}, and {spec.eviction_blocker or reason.format(policy)}",
+            remedy=_remedy(spec, max(shard.needed for shard in stuck)) + hint,
+        )
+    for member, memory in sorted(servers.items()):
+        # This matters only if `config.maxmemory` is 0 or close to the limit.
+        remaining = min(memory.used, spec.maxmemory or memory.used)
+        shrinks = is_lower(spec.limit, limits.get(member, PodLimits()).actual)
+        if spec.limit and shrinks and remaining > MemoryBudget(spec.limit).throttle_at:
+            raise ChangeRefusedError(
+                f"the data does not fit into a memory limit of {format_limit(spec.limit)}; nothing was changed",
+                cause=f"shard {member.shard} would need {format_bytes(remaining, of=spec.limit)}, which leaves no "
+                "room for buffers and forks",
+                remedy=f"Set `resources.limits.memory` to at least {format_limit(limit_for(remaining))}, or lower "
+                f"`config.maxmemory`.{hint}",
+            )
+    return f"lower `maxmemory`: {capacity_warning(overfull)}" if overfull else ""
+
+
+def _remedy(spec: MemorySpec, needed: float) -> str:
+    limit = limit_for(math.ceil(needed))
+    changes: list[str] = []
+    if is_lower(spec.limit, limit):
+        changes.append(f"`resources.limits.memory` to at least {format_limit(limit)}")
+    if spec.limit is None or spec.maxmemory != MemoryBudget(spec.limit).maxmemory:
+        changes.append(f"`config.maxmemory` to at least {math.ceil(needed / MIB)}mb")
+    return f"Set {' and '.join(changes)}, or delete keys first."
