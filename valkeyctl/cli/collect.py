@@ -17,11 +17,12 @@ from valkeyctl.cli.members import (
     SourceOverview,
     certificate_conditions,
     cluster_rows,
-    memory_conditions,
     replication_rows,
     sentinel_rows,
     source_overview,
+    with_limits,
 )
+from valkeyctl.cli.memory import limit_conditions, memory_conditions
 from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
@@ -75,6 +76,7 @@ from valkeyctl.kube.replication import (
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
 from valkeyctl.kube.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
 from valkeyctl.kube.workloads import list_workloads, requested_members
+from valkeyctl.operations.memory.limits import PodLimits, read_limits
 
 _MAX_PARALLEL = 4
 
@@ -233,10 +235,11 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
     else:
         try:
             observation = _OBSERVERS[found.architecture](discovery, found, transport)
+            limits = read_limits(discovery)
         except ValkeyctlError as error:
             result = _unreachable(recorded, discovery, found, error)
         else:
-            result = _current(recorded, found.status, observation)
+            result = _current(recorded, found.status, observation, limits)
     if (source := found.desired.source) is not None:
         from valkeyctl.operations.topology.source import request_report  # noqa: PLC0415 - slow import
 
@@ -272,7 +275,9 @@ def _recorded(api: Api, found: FoundInstance) -> Overview:
     )
 
 
-def _current(recorded: Overview, status: InstanceStatus | None, observation: _Observation) -> Overview:
+def _current(
+    recorded: Overview, status: InstanceStatus | None, observation: _Observation, limits: Mapping[Member, PodLimits]
+) -> Overview:
     """Build the overview of an instance whose servers were queried."""
     pods, todo, phase = observation.pods, observation.todo, observation.report.phase
     bootstrap = status.incomplete_bootstrap if status else None
@@ -283,14 +288,14 @@ def _current(recorded: Overview, status: InstanceStatus | None, observation: _Ob
     failure = _failure(status, pods) if status and (todo or rollout or phase is not Phase.READY) else ""
     # If the user has to fix a Pod, omit the steps that wait for a missing Pod.
     steps = (line for line in todo if not (hints and line.wait_reason is WaitReason.POD_MISSING))
-    memory = memory_conditions(observation.outcomes.values())
+    memory = (*memory_conditions(observation.outcomes.values()), *limit_conditions(limits, observation.outcomes, pods))
     configured = status.desired.conditions if status and status.desired else ()
     unfilled = [bootstrap.condition] if bootstrap else []
     return replace(
         recorded,
         phase=str(phase),
         conditions=(*observation.report.conditions, *memory, *pod_conditions(pods), *configured, *unfilled),
-        members=observation.members,
+        members=with_limits(observation.members, pods, limits),
         sentinels=observation.sentinels,
         advice=(
             *hints,

@@ -1,25 +1,25 @@
-"""The table rows of members and Sentinels, and warnings about memory and certificates."""
+"""The table rows of members and Sentinels, and the warning about certificates."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Address, Spec
-from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.dataplane.model import Address, Member, Spec
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.tls import verify_certificates
-from valkeyctl.dataplane.view import Absent, Condition, NodeView, Role, Status, View, join_truncated
+from valkeyctl.dataplane.view import Absent, Condition, NodeView, Role, Status, View
 from valkeyctl.kube.client import Api
 from valkeyctl.kube.pod_diagnosis import pod_remarks, unreachable_reason
 from valkeyctl.kube.pods import PodState
 from valkeyctl.kube.replication import ReplicationObservation
 from valkeyctl.kube.secrets import read_certificates
+from valkeyctl.operations.memory.limits import PodLimits
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The rows of the tables in `valkeyctl status`.
@@ -33,6 +33,9 @@ class MemberOverview:
         lag: The replication lag of a replica.
         used_memory: The memory that counts toward `max_memory`.
         max_memory: The server's `maxmemory`, or 0 if it has no limit.
+        resident_memory: The resident set size of the server process.
+        memory_limit: The memory limit that the server's container has, or None if it has none.
+        spec_memory_limit: That limit in the Pod's template.
     """
 
     pod: str
@@ -47,6 +50,9 @@ class MemberOverview:
     shard: int = 0
     used_memory: int | None = None
     max_memory: int | None = None
+    resident_memory: int | None = None
+    memory_limit: int | None = None
+    spec_memory_limit: int | None = None
 
 
 @dataclass(frozen=True)
@@ -152,9 +158,17 @@ def _member_row(pod: PodState, outcome: object, zones: Mapping[str, str], proble
     problems = [*problems, *pod_remarks(pod)]
     if outcome.role is Role.REPLICA and outcome.link is not None and not outcome.link.up:
         problems.append("full sync in progress" if outcome.link.syncing else "replication link down")
-    if outcome.memory is not None:
-        row = replace(row, used_memory=outcome.memory.counted, max_memory=outcome.memory.limit)
+    if (memory := outcome.memory) is not None:
+        row = replace(row, used_memory=memory.counted, max_memory=memory.limit, resident_memory=memory.resident)
     return replace(row, role=str(outcome.role), keys=outcome.keys, version=outcome.version, problem="; ".join(problems))
+
+
+def with_limits(
+    rows: Sequence[MemberOverview], pods: Sequence[PodState], limits: Mapping[Member, PodLimits]
+) -> list[MemberOverview]:
+    """Return the rows with the memory limits of their Pods."""
+    by_pod = {pod.pod: limits.get(pod.member, PodLimits()) for pod in pods}
+    return [replace(row, memory_limit=by_pod[row.pod].actual, spec_memory_limit=by_pod[row.pod].spec) for row in rows]
 
 
 def _lag(primary_offset: int | None, offset: int) -> int | None:
@@ -208,34 +222,6 @@ def _sentinel_row(
         version=outcome.version,
         problem="; ".join(problems),
     )
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The warning about primaries that reject writes because they have reached `maxmemory`.
-
-
-def memory_conditions(outcomes: Iterable[object]) -> tuple[Condition, ...]:
-    """Return a false MemoryAvailable condition if a primary rejects writes for lack of memory, and otherwise ().
-
-    `outcomes` has the result for each member. The condition is deliberately not part of the data plane's report: the
-    instance still matches its spec, and the amount of data must not make `pulumi up` fail or detect drift.
-    """
-    full = [
-        (server.member, server.memory)
-        for server in outcomes
-        if isinstance(server, NodeView | ServerView) and server.role is Role.PRIMARY
-        if server.memory is not None and server.memory.rejects_writes
-    ]
-    if not full:
-        return ()
-    usage = join_truncated(
-        f"{member} uses {format_bytes(memory.counted, of=memory.limit)} of its `maxmemory`" for member, memory in full
-    )
-    message = (
-        f"{usage}, and `{full[0][1].policy}` makes it reject writes with OOM. Raise "
-        "`resources.limits.memory` or `config.maxmemory`, or delete keys"
-    )
-    return (Condition("MemoryAvailable", Status.FALSE, "MaxmemoryReached", message),)
 
 
 # ----------------------------------------------------------------------------------------------------------------------

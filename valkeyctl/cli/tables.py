@@ -17,6 +17,7 @@ from valkeyctl.cli.doctor import Finding, Level
 from valkeyctl.cli.logs import LogLine
 from valkeyctl.cli.members import MemberOverview, SentinelOverview, SourceOverview
 from valkeyctl.dataplane.view import Condition
+from valkeyctl.operations.memory.limits import format_limit
 
 _COLORS = {"Ready": "green", "Initializing": "yellow", "Rebalancing": "yellow", "Degraded": "yellow", "Paused": "cyan"}
 _MAX_STEPS_SHOWN = 8
@@ -85,7 +86,7 @@ def _member_table(members: Sequence[MemberOverview]) -> Table:
     # Only the shards of a cluster have slots.
     if sharded := any(member.slots for member in members):
         table.add_column("slots", no_wrap=True)
-    for column in ("keys", "memory", "lag"):
+    for column in ("keys", "memory", "limit", "lag"):
         table.add_column(column, justify="right", no_wrap=True)
     for column in ("node", "zone", "version"):
         table.add_column(column, no_wrap=True)
@@ -99,6 +100,7 @@ def _member_table(members: Sequence[MemberOverview]) -> Table:
             *([member.slots] if sharded else []),
             "" if member.keys is None else f"{member.keys:,}",
             _memory(member),
+            _limit(member),
             "" if member.lag is None else f"{member.lag:,} B",
             member.node,
             member.zone,
@@ -114,6 +116,14 @@ def _memory(member: MemberOverview) -> str:
         return ""
     share = f" ({member.used_memory / member.max_memory:.0%})" if member.max_memory else ""
     return f"{member.used_memory / _MIB:,.0f} MiB{share}"
+
+
+def _limit(member: MemberOverview) -> str:
+    """Format the memory limit of a server's container, with the share of it that is resident."""
+    if member.memory_limit is None:
+        return ""
+    share = f" ({member.resident_memory / member.memory_limit:.0%})" if member.resident_memory else ""
+    return f"{format_limit(member.memory_limit)}{share}"
 
 
 def _sentinel_table(sentinels: Sequence[SentinelOverview]) -> Table:

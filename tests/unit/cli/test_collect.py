@@ -396,6 +396,9 @@ def test_json_output_has_stable_keys(api: Api, fake: FakeApi, tmp_path: Path) ->
         "shard",
         "usedMemory",
         "maxMemory",
+        "residentMemory",
+        "memoryLimit",
+        "specMemoryLimit",
     }
     assert set(observed[0]["members"][0]) == keys
     assert set(observed[0]["conditions"][0]) == {"type", "status", "reason", "message"}

@@ -129,7 +129,7 @@ def test_status_omits_waits_for_pods_that_cannot_start() -> None:
     report: Any = SimpleNamespace(phase=Phase.DEGRADED, conditions=(), server_version="")
     todo = [PlanLine(TEXT, wait_reason=WaitReason.POD_MISSING), PlanLine("wait until it has a running Pod")]
     observation = collect._Observation(report, [BAD_IMAGE], {}, todo)
-    assert collect._current(collect.Overview("valkey", "sessions", ""), None, observation).todo == (todo[1],)
+    assert collect._current(collect.Overview("valkey", "sessions", ""), None, observation, {}).todo == (todo[1],)
 
 
 def test_status_shows_the_cause_of_an_unreachable_member_without_its_address() -> None:

@@ -1,0 +1,94 @@
+"""The conditions about memory that only `valkeyctl status` reports.
+
+They are deliberately not part of the data plane's report: the instance still matches its spec, and the amount of data
+must not make `pulumi up` fail or detect drift.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from valkeyctl.dataplane.info import Memory
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.dataplane.replication.model import ServerView
+from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, join_truncated
+from valkeyctl.kube.labels import SERVER_CONTAINER
+from valkeyctl.kube.pods import PodState
+from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower
+
+CROWDED_SHARE = 0.85
+"""The share of the limit above which resident memory uses up what the budget keeps for copy-on-write."""
+_EXECUTABLE_BYTES = 8 * MIB
+"""The part of the resident memory that the executable and its libraries take. The kernel can reclaim it."""
+
+
+def memory_conditions(outcomes: Iterable[object]) -> tuple[Condition, ...]:
+    """Return a false MemoryAvailable condition if a primary rejects writes for lack of memory, and otherwise ().
+
+    `outcomes` has the result for each member.
+    """
+    full = [
+        (server.member, server.memory)
+        for server in outcomes
+        if isinstance(server, NodeView | ServerView) and server.role is Role.PRIMARY
+        if server.memory is not None and server.memory.rejects_writes
+    ]
+    if not full:
+        return ()
+    usage = join_truncated(
+        f"{member} uses {format_bytes(memory.counted, of=memory.limit)} of its `maxmemory`" for member, memory in full
+    )
+    message = (
+        f"{usage}, and `{full[0][1].policy}` makes it reject writes with OOM. Raise "
+        "`resources.limits.memory` or `config.maxmemory`, or delete keys"
+    )
+    return (Condition("MemoryAvailable", Status.FALSE, "MaxmemoryReached", message),)
+
+
+def limit_conditions(
+    limits: Mapping[Member, PodLimits], outcomes: Mapping[Member, object], pods: Sequence[PodState]
+) -> Iterator[Condition]:
+    """Yield false conditions for memory limits that differ from the spec, or that leave too little headroom."""
+    differing: dict[PodLimits, list[Member]] = {}
+    for member, limit in sorted(limits.items()):
+        if limit.actual != limit.spec:
+            differing.setdefault(PodLimits(limit.spec, limit.actual), []).append(member)
+    for limit, members in differing.items():
+        yield _difference(limit, members)
+    killed = {
+        pod.member for pod in pods if pod.container == SERVER_CONTAINER and (pod.recent_oom_kill or pod.out_of_memory)
+    }
+    crowded: dict[str, int] = {}
+    for member, limit in sorted(limits.items()):
+        server = outcomes.get(member)
+        memory = server.memory if isinstance(server, NodeView | ServerView) else None
+        if limit.actual and (found := _headroom_problem(limit.actual, memory, was_killed=member in killed)):
+            crowded[f"{member} {found[0]}"] = limit_for(found[1])
+    if crowded:
+        advice = f"Raise the memory limit to {format_limit(max(crowded.values()))}, or lower `config.maxmemory`"
+        yield Condition("MemoryHeadroom", Status.FALSE, "NearLimit", f"{join_truncated(crowded)}. {advice}")
+
+
+def _difference(limit: PodLimits, members: Sequence[Member]) -> Condition:
+    actual, spec = (format_limit(size) if size else "none" for size in (limit.actual, limit.spec))
+    reason, effect = "HigherThanSpec", "A higher limit does not raise `maxmemory`; set `resources.limits.memory`"
+    if is_lower(limit.actual, limit.spec):
+        reason, effect = "LowerThanSpec", "`maxmemory` follows the lower limit"
+    subject = f"{members[0]}{f' and {len(members) - 1} more' if members[1:] else ''}"
+    message = f"the memory limit of {subject} is {actual}, and the spec has {spec}. {effect}"
+    return Condition("MemoryLimitAsSpecified", Status.FALSE, reason, message)
+
+
+def _headroom_problem(limit: int, memory: Memory | None, *, was_killed: bool) -> tuple[str, int] | None:
+    """Return why the limit is too low, and the bytes that a sufficient limit must have room for, or None."""
+    if was_killed:
+        return f"was OOM-killed at its limit of {format_limit(limit)}", limit
+    if memory is None:
+        return None
+    if memory.resident - _EXECUTABLE_BYTES > CROWDED_SHARE * limit:
+        return f"uses {memory.resident / limit:.0%} of its limit", max(memory.resident, memory.limit)
+    if memory.limit > MemoryBudget(limit).throttle_at:
+        return f"has a `maxmemory` of {memory.limit / limit:.0%} of its limit", memory.limit
+    return None
