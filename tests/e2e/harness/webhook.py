@@ -1,11 +1,11 @@
-"""A mutating admission webhook that rewrites the images of new Pods, as registry mirrors and image verifiers do."""
+"""A mutating admission webhook for new Pods, as registry mirrors and the Vertical Pod Autoscaler use."""
 
 import base64
 import json
 import socket
 import threading
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -19,9 +19,24 @@ from tests.e2e.harness.kube import Kube, Object
 _WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
 
 
+def rewriting_images(
+    kube: Kube, namespace: str, folder: Path, rewrite: Callable[[str], str]
+) -> AbstractContextManager[None]:
+    """Apply `rewrite` to every image of the Pods that are created in `namespace` during the block."""
+
+    def patch(pod: Object) -> list[Object]:
+        return [
+            {"op": "replace", "path": f"/spec/{field}/{index}/image", "value": rewrite(container["image"])}
+            for field in ("initContainers", "containers")
+            for index, container in enumerate(pod["spec"].get(field, []))
+        ]
+
+    return patching_pods(kube, namespace, folder, patch)
+
+
 @contextmanager
-def rewriting_images(kube: Kube, namespace: str, folder: Path, rewrite: Callable[[str], str]) -> Generator[None]:
-    """Apply `rewrite` to every image of the Pods that are created in `namespace` during the block.
+def patching_pods(kube: Kube, namespace: str, folder: Path, patch: Callable[[Object], list[Object]]) -> Generator[None]:
+    """Apply the JSON patch that `patch` returns to each Pod that is created in `namespace` during the block.
 
     The webhook runs in this process, and keeps its certificates in `folder`.
     """
@@ -29,7 +44,7 @@ def rewriting_images(kube: Kube, namespace: str, folder: Path, rewrite: Callable
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             review = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-            body = json.dumps({**review, "request": None, "response": _response(review["request"], rewrite)}).encode()
+            body = json.dumps({**review, "request": None, "response": _response(review["request"], patch)}).encode()
             self.send_response(200)
             self.send_header("Content-Type", "application/json")
             self.send_header("Content-Length", str(len(body)))
@@ -43,7 +58,7 @@ def rewriting_images(kube: Kube, namespace: str, folder: Path, rewrite: Callable
     with ThreadingHTTPServer((address, 0), Handler) as server:
         server.socket = authority.server(address).wrap_socket(server.socket, server_side=True)
         webhook = {
-            "name": "images.example.com",
+            "name": "pods.example.com",
             "admissionReviewVersions": ["v1"],
             "sideEffects": "None",
             "timeoutSeconds": 30,
@@ -63,13 +78,8 @@ def rewriting_images(kube: Kube, namespace: str, folder: Path, rewrite: Callable
             kube.request("DELETE", f"{_WEBHOOKS}/{namespace}")
 
 
-def _response(request: Object, rewrite: Callable[[str], str]) -> Object:
-    patch = [
-        {"op": "replace", "path": f"/spec/{field}/{index}/image", "value": rewrite(container["image"])}
-        for field in ("initContainers", "containers")
-        for index, container in enumerate(request["object"]["spec"].get(field, []))
-    ]
-    encoded = base64.b64encode(json.dumps(patch).encode()).decode()
+def _response(request: Object, patch: Callable[[Object], list[Object]]) -> Object:
+    encoded = base64.b64encode(json.dumps(patch(request["object"])).encode()).decode()
     return {"uid": request["uid"], "allowed": True, "patchType": "JSONPatch", "patch": encoded}
 
 
