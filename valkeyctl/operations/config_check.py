@@ -17,7 +17,6 @@ from valkeyctl.dataplane.info import changed_settings, directive, loadmodule_dir
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
 from valkeyctl.dataplane.model import Endpoint, Member, one_line
 from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.user_check import RulesRejectedError, rules_rejected, try_rules, user_differences
 from valkeyctl.dataplane.users import UserSpec
 from valkeyctl.kube.client import Api, Object, path_of
 from valkeyctl.kube.discovery import MemberDiscovery
@@ -33,6 +32,7 @@ from valkeyctl.kube.labels import (
 from valkeyctl.kube.pods import NO_CAPACITY_REASONS, exit_message_of, pod_state_of, read_pod_states
 from valkeyctl.kube.portforward import dialer_for
 from valkeyctl.kube.secrets import read_credentials, read_user_secret
+from valkeyctl.operations.auth.user_check import RulesRejectedError, rules_rejected, try_rules, user_differences
 from valkeyctl.operations.memory.limits import PodLimits, is_lower, read_limits
 from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import InstanceRef

@@ -18,10 +18,10 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.fake_dry_run_node import DryRunNode
 from valkeyctl.dataplane.acl import DEFAULT_RULES, password_hash
 from valkeyctl.dataplane.client import Client
-from valkeyctl.dataplane.user_check import RulesRejectedError, user_differences
 from valkeyctl.dataplane.users import UserSpec
 from valkeyctl.kube.errors import SecretMissingError
 from valkeyctl.kube.serialization import encode
+from valkeyctl.operations.auth.user_check import RulesRejectedError, user_differences
 from valkeyctl.providers.preflight import PreflightProvider
 
 __all__ = ["fleet", "servers"]
