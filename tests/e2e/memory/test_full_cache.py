@@ -39,10 +39,9 @@ def metric(cache: FullCache, pod: str, name: str) -> float:
 
 
 @contextmanager
-def unread(cache: FullCache, pod: str, *commands: str, first: str = "PING") -> Generator[None]:
-    """Send commands as an administrator on a connection that reads none of their replies, only that of `first`."""
+def unread(cache: FullCache, pod: str, *commands: str) -> Generator[None]:
+    """Send commands as an administrator on a connection that reads none of their replies."""
     with direct.connect(cache.instance.pods()[pod]) as server:
-        server.execute(*first.split())
         server.send(*commands)
         yield
 
@@ -71,9 +70,10 @@ def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
         return info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == info["rdb_bgsave_in_progress"] == "0"
 
     with cache.under_load() as flood:
-        # A backup whose upload hangs.
-        with unread(cache, primary, "SYNC", first="REPLCONF capa eof rdb-only 1"):
-            eventually("the child is ended", lambda: primary in events(cache, "ChildProcessEnded"), timeout_s=TIMEOUT_S)
+        cache.command(primary, "CONFIG SET rdb-key-save-delay 1000000")
+        cache.command(primary, "BGSAVE SCHEDULE")
+        eventually("the child is ended", lambda: primary in events(cache, "ChildProcessEnded"), timeout_s=TIMEOUT_S)
+        cache.command(primary, "CONFIG SET rdb-key-save-delay 0")
         for pod in (primary, replica):
             saves = int(cache.info(pod)["rdb_saves"])
             eventually("no child is running", lambda pod=pod: is_idle(pod), timeout_s=TIMEOUT_S)
