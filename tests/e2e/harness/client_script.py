@@ -286,7 +286,8 @@ def _patient_connection(host: str) -> Any:
     client = client_of(host)
     node = client if ":" in host else client.get_valkey_connection(client.get_node_from_key("{flood}"))
     connection = node.connection_pool.get_connection("SET")
-    connection._sock.settimeout(60)
+    connection.socket_timeout = 60
+    connection.disconnect()  # The next command connects with that timeout.
     return connection
 
 
