@@ -312,6 +312,8 @@ def _defaults(args: Settings) -> dict[str, str]:
         # The AOF holds all but the last second of writes, so additional RDB snapshots would only cost forks.
         "appendonly": "yes" if persistent else "no",
         "save": "",
+        # With Valkey's 10, evicting small keys cannot keep up with writes of large ones. This allows 4 ms per command.
+        "maxmemory-eviction-tenacity": "25",
         **(tls.client_auth_directive(args.tls.client_auth) if args.tls else {}),
     }
 

@@ -208,6 +208,11 @@ def defaults() -> Iterator[str]:
                 "The remainder is for buffers, and for copy-on-write pages during a fork.",
             ),
             (
+                "`maxmemory-eviction-tenacity`",
+                "25",
+                "With Valkey's 10, evicting small keys cannot keep up with writes of large ones.",
+            ),
+            (
                 "`maxmemory-clients`",
                 "An eighth of the memory limit",
                 "Clients that read their replies too slowly are disconnected before the server runs out of memory.",

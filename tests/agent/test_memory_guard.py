@@ -17,6 +17,7 @@ from tests.agent.pods import Pod
 from tests.agent.topologies import LEASE, LEASE_DURATION_S, MANUAL, SENTINEL, formed_group
 from tests.core import core_on
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
+from valkeyctl.dataplane.model import Member
 
 LIMIT, IDLE = 256 * MIB, 100 * MIB
 THROTTLED, CRITICAL = MemoryBudget(LIMIT).critical_at - 1, MemoryBudget(LIMIT).critical_at
@@ -49,18 +50,18 @@ def _replace(path: Path, text: str) -> None:
     path.with_suffix(".new").replace(path)
 
 
-def info(pods: GroupPods) -> dict[str, Any]:
-    with pods.client(FIRST) as client:
+def info(pods: GroupPods, member: Member = FIRST) -> dict[str, Any]:
+    with pods.client(member) as client:
         return cast("dict[str, Any]", client.info())
 
 
-def throttle(pods: GroupPods, used: int = THROTTLED) -> None:
-    """Start a `BGSAVE` on the primary that never ends, report `used` bytes, and wait until writes are paused."""
-    pod = pods.pods[FIRST]
+def throttle(pods: GroupPods, member: Member = FIRST, used: int = THROTTLED) -> None:
+    """Start a `BGSAVE` on a member that never ends, report `used` bytes, and wait until the primary is paused."""
+    pod = pods.pods[member]
     assert info(pods)["paused_actions"] == "none"
-    pods.execute(FIRST, "CONFIG", "SET", "rdb-key-save-delay", 10_000_000)
-    pods.execute(FIRST, "BGSAVE")
-    children = subprocess.check_output(["pgrep", "-P", str(info(pods)["process_id"])], text=True)
+    pods.execute(member, "CONFIG", "SET", "rdb-key-save-delay", 10_000_000)
+    pods.execute(member, "BGSAVE")
+    children = subprocess.check_output(["pgrep", "-P", str(info(pods, member)["process_id"])], text=True)
     _replace(pod.folder / "cgroup.procs", children)
     report(pod, used)
     eventually(lambda: info(pods)["paused_actions"] == "write", pods)
@@ -105,3 +106,11 @@ def test_child_is_ended_without_the_agent(version: str) -> None:
         pods.pods[FIRST].kill_agent()
         report(pods.pods[FIRST], CRITICAL)
         eventually(lambda: not info(pods)["rdb_bgsave_in_progress"] and info(pods)["paused_actions"] == "none", pods)
+
+
+def test_replica_pauses_its_primary_and_keeps_applying_the_stream(version: str) -> None:
+    with formed_group(version, SENTINEL, replicas=1) as (pods, _):
+        throttle(pods, SECOND)
+        assert info(pods, SECOND)["paused_actions"] == "none"
+        eventually(lambda: not info(pods, SECOND)["rdb_bgsave_in_progress"], pods)
+        assert pods.settled(FIRST)

@@ -112,7 +112,7 @@ class Agent:
             beat()
         from valkeyctl.agent.memory.guard import MemoryGuard  # noqa: PLC0415 - slow import
 
-        MemoryGuard(self._environment, self._local, self._log).run(stopping, beat)
+        MemoryGuard(self._environment, self._topology, self._log).run(stopping, beat)
 
     def _start_metrics(self) -> None:
         status = StatusWatch(self._environment, self._local.api, self._log)

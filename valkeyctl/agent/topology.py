@@ -131,6 +131,10 @@ class AgentTopology(Protocol):
         """Return the addresses of the other members' agents."""
         ...
 
+    def connect_to_upstream(self) -> client.ServerConnection:
+        """Return an authenticated connection to the member that the local server replicates. Raises OSError."""
+        ...
+
     def routes(self) -> Mapping[str, http.Route]:
         """Return the HTTP routes other than the probes, by path."""
         ...
@@ -208,6 +212,13 @@ class ClusterAgentTopology:
         ]
         # Seed the peer addresses from the previous server's nodes.conf.
         self.peers.update_from_node_table(files.node_table())
+
+    def connect_to_upstream(self) -> client.ServerConnection:
+        """Connect to the primary's address in `INFO replication`."""
+        info = self.local.monitor.state.fields
+        if "master_host" not in info:
+            raise ConnectionError("the server is not a replica")
+        return self.local.connect_to(info["master_host"], int(info["master_port"]))
 
     def routes(self) -> Mapping[str, http.Route]:
         """Return the peer API."""
@@ -317,6 +328,12 @@ class ReplicationAgentTopology:
         ]
         if self._lease_mode is not None:
             monitor.listeners.append(self._lease_mode.on_poll)
+
+    def connect_to_upstream(self) -> client.ServerConnection:
+        """Connect to the primary if it is a member. A source outside the instance must not get the password."""
+        if (upstream := self._last_upstream) is None:
+            raise ConnectionError("the server replicates no member")
+        return self._connect_to_member(upstream)
 
     def routes(self) -> Mapping[str, http.Route]:
         """Return the peer API, including the routes of Lease failover, and the report on the source."""

@@ -84,6 +84,7 @@ def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
                 timeout_s=TIMEOUT_S,
             )
     assert (cache.roles()[0], flood.errors) == (primary, {})
+    assert replica in events(cache, "WritesThrottled")
     assert primary in events(cache, "WritesThrottled")
     assert metric(cache, primary, "write_throttle_seconds_total") > 0
     assert metric(cache, primary, "children_ended_total") > 0
@@ -137,6 +138,17 @@ def test_greedy_clients_and_fragmentation(sandbox: Sandbox, version: str) -> Non
         eventually("maxmemory is lowered", lambda: int(cache.info(primary)["maxmemory"]) < default, timeout_s=TIMEOUT_S)
         assert stack.up("--expect-no-changes").changes() == {}
     assert cache.info(primary)["run_id"] == before["run_id"]
+    cache.command(primary, "FLUSHALL SYNC")
+    eventually("maxmemory is restored", lambda: int(cache.info(primary)["maxmemory"]) == default, timeout_s=TIMEOUT_S)
+
+    # Large values in a cache that is full of small ones, whose eviction frees no page for a long time.
+    overwrite = "for _ = 1, 5000 do server.call('set', math.random(220000), string.rep('x', 1000)) end"
+    for seed in range(90):
+        script(f"math.randomseed({seed}) {overwrite}")
+    with direct.connect(cache.instance.pods()[primary]) as server:
+        for number in range(1500):
+            server.execute("SET", f"large{number}", "v" * 200_000)
+    assert cache.restarts() == 0
     cache.command(primary, "FLUSHALL SYNC")
     eventually("maxmemory is restored", lambda: int(cache.info(primary)["maxmemory"]) == default, timeout_s=TIMEOUT_S)
 

@@ -14,6 +14,7 @@ data:
     cluster-require-full-coverage "no"
     maxmemory "187904819"
     maxmemory-clients "33554432"
+    maxmemory-eviction-tenacity "25"
     proto-max-bulk-len "67108864"
     save ""
 

@@ -15,6 +15,7 @@ data:
     io-threads "2"
     maxmemory "3006477107"
     maxmemory-clients "536870912"
+    maxmemory-eviction-tenacity "25"
     maxmemory-policy "noeviction"
     proto-max-bulk-len "536870912"
     save ""

@@ -12,6 +12,7 @@ data:
     client-query-buffer-limit "67108864"
     maxmemory "187904819"
     maxmemory-clients "33554432"
+    maxmemory-eviction-tenacity "25"
     proto-max-bulk-len "67108864"
     save ""
 
@@ -85,6 +86,7 @@ data:
     client-query-buffer-limit "67108864"
     maxmemory "187904819"
     maxmemory-clients "33554432"
+    maxmemory-eviction-tenacity "25"
     proto-max-bulk-len "67108864"
     save ""
 

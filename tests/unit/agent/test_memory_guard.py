@@ -27,10 +27,10 @@ def replica(state: str, offset: int, buffered_mib: int) -> dict[str, str]:
 @pytest.mark.parametrize(
     ("used_mib", "info", "expected"),
     [
-        pytest.param(200, replica("wait_bgsave", 0, 20), None, id="the buffer has room"),
+        pytest.param(200, replica("wait_bgsave", 0, 19), None, id="the buffer has room"),
         pytest.param(200, replica("wait_bgsave", 0, 31), Pressure.FULL_SYNC, id="the RDB is being sent"),
         pytest.param(200, replica("online", 0, 31), Pressure.FULL_SYNC, id="the RDB is being loaded"),
-        pytest.param(230, replica("online", 0, 20), Pressure.FULL_SYNC, id="the container is nearly full"),
+        pytest.param(230, replica("online", 0, 19), Pressure.FULL_SYNC, id="the container is nearly full"),
         pytest.param(230, replica("online", 7, 39), None, id="a replica that was in sync is lost"),
         pytest.param(230, {"mem_aof_buffer": str(20 * MIB)}, Pressure.AOF_BUFFER, id="the volume is slow"),
         pytest.param(200, {"mem_aof_buffer": str(20 * MIB)}, None, id="the AOF buffer has room"),
@@ -50,7 +50,7 @@ class Server:
         for directory in (self.applied.run, self.applied.kept):
             directory.mkdir()
         self.applied.write_live(f"maxmemory {MAXMEMORY}\n")
-        self.maxmemory = MAXMEMORY
+        self.maxmemory, self.run_id = MAXMEMORY, "first"
         self.cap = fragmentation.FragmentationCap(self.applied, Log(to=io.StringIO()))
         monkeypatch.setattr(fragmentation, "time", Mock(monotonic=self._clock))
 
@@ -59,7 +59,8 @@ class Server:
         for _ in range(round(seconds * 10)):
             self._clock.return_value += 0.1
             sizes = {"used_memory": self.maxmemory, "maxmemory": self.maxmemory, "used_memory_rss": rss_mib * MIB}
-            info = {"role": "master", "mem_not_counted_for_evict": 0, "mem_clients_normal": 0, **sizes}
+            info = {"role": "master", "run_id": self.run_id, "loading": 0, **sizes}
+            info |= {"mem_not_counted_for_evict": 0, "mem_clients_normal": 0}
             usage = Usage(LIMIT, max(rss_mib, container_mib) * MIB)
             self.cap.adjust(link, usage, {name: str(value) for name, value in info.items()})
             if link.execute.called and (command := link.execute.call_args.args[0])[0] == "CONFIG":
@@ -68,13 +69,15 @@ class Server:
 
 @pytest.fixture
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Server:
-    return Server(tmp_path, monkeypatch)
+    started = Server(tmp_path, monkeypatch)
+    started.run(1, rss_mib=190)
+    return started
 
 
 def test_eviction_does_not_feed_itself_and_ends_with_the_fragmentation(server: Server) -> None:
     server.run(1, rss_mib=236)
     lowered = server.maxmemory
-    assert MAXMEMORY / 2 < lowered < MAXMEMORY
+    assert MAXMEMORY / 10 < lowered < MAXMEMORY
     assert server.applied.fit({"maxmemory": str(MAXMEMORY)}) == {"maxmemory": str(lowered)}, "it is not drift"
     server.run(60, rss_mib=236)
     assert server.maxmemory == lowered
@@ -91,4 +94,11 @@ def test_short_peak_evicts_nothing(server: Server) -> None:
     server.run(0.2, rss_mib=250)
     server.run(0.2, rss_mib=190)
     server.run(0.2, rss_mib=250)
+    assert server.maxmemory == MAXMEMORY
+
+
+def test_restarted_server_gets_its_maxmemory_back_and_keeps_what_it_loaded(server: Server) -> None:
+    server.run(1, rss_mib=236)
+    server.run_id = "second"
+    server.run(5, rss_mib=239)
     assert server.maxmemory == MAXMEMORY

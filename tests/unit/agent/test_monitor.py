@@ -43,7 +43,7 @@ class Harness:
         self.thread = threading.Thread(target=self.poller.run, args=(self.stopping, self._beat))
 
     def _answer(self, request: bytes) -> bytes:
-        return self.auth_reply if b"AUTH" in request else self.reply
+        return self.auth_reply if b"AUTH" in request or b"NO-EVICT" in request else self.reply
 
     def _beat(self) -> None:
         self.beats += 1

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from valkeyctl.agent.ipc import open_pipe
+from valkeyctl.dataplane.memory_budget import MIB
 
 REPLY_TIMEOUT_S = 1.0
 _PIPE_BYTES = 1 << 16
@@ -58,5 +59,5 @@ class ServerContainer:
             os.write(request, line)
             if select.select([reply], [], [], REPLY_TIMEOUT_S)[0]:
                 limit, used, child, ended = map(int, os.read(reply, _PIPE_BYTES).splitlines()[-1].split())
-                return Usage(limit, used, child, ended) if limit > 0 else None
+                return Usage(limit, used, child, ended) if limit >= MIB else None
         return None

@@ -22,8 +22,11 @@ INTERVAL_S = 1.0
 """Seconds between two increases of a lowered `maxmemory`."""
 CONFIRM_S = 0.3
 """Seconds for which growth must last before anything is evicted. The server samples its resident memory at 10 Hz."""
-MAX_REDUCTION = 0.25
-"""The share of the dataset that is given up while the usage grows from `throttle_at` to `critical_at`."""
+REMAINING = 0.1
+"""The share of the dataset that remains if the usage grows from `throttle_at` to `critical_at`.
+
+A page is freed only when all of its values are gone, so a cache may have to evict most of its old keys.
+"""
 MIN_GROWTH = 0.05
 """The share of that range by which the usage must grow before `maxmemory` is lowered again."""
 RECOVERY = 0.02
@@ -40,8 +43,9 @@ class FragmentationCap:
         """Continue from the reduction that a previous agent process left, if any."""
         self._applied, self._log = applied, log
         self._cap = applied.maxmemory_cap
+        self._run_id = ""
         self._level = 0
-        """The lowest usage in bytes since the last reduction."""
+        """The lowest usage in bytes since the last growth was handled."""
         self._raised_at = float("-inf")
         self._growing_since: float | None = None
 
@@ -53,27 +57,34 @@ class FragmentationCap:
     def adjust(self, link: ServerConnection, usage: Usage, info: Mapping[str, str]) -> bool:
         """Lower or raise `maxmemory`, and return whether writes must wait while growth is being confirmed.
 
-        `info` has the sections `memory` and `replication`. Call it only while the server has no child process. Raises
-        as `ServerConnection.execute`.
+        `info` has the sections `server`, `persistence`, `memory` and `replication`. Call it only while the server has
+        no child process. Raises as `ServerConnection.execute`.
         """
         budget, now = MemoryBudget(usage.limit), time.monotonic()
         span = budget.critical_at - budget.throttle_at
-        # Buffers are no reason to evict. Nor are other processes, such as a child that is still releasing its pages.
-        uncounted, clients = int(info["mem_not_counted_for_evict"]), int(info["mem_clients_normal"])
-        used = min(usage.used, int(info["used_memory_rss"])) - uncounted - clients
+        # Buffers have their own limits, and are no reason to evict.
+        uncounted = int(info["mem_not_counted_for_evict"])
+        buffers = uncounted + int(info["mem_clients_normal"])
+        used = usage.used - buffers
+        if info["run_id"] != self._run_id or info["loading"] != "0":
+            if self._cap and self._run_id:
+                self._set(link, self._configured())
+            self._run_id, self._level = info["run_id"], used
         self._level = max(min(self._level, used), budget.throttle_at)
-        growth = (used - self._level) / span
-        # A replica ignores `maxmemory`, and 0 means that the spec wants no limit.
-        if growth >= MIN_GROWTH and info["role"] == "master" and info[MAXMEMORY] != "0":
+        if (used - self._level) / span >= MIN_GROWTH:
             if self._growing_since is None:
                 # The allocator keeps freed pages for ten seconds, such as those of a large reply.
                 link.execute(("MEMORY", "PURGE"))
                 self._growing_since = now
             if now - self._growing_since < CONFIRM_S:
                 return True
-            dataset = min(int(info["used_memory"]) - uncounted, int(info[MAXMEMORY]))
+            # Other processes do not count, such as a child that is still releasing its pages.
+            growth = (min(used, int(info["used_memory_rss"]) - buffers) - self._level) / span
             self._level, self._raised_at = used, now
-            self._set(link, max(MIB, int(dataset * (1 - MAX_REDUCTION * min(growth, 1)))))
+            # A replica ignores `maxmemory`, and 0 means that the spec wants no limit.
+            if growth > 0 and info["role"] == "master" and info[MAXMEMORY] != "0":
+                dataset = min(int(info["used_memory"]) - uncounted, int(info[MAXMEMORY]))
+                self._set(link, max(MIB, int(dataset * REMAINING ** min(growth, 1))))
         elif self._cap and used < budget.throttle_at + span / 2 and now - self._raised_at >= INTERVAL_S:
             self._raised_at = now
             self._set(link, self._cap + int(self._configured() * RECOVERY))

@@ -2,9 +2,6 @@
 
 Copy-on-write during a fork can double the dataset, and `current_cow_size` is stale while the child blocks. So the guard
 reads the container's cgroup, more often the less memory is left.
-
-All callers of `CLIENT PAUSE` share one deadline, the latest. The guard renews a pause that expires if the agent dies,
-and ends it early only if neither `pulumi up` nor a Sentinel has set a longer one.
 """
 
 from __future__ import annotations
@@ -15,20 +12,20 @@ from collections.abc import Callable, Mapping
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.client import MalformedReplyError, Reply, ServerConnection, info_fields, string_reply
+from valkeyctl.agent.client import MalformedReplyError, ServerConnection, info_fields, string_reply
 from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.env import THROTTLE_PAUSE_MS, Environment, Log
+from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.events import PodEvents
 from valkeyctl.agent.memory.container import ServerContainer, Usage
 from valkeyctl.agent.memory.fragmentation import FragmentationCap
+from valkeyctl.agent.memory.pause import WritePause
 from valkeyctl.agent.metrics import counters
-from valkeyctl.dataplane.acl import SENTINEL
 from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget, buffer_limits
 from valkeyctl.kube.labels import CHILD_ENDED_REASON, FAILOVER, THROTTLED_REASON
 
 if TYPE_CHECKING:
-    from valkeyctl.agent.topology import LocalMember
+    from valkeyctl.agent.topology import AgentTopology
 
 SOURCE = "memory"
 GROWTH_BYTES_PER_S = 2000 * MIB
@@ -36,12 +33,12 @@ GROWTH_BYTES_PER_S = 2000 * MIB
 MIN_INTERVAL_S, BUSY_INTERVAL_S, IDLE_INTERVAL_S = 0.01, 0.03, 0.5
 MAX_STALL_S = 10.0
 """Seconds for which writes wait at first. It doubles with each failed attempt, so that a slow child can finish."""
-REPLICA_BUFFER_SHARE = 0.75
+REPLICA_BUFFER_SHARE = 0.5
 """The share of its output buffer limit at which writes wait for a replica that is in a full sync."""
-RELEASE_MS = 100
-"""What remains of a pause that is ended early. It leaves the time to restore a longer pause of another caller."""
-SENTINEL_RESET_S = 0.5
-"""Seconds between closing the Sentinels' connections during a pause."""
+BACKOFF_RESET_S = 600.0
+"""Seconds after the last wait that ran out, from which `MAX_STALL_S` applies again."""
+NEXT_ATTEMPT_S = 2.0
+"""Seconds for which writes keep waiting after a child was ended for memory. Queued writes would end the next one."""
 
 
 class Pressure(StrEnum):
@@ -49,7 +46,7 @@ class Pressure(StrEnum):
 
     CHILD = "copy-on-write for a child process is using up the memory limit"
     AOF_BUFFER = "the AOF buffer is using up the memory limit, because the volume is slow"
-    FULL_SYNC = "the output buffer of a replica in a full sync is nearly full"
+    FULL_SYNC = "the output buffer of a replica in a full sync is half full"
     FRAGMENTATION = "fragmentation is using up the memory limit"
 
 
@@ -76,35 +73,19 @@ def buffer_pressure(usage: Usage, info: Mapping[str, str], replica_limit: int) -
     return None
 
 
-def _end_own_pause(link: ServerConnection) -> None:
-    """End the guard's pause, unless another caller has a longer one. Valkey 8.0 does not report that, so it expires."""
-
-    def remaining_ms(reply: Reply) -> int:
-        return int(info_fields(reply).get("paused_timeout_milliseconds", "0"))
-
-    query = ("INFO", "clients")
-    if not 0 < remaining_ms(link.execute(query)[0]) <= THROTTLE_PAUSE_MS:
-        return
-    # The transaction shows whether a longer pause has begun since the query.
-    shorten = (("CLIENT", "UNPAUSE"), ("CLIENT", "PAUSE", RELEASE_MS, "WRITE"))
-    replies = link.execute(("MULTI",), query, *shorten, ("EXEC",))[-1]
-    if isinstance(replies, list) and (other_ms := remaining_ms(replies[0])) > THROTTLE_PAUSE_MS:
-        link.execute(("CLIENT", "PAUSE", other_ms, "WRITE"))
-
-
 class MemoryGuard:
     """The loop that keeps the local server below its container's memory limit."""
 
-    def __init__(self, environment: Environment, local: LocalMember, log: Log) -> None:
+    def __init__(self, environment: Environment, topology: AgentTopology, log: Log) -> None:
         """Create the guard without starting it."""
-        self._local, self._log = local, log
-        self._has_sentinels = environment.architecture == FAILOVER
+        self._local, self._log = topology.local, log
         self._container = ServerContainer(environment.run)
+        self._pause = WritePause(topology, has_sentinels=environment.architecture == FAILOVER)
         self._cap = FragmentationCap(AppliedConfig(environment.run, environment.spec_memory_limit), log)
-        self._events = PodEvents(environment, local.api, log, SOURCE)
+        self._events = PodEvents(environment, topology.local.api, log, SOURCE)
         self._link: ServerConnection | None = None
         self._throttled_since: float | None = None
-        self._paused_at = self._sentinels_reset_at = 0.0
+        self._paused_at = self._hold_until = self._backoff_until = 0.0
         self._max_stall_s = MAX_STALL_S
         self._last_child = self._ended_child = 0
         self._retrying = False
@@ -132,15 +113,18 @@ class MemoryGuard:
     def _check(self, usage: Usage) -> float:
         """Act on one reading, and return the seconds until the next one."""
         budget, self._last_child = MemoryBudget(usage.limit), usage.child or self._last_child
-        self._note_ended_child(usage.ended_child, "the container was about to be OOM-killed")
+        if usage.child and usage.used >= budget.critical_at:
+            usage = self._container.end_child() or usage  # Without a child, `memory.sh` checks less often.
+        if self._note_ended_child(usage.ended_child, "the container was about to be OOM-killed"):
+            self._hold_until = time.monotonic() + NEXT_ATTEMPT_S
         syncing = has_syncing_replica(self._local.monitor.state.fields)
         # Copy-on-write can at most double this much, even if the dataset grows until the next check.
         is_small = usage.used < usage.limit // 4
         if not is_small:
-            self._connection()  # Connecting to a busy server takes too long once writes must stop.
+            self._pause.connect()
         # Writes wait until the child ends. After one had to be ended, they wait for the whole of the next attempt.
         must_wait = usage.used >= budget.throttle_at or self._throttled_since or (self._retrying and not is_small)
-        if usage.child and must_wait:
+        if (usage.child and must_wait) or time.monotonic() < self._hold_until:
             pressure = Pressure.CHILD
         elif usage.child or syncing or self._throttled_since or usage.used >= budget.throttle_at or self._cap.active:
             pressure = self._query_server(usage)
@@ -160,7 +144,8 @@ class MemoryGuard:
     def _query_server(self, usage: Usage) -> Pressure | None:
         """Return the pressure from the server's buffers. Without one or a child, only fragmentation can remain."""
         link = self._connection()
-        info_reply, limits = link.execute(("INFO", "memory", "replication"), ("CONFIG", "GET", OUTPUT_BUFFER_LIMIT))
+        sections = ("server", "persistence", "memory", "replication")
+        info_reply, limits = link.execute(("INFO", *sections), ("CONFIG", "GET", OUTPUT_BUFFER_LIMIT))
         if not isinstance(limits, list):
             raise MalformedReplyError("expected a list in the reply to CONFIG GET")
         info = info_fields(info_reply)
@@ -170,45 +155,40 @@ class MemoryGuard:
         return pressure
 
     def _throttle(self, pressure: Pressure, usage: Usage) -> None:
-        now, link = time.monotonic(), self._connection()
-        if self._throttled_since and now - self._throttled_since > self._max_stall_s:
-            cause = f"writes had waited {self._max_stall_s:g} s for it"
+        now = time.monotonic()
+        if self._throttled_since is None:
+            self._pause.renew()
+            self._throttled_since = self._paused_at = now
+            self._max_stall_s = self._max_stall_s if now < self._backoff_until else MAX_STALL_S
+            self._warn(THROTTLED_REASON, f"delaying writes: {pressure}")
+        elif now - self._throttled_since <= self._max_stall_s:
+            self._pause.renew()
+        else:
             if usage.child and (after := self._container.end_child()):
-                self._note_ended_child(after.ended_child, cause)
+                self._note_ended_child(after.ended_child, f"writes had waited {self._max_stall_s:g} s for it")
             # Without a child, Valkey's own limits apply: it disconnects the replica, or blocks on the volume.
             self._gave_up = not usage.child
-            max_stall_s = 2 * self._max_stall_s
+            self._max_stall_s, self._backoff_until = 2 * self._max_stall_s, now + BACKOFF_RESET_S
             self._release()
-            self._max_stall_s = max_stall_s
-            return
-        link.execute(("CLIENT", "PAUSE", THROTTLE_PAUSE_MS, "WRITE"))
-        if self._throttled_since is None:
-            self._throttled_since = self._paused_at = now
-            self._warn(THROTTLED_REASON, f"delaying writes: {pressure}")
         counters.WRITE_THROTTLE.inc(now - self._paused_at)
         self._paused_at = now
-        if self._has_sentinels and now - self._sentinels_reset_at >= SENTINEL_RESET_S:
-            # A Sentinel's PUBLISH waits like a write, and its PINGs wait behind that, so it would start a failover.
-            # On a new connection, it sends PING first.
-            link.execute(("CLIENT", "KILL", "USER", SENTINEL, "TYPE", "normal"))
-            self._sentinels_reset_at = now
 
     def _release(self) -> None:
         if self._throttled_since is None:
             return
-        _end_own_pause(self._connection())
+        self._pause.end()
         self._log.info(SOURCE, f"resuming writes after {time.monotonic() - self._throttled_since:.1f} s")
         self._throttled_since = None
-        if not self._retrying or self._last_child != self._ended_child:
-            self._max_stall_s, self._retrying = MAX_STALL_S, False
+        self._retrying &= self._last_child == self._ended_child
 
-    def _note_ended_child(self, pid: int, cause: str) -> None:
-        """Report a newly ended child. The server, a replica or the backup Job then starts another attempt."""
-        if pid and pid != self._ended_child:
+    def _note_ended_child(self, pid: int, cause: str) -> bool:
+        """Report a child if it is newly ended, and return that. The server or its client starts another attempt."""
+        is_new, self._ended_child = pid not in (0, self._ended_child), pid
+        if is_new:
             self._last_child, self._retrying = pid, True
             counters.CHILDREN_ENDED.inc()
             self._warn(CHILD_ENDED_REASON, f"ended the server's child process: {cause}")
-        self._ended_child = pid
+        return is_new
 
     def _warn(self, reason: str, line: str) -> None:
         """Log and record a warning in another thread, because the guard must not wait for the API server."""

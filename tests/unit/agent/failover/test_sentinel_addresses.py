@@ -22,7 +22,7 @@ class SentinelHandler(socketserver.StreamRequestHandler):
 
     def handle(self) -> None:
         unknown = b"-ERR No such master\r\n"
-        for own in (b"+OK\r\n", b"$%d\r\n%b\r\n" % (len(self.own_id), self.own_id), *[unknown] * 3):
+        for own in (b"+OK\r\n", b"+OK\r\n", b"$%d\r\n%b\r\n" % (len(self.own_id), self.own_id), *[unknown] * 3):
             for _ in range(2 * int(self.rfile.readline()[1:])):
                 self.rfile.readline()
             self.wfile.write(own)

@@ -1,0 +1,94 @@
+"""The `CLIENT PAUSE WRITE` with which the memory guard delays the writes of its shard (ADR 0030).
+
+It always goes to the primary. A paused replica would keep buffering its primary's stream, and would discard that
+buffer in a failover.
+
+All callers of `CLIENT PAUSE` share one deadline, the latest. The guard renews a pause that expires if the agent dies,
+and ends it early only if neither `pulumi up` nor a Sentinel has set a longer one.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from valkeyctl.agent.client import MalformedReplyError, Reply, ServerConnection, info_fields
+from valkeyctl.agent.env import THROTTLE_PAUSE_MS
+from valkeyctl.dataplane.acl import SENTINEL
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.topology import AgentTopology
+
+RELEASE_MS = 100
+"""What remains of a pause that is ended early. It leaves the time to restore a longer pause of another caller."""
+SENTINEL_RESET_S = 0.5
+"""Seconds between closing the Sentinels' connections during a pause."""
+RECONNECT_S = 1.0
+
+
+class WritePause:
+    """The connection to the local server's primary, or to that server if it is the primary. Never raises."""
+
+    def __init__(self, topology: AgentTopology, *, has_sentinels: bool) -> None:
+        self._topology, self._has_sentinels = topology, has_sentinels
+        self._link: ServerConnection | None = None
+        self._primary: str | None = None
+        self._is_paused = False
+        self._connected_at = self._sentinels_reset_at = float("-inf")
+
+    def connect(self) -> None:
+        """Connect to the current primary, if there is one. Connecting to a busy server takes too long to put it off."""
+        state = self._topology.local.monitor.state
+        if not state.serving:
+            return  # A busy server keeps its role.
+        # No writes reach a replica whose link is down.
+        primary = state.fields["master_host"] if state.link_up else None if state.is_replica else ""
+        if primary != self._primary or (self._link is not None and self._link.is_closed()):
+            self.end()
+            self._close()
+            self._primary, self._connected_at = primary, float("-inf")
+        if self._link is None and primary is not None and time.monotonic() - self._connected_at >= RECONNECT_S:
+            with suppress(OSError, MalformedReplyError):
+                self._link = self._topology.connect_to_upstream() if primary else self._topology.local.open()
+            self._connected_at = time.monotonic()
+
+    def renew(self) -> None:
+        """Pause writes for `THROTTLE_PAUSE_MS` from now."""
+        self.connect()
+        if self._link is None:
+            return
+        self._is_paused = True
+        try:
+            self._link.execute(("CLIENT", "PAUSE", THROTTLE_PAUSE_MS, "WRITE"))
+            if self._has_sentinels and time.monotonic() - self._sentinels_reset_at >= SENTINEL_RESET_S:
+                # A Sentinel's PUBLISH waits like a write, and its PINGs wait behind that, so it would start a
+                # failover. On a new connection, it sends PING first.
+                self._link.execute(("CLIENT", "KILL", "USER", SENTINEL, "TYPE", "normal"))
+                self._sentinels_reset_at = time.monotonic()
+        except (OSError, MalformedReplyError):
+            self._close()
+
+    def end(self) -> None:
+        """End the pause, unless another caller has a longer one. Valkey 8.0 does not report that, so it expires."""
+        link, was_paused, self._is_paused = self._link, self._is_paused, False
+        if link is None or not was_paused:
+            return
+        query, shorten = ("INFO", "clients"), (("CLIENT", "UNPAUSE"), ("CLIENT", "PAUSE", RELEASE_MS, "WRITE"))
+        try:
+            if 0 < _remaining_ms(link.execute(query)[0]) <= THROTTLE_PAUSE_MS:
+                # The transaction shows whether a longer pause has begun since the query.
+                replies = link.execute(("MULTI",), query, *shorten, ("EXEC",))[-1]
+                if isinstance(replies, list) and (other_ms := _remaining_ms(replies[0])) > THROTTLE_PAUSE_MS:
+                    link.execute(("CLIENT", "PAUSE", other_ms, "WRITE"))
+        except (OSError, MalformedReplyError):
+            self._close()
+
+    def _close(self) -> None:
+        if self._link is not None:
+            self._link.close()
+            self._link = None
+
+
+def _remaining_ms(reply: Reply) -> int:
+    return int(info_fields(reply).get("paused_timeout_milliseconds", "0"))
