@@ -11,7 +11,7 @@ from valkeyctl.kube.client import Object
 from valkeyctl.kube.discovery import MemberDiscovery
 from valkeyctl.kube.labels import AGENT_CONTAINER, MEMORY_LIMIT_VARIABLE, SERVER_CONTAINER
 from valkeyctl.kube.workloads import revision_of
-from valkeyctl.operations.preflight.quantity import quantity
+from valkeyctl.operations.memory.quantity import quantity
 
 
 @dataclass(frozen=True)

@@ -13,8 +13,8 @@ from valkeyctl.kube.errors import ApiForbiddenError, ApiInvalidError
 from valkeyctl.kube.labels import sentinel_set_name, status_name, workload_name
 from valkeyctl.kube.ownership import PLURALS, ObjectRef, find_objects
 from valkeyctl.kube.status import read_status
+from valkeyctl.operations.memory.quantity import quantity
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError, refuse_storage_difference
-from valkeyctl.operations.preflight.quantity import quantity
 from valkeyctl.operations.props import InstanceRef, Props
 from valkeyctl.operations.session import kube_client
 
