@@ -186,7 +186,7 @@ def test_acl_drift_is_reported_when_it_is_reverted_together_with_a_planned_chang
     as_admin(pod, "ACL SETUSER extra on nopass +@all")
     AppliedUsers(pod.environment).write_specs((replace(APP, rules="+ping"), DEFAULT))
     pod.stopping.clear()
-    pod.start_sync(env.fake, {})
+    pod.start_sync(env.fake)
     eventually(lambda: messages(env, "DriftReverted"), lambda: env.logs)
     assert messages(env, "DriftReverted")[0].endswith("ACL: removed user extra")
 

@@ -107,7 +107,7 @@ def test_rotation_waits_for_every_server_and_resumes_with_the_same_passwords(env
     assert is_rotation_due(env.fake.objects[SYSTEM_SECRET], None), "it is completed even if the token is removed"
     staged = SystemSecret.from_object(env.fake.objects[SYSTEM_SECRET])
     stale.stopping.clear()
-    stale.start_sync(env.fake, env.variables)
+    stale.start_sync(env.fake)
     rotation_of(env.fake).rotate("first")
     assert current_passwords(env.fake) == {user: staged.staged(user) for user in old}
 
