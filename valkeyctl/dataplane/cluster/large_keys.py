@@ -290,6 +290,11 @@ class LargeKeyCheck:
             step = self._next_step(view, move, servers, alone.get(move.to), builder)
             if step is not None:
                 builder.add(step)
+        # A target gets the functions only with its first slots, so a source that has to wait must still supply them.
+        going = {(step.member, step.to) for step in builder.actions if isinstance(step, Move)}
+        for move in moves:
+            if move.first and (move.member, move.to) not in going and any(to == move.to for _, to in going):
+                builder.add(_only(move, EMPTY))
         builder.problems += [planned.blocked] if planned.blocked else []
         return builder.plan()
 

@@ -67,6 +67,7 @@ def apply_migrations(pool: ConnectionPool, moves: Sequence[Move], endpoints: Map
     """Run the slot migrations on all members in parallel and return the failed ones with their errors."""
     work = _MigrationPass(pool.slow_pool(SLOW_COMMAND_TIMEOUT_S), endpoints, pool)
     work.copy_functions([move for move in moves if move.first])
+    moves = [move for move in moves if move.slots]
     work.start([move for move in moves if isinstance(move, MigrateSlots)])
     by_keys = [move for move in moves if isinstance(move, MigrateKeys)]
     if by_keys:
