@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import subprocess
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -114,3 +115,17 @@ def test_replica_pauses_its_primary_and_keeps_applying_the_stream(version: str) 
         assert info(pods, SECOND)["paused_actions"] == "none"
         eventually(lambda: not info(pods, SECOND)["rdb_bgsave_in_progress"], pods)
         assert pods.settled(FIRST)
+
+
+def test_client_that_keeps_sending_during_the_pause_is_disconnected(version: str) -> None:
+    with formed_group(version, MANUAL, replicas=1) as (pods, _):
+        throttle(pods)
+        with pods.open_connection(FIRST) as patient, pods.open_connection(FIRST) as streaming:
+            patient.send(("SET", "patient", "1"))
+            with suppress(ConnectionResetError):
+                for _ in range(16):  # Half of `maxmemory-clients`.
+                    streaming.send(*[("SET", "streaming", b"x" * 1024)] * 1024)
+            eventually(streaming.is_closed, pods)
+            assert not patient.is_closed()
+            assert info(pods)["evicted_clients"] == 1
+            assert pods.execute(FIRST, "CONFIG", "GET", "maxmemory-clients") == ["maxmemory-clients", str(LIMIT // 8)]

@@ -333,7 +333,8 @@ class ReplicationAgentTopology:
         """Connect to the primary if it is a member. A source outside the instance must not get the password."""
         if (upstream := self._last_upstream) is None:
             raise ConnectionError("the server replicates no member")
-        return self._connect_to_member(upstream)
+        endpoint = self._endpoint_of(upstream)
+        return self.local.connect_to(endpoint.address or endpoint.host, endpoint.port)
 
     def routes(self) -> Mapping[str, http.Route]:
         """Return the peer API, including the routes of Lease failover, and the report on the source."""

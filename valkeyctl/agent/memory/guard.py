@@ -37,8 +37,6 @@ REPLICA_BUFFER_SHARE = 0.5
 """The share of its output buffer limit at which writes wait for a replica that is in a full sync."""
 BACKOFF_RESET_S = 600.0
 """Seconds after the last wait that ran out, from which `MAX_STALL_S` applies again."""
-NEXT_ATTEMPT_S = 2.0
-"""Seconds for which writes keep waiting after a child was ended for memory. Queued writes would end the next one."""
 
 
 class Pressure(StrEnum):
@@ -85,7 +83,7 @@ class MemoryGuard:
         self._events = PodEvents(environment, topology.local.api, log, SOURCE)
         self._link: ServerConnection | None = None
         self._throttled_since: float | None = None
-        self._paused_at = self._hold_until = self._backoff_until = 0.0
+        self._paused_at = self._backoff_until = 0.0
         self._max_stall_s = MAX_STALL_S
         self._last_child = self._ended_child = 0
         self._retrying = False
@@ -115,8 +113,7 @@ class MemoryGuard:
         budget, self._last_child = MemoryBudget(usage.limit), usage.child or self._last_child
         if usage.child and usage.used >= budget.critical_at:
             usage = self._container.end_child() or usage  # Without a child, `memory.sh` checks less often.
-        if self._note_ended_child(usage.ended_child, "the container was about to be OOM-killed"):
-            self._hold_until = time.monotonic() + NEXT_ATTEMPT_S
+        self._note_ended_child(usage.ended_child, "the container was about to be OOM-killed")
         syncing = has_syncing_replica(self._local.monitor.state.fields)
         # Copy-on-write can at most double this much, even if the dataset grows until the next check.
         is_small = usage.used < usage.limit // 4
@@ -124,7 +121,7 @@ class MemoryGuard:
             self._pause.connect()
         # Writes wait until the child ends. After one had to be ended, they wait for the whole of the next attempt.
         must_wait = usage.used >= budget.throttle_at or self._throttled_since or (self._retrying and not is_small)
-        if (usage.child and must_wait) or time.monotonic() < self._hold_until:
+        if usage.child and must_wait:
             pressure = Pressure.CHILD
         elif usage.child or syncing or self._throttled_since or usage.used >= budget.throttle_at or self._cap.active:
             pressure = self._query_server(usage)
@@ -155,14 +152,14 @@ class MemoryGuard:
         return pressure
 
     def _throttle(self, pressure: Pressure, usage: Usage) -> None:
-        now = time.monotonic()
+        now, max_queued = time.monotonic(), MemoryBudget(usage.limit).reserve // 4
         if self._throttled_since is None:
-            self._pause.renew()
+            self._pause.renew(max_queued)
             self._throttled_since = self._paused_at = now
             self._max_stall_s = self._max_stall_s if now < self._backoff_until else MAX_STALL_S
             self._warn(THROTTLED_REASON, f"delaying writes: {pressure}")
         elif now - self._throttled_since <= self._max_stall_s:
-            self._pause.renew()
+            self._pause.renew(max_queued)
         else:
             if usage.child and (after := self._container.end_child()):
                 self._note_ended_child(after.ended_child, f"writes had waited {self._max_stall_s:g} s for it")
@@ -181,14 +178,13 @@ class MemoryGuard:
         self._throttled_since = None
         self._retrying &= self._last_child == self._ended_child
 
-    def _note_ended_child(self, pid: int, cause: str) -> bool:
-        """Report a child if it is newly ended, and return that. The server or its client starts another attempt."""
-        is_new, self._ended_child = pid not in (0, self._ended_child), pid
-        if is_new:
+    def _note_ended_child(self, pid: int, cause: str) -> None:
+        """Report a newly ended child. The server, a replica or the backup Job then starts another attempt."""
+        if pid not in (0, self._ended_child):
             self._last_child, self._retrying = pid, True
             counters.CHILDREN_ENDED.inc()
             self._warn(CHILD_ENDED_REASON, f"ended the server's child process: {cause}")
-        return is_new
+        self._ended_child = pid
 
     def _warn(self, reason: str, line: str) -> None:
         """Log and record a warning in another thread, because the guard must not wait for the API server."""

@@ -13,9 +13,10 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.client import MalformedReplyError, Reply, ServerConnection, info_fields
+from valkeyctl.agent.client import MalformedReplyError, Reply, ServerConnection, info_fields, string_reply
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
 from valkeyctl.dataplane.acl import SENTINEL
+from valkeyctl.dataplane.memory_budget import MAXMEMORY_CLIENTS
 
 if TYPE_CHECKING:
     from valkeyctl.agent.topology import AgentTopology
@@ -35,6 +36,7 @@ class WritePause:
         self._link: ServerConnection | None = None
         self._primary: str | None = None
         self._is_paused = False
+        self._max_buffers = 0
         self._connected_at = self._sentinels_reset_at = float("-inf")
 
     def connect(self) -> None:
@@ -53,14 +55,19 @@ class WritePause:
                 self._link = self._topology.connect_to_upstream() if primary else self._topology.local.open()
             self._connected_at = time.monotonic()
 
-    def renew(self) -> None:
-        """Pause writes for `THROTTLE_PAUSE_MS` from now."""
+    def renew(self, max_queued: int) -> None:
+        """Pause writes for `THROTTLE_PAUSE_MS` from now. Clients may queue `max_queued` bytes during the pause."""
         self.connect()
         if self._link is None:
             return
-        self._is_paused = True
+        is_first, self._is_paused = not self._is_paused, True
         try:
-            self._link.execute(("CLIENT", "PAUSE", THROTTLE_PAUSE_MS, "WRITE"))
+            memory = self._link.execute(("CLIENT", "PAUSE", THROTTLE_PAUSE_MS, "WRITE"), ("INFO", "memory"))[1]
+            buffers = int(info_fields(memory)["mem_clients_normal"])
+            if is_first:
+                self._max_buffers = buffers + max_queued
+            elif buffers > self._max_buffers:
+                _evict_clients(self._link, self._max_buffers)
             if self._has_sentinels and time.monotonic() - self._sentinels_reset_at >= SENTINEL_RESET_S:
                 # A Sentinel's PUBLISH waits like a write, and its PINGs wait behind that, so it would start a
                 # failover. On a new connection, it sends PING first.
@@ -88,6 +95,17 @@ class WritePause:
         if self._link is not None:
             self._link.close()
             self._link = None
+
+
+def _evict_clients(link: ServerConnection, max_buffers: int) -> None:
+    """Disconnect the clients with the largest buffers until at most `max_buffers` bytes remain.
+
+    The server runs all queued writes at once when a pause ends, and copies them into the AOF and replication buffers.
+    It applies `maxmemory-clients` before each command, so the lower value is needed only for the next one.
+    """
+    setting = link.execute(("CONFIG", "GET", MAXMEMORY_CLIENTS))[0]
+    if isinstance(setting, list) and (configured := string_reply(setting[1])) != b"0":
+        link.execute(*(("CONFIG", "SET", MAXMEMORY_CLIENTS, value) for value in (max_buffers, configured)))
 
 
 def _remaining_ms(reply: Reply) -> int:
