@@ -6,7 +6,7 @@ import pytest
 
 from tests.e2e.harness import dataset, replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
-from tests.e2e.harness.kube import Kube, Object
+from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.harness.webhook import patching_pods
@@ -18,6 +18,7 @@ MAXMEMORY = LIMIT * 70 // 100
 #: The memory that one key of `WRITE_BATCH` takes.
 VALUE_BYTES, BATCH_KEYS = 20_500, 25
 WRITE_BATCH = f"for i = 1, {BATCH_KEYS} do redis.call('SET', KEYS[1] .. i, string.rep('x', 20000)) end return 1"
+RECOVERY_TIMEOUT_S = 90
 CACHE = {"maxmemory-policy": "allkeys-lru"}
 
 
@@ -49,7 +50,13 @@ def assert_survives_more_than_the_limit(kube: Kube, stack: Stack, instance: str)
     for pod in servers(kube, stack, instance):
         containers = (*pod["status"]["initContainerStatuses"], *pod["status"]["containerStatuses"])
         assert not any(container["restartCount"] for container in containers), pod["metadata"]["name"]
-    report = status(stack, instance)
+
+    def settled() -> dict[str, Any] | None:
+        """Return the status once no agent lowers `maxmemory` any more, as it may after such a burst."""
+        report = status(stack, instance)
+        return report if all(member["maxMemory"] >= MAXMEMORY for member in report["members"]) else None
+
+    report = eventually("maxmemory has recovered", settled, timeout_s=RECOVERY_TIMEOUT_S)
     assert report["phase"] == "Ready"
     assert [(member["maxMemory"], member["memoryLimit"]) for member in report["members"]] == [(MAXMEMORY, LIMIT)] * 2
     assert all(MAXMEMORY * 0.8 < member["residentMemory"] < LIMIT for member in report["members"])
