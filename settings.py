@@ -39,7 +39,7 @@ from components.args.validation import (
 )
 from components.args.validation import Path as KeyPath
 from components.names import collisions, instance_name_problem, namespace_problem
-from valkeyctl.kube.kubeconfig import is_contents
+from valkeyctl.kube.api.kubeconfig import is_contents
 from valkeyctl.providers import Connection
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED, read_stack_config
 

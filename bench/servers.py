@@ -13,8 +13,8 @@ import valkey
 from components.config.render import NODE_TIMEOUT_MS
 from tests.dataplane.servers import PORT, Fleet, binary
 from tests.e2e.harness import probe
+from valkeyctl.dataplane.cluster.slots.layout import Layout, planned_layout
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.slots import Layout, planned_layout
 
 CLI = binary("8.1").with_name("valkey-cli")
 INSTANCE = "t"

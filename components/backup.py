@@ -19,9 +19,9 @@ from .args.deferred import Derive
 from .args.instance import InstanceSettings, Location
 from .inputs import Inputs
 from .manifests import rbac
-from .manifests.backup import backup_cron_job_spec, verify_cron_job_spec
+from .manifests.jobs.backup import backup_cron_job_spec, verify_cron_job_spec
 from .manifests.metadata import Identity
-from .manifests.network_policy import job_policy_spec
+from .manifests.network.policy import job_policy_spec
 from .monitoring import ObjectRef
 from .names import Names
 from .provider import KubernetesAccess, child_options

@@ -14,8 +14,8 @@ import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.agent.config.files import USERS
+from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import CLIENT_PORT, Member
-from valkeyctl.dataplane.users import UserSpec
 from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
     PASSWORD_KEY,
@@ -23,7 +23,7 @@ from valkeyctl.kube.labels import (
     external_service_name,
     system_credentials,
 )
-from valkeyctl.kube.serialization import encode
+from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers import (
     AgentCode,
     Password,
@@ -58,18 +58,20 @@ from .config.render import (
 )
 from .config.versions import is_9_or_newer, version_label
 from .inputs import Inputs
-from .manifests import admission, rbac, statefulset, tls
-from .manifests.access import access_input, service_annotations
-from .manifests.bootstrap import bootstrap_cron_job_spec, bootstrap_input
-from .manifests.deployment import deployment_spec, member_template
-from .manifests.exporter import with_exporter
+from .manifests import admission, rbac
+from .manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input
 from .manifests.metadata import NO_WAIT, Identity, selector, template_labels
-from .manifests.network import headless_spec, member_service_spec, service_spec
-from .manifests.network_policy import server_policy_spec
-from .manifests.pod import PodAgent, ServerPod, pod_template
+from .manifests.network import tls
+from .manifests.network.external_access import access_input, service_annotations
+from .manifests.network.policy import server_policy_spec
+from .manifests.network.services import headless_spec, member_service_spec, service_spec
+from .manifests.pod.exporter import with_exporter
+from .manifests.pod.scheduling import Labels, colocation_warnings, dry_run_placement, selector_warnings
+from .manifests.pod.template import PodAgent, ServerPod, pod_template
 from .manifests.rbac import Rule
-from .manifests.scheduling import Labels, colocation_warnings, dry_run_placement, selector_warnings
-from .manifests.statefulset import budget_spec
+from .manifests.workloads import statefulset
+from .manifests.workloads.deployment import deployment_spec, member_template
+from .manifests.workloads.statefulset import budget_spec
 from .monitoring import create_monitoring, monitoring_objects
 from .names import Names, instance_name_problem
 from .provider import access_of, child_options

@@ -14,7 +14,7 @@ from valkeyctl.providers import IssuedCertificate, Preflight
 from .args.instance import Location
 from .args.networking import Tls
 from .inputs import Inputs
-from .manifests.tls import certificate_spec
+from .manifests.network.tls import certificate_spec
 from .provider import KubernetesAccess, child_options
 
 if TYPE_CHECKING:

@@ -11,11 +11,12 @@ import pulumi_kubernetes as kubernetes
 from .args.instance import Exporter, InstanceSettings, Location
 from .args.monitoring import SentinelMonitoring
 from .inputs import Inputs
-from .manifests import exporter, monitoring
-from .manifests.alerts import AlertScope
 from .manifests.metadata import Identity, selector
-from .manifests.monitoring import API_VERSION, POD_MONITOR, PROMETHEUS_RULE
-from .manifests.pod import AGENT_METRICS_PORT_NAME
+from .manifests.monitoring import objects as monitoring
+from .manifests.monitoring.alerts import AlertScope
+from .manifests.monitoring.objects import API_VERSION, POD_MONITOR, PROMETHEUS_RULE
+from .manifests.pod import exporter
+from .manifests.pod.template import AGENT_METRICS_PORT_NAME
 from .names import Names
 from .provider import KubernetesAccess, child_options
 

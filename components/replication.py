@@ -10,10 +10,10 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import Alias, ResourceOptions
 
-from valkeyctl.dataplane.acl import SENTINEL
+from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import FAILOVER, REPLICA, monitored_name, sentinel_host, system_credentials
-from valkeyctl.kube.serialization import encode
+from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers import Preflight, PrimaryAssignment
 
 from .args.deferred import lazy
@@ -25,13 +25,13 @@ from .base import ValkeyInstance, component_type
 from .config.versions import is_official_release
 from .input_types import FailoverArgsDict, ReplicaArgsDict
 from .inputs import Inputs
-from .manifests.bootstrap import source_config
-from .manifests.network import role_service_spec
+from .manifests.jobs.bootstrap import source_config
+from .manifests.network.services import role_service_spec
+from .manifests.network.tls import CertificateNames
+from .manifests.pod.scheduling import Labels, dry_run_placement
 from .manifests.rbac import Rule, replication_rules
-from .manifests.scheduling import Labels, dry_run_placement
 from .manifests.sentinel import SECRETS_DIR, pod_template, sentinel_id, sentinel_labels
-from .manifests.statefulset import storage_of
-from .manifests.tls import CertificateNames
+from .manifests.workloads.statefulset import storage_of
 from .names import SentinelNames, sentinel_name_problem
 from .sentinel import (
     InstanceContext,

@@ -24,13 +24,16 @@ from .config.render import CLIENT_PORT
 from .config.versions import is_official_release, version_label
 from .input_types import SentinelArgsDict
 from .inputs import Inputs
-from .manifests import exporter, monitoring, sentinel, statefulset
-from .manifests.access import service_annotations
+from .manifests import sentinel
 from .manifests.metadata import NO_WAIT, selector, template_labels
-from .manifests.network_policy import sentinel_policy_spec
-from .manifests.scheduling import dry_run_placement, selector_warnings
+from .manifests.monitoring import objects as monitoring
+from .manifests.network.external_access import service_annotations
+from .manifests.network.policy import sentinel_policy_spec
+from .manifests.network.tls import CertificateNames, credentials_with_tls, preflight_input
+from .manifests.pod import exporter
+from .manifests.pod.scheduling import dry_run_placement, selector_warnings
 from .manifests.sentinel import SentinelIdentity, SentinelPods, config_data, start_hash
-from .manifests.tls import CertificateNames, credentials_with_tls, preflight_input
+from .manifests.workloads import statefulset
 from .monitoring import create_pod_monitor, has_sentinel_pod_monitor
 from .names import SentinelNames, sentinel_name_problem
 from .provider import KubernetesAccess, access_of, child_options

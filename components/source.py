@@ -12,9 +12,9 @@ import pulumi_kubernetes as kubernetes
 from .args.deferred import Derive
 from .args.instance import InstanceSettings
 from .manifests import rbac
-from .manifests.bootstrap import source_config
+from .manifests.jobs.bootstrap import source_config
 from .manifests.metadata import Identity
-from .manifests.network_policy import source_policy_spec
+from .manifests.network.policy import source_policy_spec
 from .names import Names
 
 

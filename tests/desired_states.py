@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from valkeyctl.dataplane.cluster.slots.layout import describe_layout
 from valkeyctl.dataplane.model import Spec
-from valkeyctl.dataplane.slots import describe_layout
-from valkeyctl.kube.desired_state import ClusterSection, DesiredState, ReplicationSection, SentinelConfig
+from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState, ReplicationSection, SentinelConfig
 
 
 def cluster_state(owner: str, spec: Spec, **common: Any) -> DesiredState:

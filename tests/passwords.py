@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from valkeyctl.dataplane.acl import INSTANCE_USERS
+from valkeyctl.dataplane.auth.acl import INSTANCE_USERS
 
 SYSTEM_PASSWORDS: Mapping[str, str] = {user: f"secret-of{user}" for user in INSTANCE_USERS}
 

@@ -10,8 +10,8 @@ from typing import Annotated, ClassVar, Self
 from pydantic import AfterValidator, Field, model_validator
 
 from valkeyctl.backup.manifest import LATEST
+from valkeyctl.dataplane.connection.tls import CERT_FILE, KEY_FILE
 from valkeyctl.dataplane.model import CLIENT_PORT
-from valkeyctl.dataplane.tls import CERT_FILE, KEY_FILE
 
 from ..names import object_name_problem
 from .backup import Backup, CaSecret, Destination, JobSettings

@@ -8,10 +8,10 @@ from typing import Annotated, ClassVar, Literal, Self
 
 from pydantic import BaseModel, BeforeValidator, Field, PlainValidator, model_validator
 
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem
 from valkeyctl.dataplane.errors import InvalidSlotsError
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member
 from valkeyctl.dataplane.model import Migration as MigrationDefaults
-from valkeyctl.dataplane.slots import SlotSet, coverage_problem
 
 from ..config.versions import (
     is_9_or_newer,

@@ -10,7 +10,7 @@ from pydantic import AfterValidator, Field, PlainValidator
 
 from valkeyctl.kube.labels import instance_labels
 
-from ..manifests.alerts import ALERT_NAMES, RULE_LABELS
+from ..manifests.monitoring.alerts import ALERT_NAMES, RULE_LABELS
 from ..names import label_key_problem, label_value_problem
 from .deferred import Plain
 from .pod import string_map

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, Field, model_validator
 
-from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE
+from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 
 from ..names import certificate_name, object_name_problem
 from .access import Access

@@ -8,8 +8,8 @@ from typing import Annotated, Self
 
 from pydantic import AfterValidator, Field, model_validator
 
-from valkeyctl.dataplane.acl import DEFAULT, DEFAULT_COMMAND_RULES, SENTINEL_CHANNEL_GUARD
-from valkeyctl.dataplane.users import UserSpec, name_problem, rules_problem, word_problem
+from valkeyctl.dataplane.auth.acl import DEFAULT, DEFAULT_COMMAND_RULES, SENTINEL_CHANNEL_GUARD
+from valkeyctl.dataplane.auth.users import UserSpec, name_problem, rules_problem, word_problem
 
 from .validation import SECRET_KEY, Model, ObjectName, Problem, SecretKeyName, fail, list_of, raise_problems
 

@@ -19,7 +19,7 @@ from ..args.cluster import ClusterSettings
 from ..args.modules import is_module_setting
 from ..args.replication import ReplicaSettings, ReplicationSettings
 from ..args.validation import memory_bytes, size_bytes
-from ..manifests import tls
+from ..manifests.network import tls
 from .validate import (
     ALIASES,
     canonical,

@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING
 
 import pulumi
 
+from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import Member, pod_name
-from valkeyctl.dataplane.users import UserSpec
-from valkeyctl.kube.desired_state import SourceConfig
 from valkeyctl.kube.labels import (
     WorkloadKind,
     desired_state_name,
@@ -19,6 +18,7 @@ from valkeyctl.kube.labels import (
     status_name,
     system_secret_name,
 )
+from valkeyctl.kube.records.desired_state import SourceConfig
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.rbac.v1 import PolicyRuleArgsDict, RoleRefArgsDict, SubjectArgsDict

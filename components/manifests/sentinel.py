@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pulumi
 
-from valkeyctl.dataplane.acl import DEFAULT, RULES_ON_SENTINELS, User, render_users
+from valkeyctl.dataplane.auth.acl import DEFAULT, RULES_ON_SENTINELS, User, render_users
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, sentinel
 from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
@@ -39,18 +39,13 @@ from ..args.sentinel import SentinelSettings
 from ..config.render import DATA_DIR
 from ..config.versions import version_label
 from ..names import SentinelNames
-from .access import pod_service_spec
-from .customize import customize, restricted_security_context
-from .exporter import sentinel_exporter
 from .metadata import CONFIG_ANNOTATION, FORCE_APPLY
-from .pod import (
-    CONFIG_DIR,
-    base_pod_spec,
-    from_field,
-    resource_requirements,
-)
-from .scheduling import PodGroups, scheduling_fields
-from .tls import ENVIRONMENT, MOUNT, client_auth_directive, listener_directives, volume
+from .network.external_access import pod_service_spec
+from .network.tls import ENVIRONMENT, MOUNT, client_auth_directive, listener_directives, volume
+from .pod.customize import customize, restricted_security_context
+from .pod.exporter import sentinel_exporter
+from .pod.scheduling import PodGroups, scheduling_fields
+from .pod.template import CONFIG_DIR, base_pod_spec, from_field, resource_requirements
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.apps.v1 import StatefulSetSpecArgsDict

@@ -20,10 +20,10 @@ from components.args.users import COMMAND
 from components.args.validation import SECRET_KEY
 from components.config.validate import CLAMPED_RANGES
 from components.config.versions import DEFAULT_VERSION, RELEASES, image_of
-from components.manifests.alerts import ALERT_NAMES
+from components.manifests.monitoring.alerts import ALERT_NAMES
 from components.names import MAX_INSTANCE_NAME, MAX_SENTINEL_OWNER
+from valkeyctl.dataplane.auth.users import MAX_NAME_LENGTH
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS
-from valkeyctl.dataplane.users import MAX_NAME_LENGTH
 
 DIGEST = "sha256:" + "0" * 64
 Schema = dict[str, Any]

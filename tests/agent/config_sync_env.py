@@ -31,11 +31,11 @@ from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.self_report import ServerFiles
-from valkeyctl.dataplane.acl import ADMIN, DEFAULT, OPERATOR
+from valkeyctl.dataplane.auth.acl import ADMIN, DEFAULT, OPERATOR
+from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.users import UserSpec
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.serialization import encode
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.records.serialization import encode
 
 NAMESPACE, INSTANCE = "valkey", "sessions"
 CONFIG_MAPS = f"/api/v1/namespaces/{NAMESPACE}/configmaps"

@@ -17,10 +17,10 @@ from tests.passwords import secret_object
 from tests.unit.kube import pod_builders
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.kube.desired_state import KEY, ensure_desired_state, read_desired_state, render_desired_state
 from valkeyctl.kube.labels import system_credentials, system_secret_name
-from valkeyctl.kube.lock import ensure_lease
-from valkeyctl.kube.status import ensure_status
+from valkeyctl.kube.leases.reconcile import ensure_lease
+from valkeyctl.kube.records.desired_state import KEY, ensure_desired_state, read_desired_state, render_desired_state
+from valkeyctl.kube.records.status import ensure_status
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 SECRETS = f"/api/v1/namespaces/{NAMESPACE}/secrets"

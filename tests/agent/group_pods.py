@@ -23,18 +23,18 @@ from tests.dataplane.servers import PORT, new_address
 from tests.desired_states import group_state
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.client import ServerConnection, connect_authenticated
-from valkeyctl.dataplane.acl import DEFAULT
+from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
-from valkeyctl.kube.client import Api, connect, path_of
-from valkeyctl.kube.desired_state import KEY, DesiredState, render_desired_state, write_desired_state
+from valkeyctl.kube.api.client import Api, connect, path_of
+from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, pods_in, slice_path, write_endpoints
-from valkeyctl.kube.errors import ApiConflictError
 from valkeyctl.kube.labels import ROLE_LABEL, primary_service_name, replicas_service_name
-from valkeyctl.kube.lock import ensure_lease, hold
-from valkeyctl.kube.primary_lease import ensure_primary_lease
-from valkeyctl.kube.status import InstanceStatus, ensure_status, write_observed_status
+from valkeyctl.kube.leases.primary import ensure_primary_lease
+from valkeyctl.kube.leases.reconcile import ensure_lease, hold
+from valkeyctl.kube.records.desired_state import KEY, DesiredState, render_desired_state, write_desired_state
+from valkeyctl.kube.records.status import InstanceStatus, ensure_status, write_observed_status
 
 Result = TypeVar("Result")
 

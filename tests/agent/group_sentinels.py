@@ -22,11 +22,11 @@ from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.sentinel_client import SentinelAddresses
 from valkeyctl.agent.reconcile.replication import SentinelReconciler
-from valkeyctl.dataplane.acl import OPERATOR, SENTINEL
+from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.kube.desired_state import SentinelConfig
 from valkeyctl.kube.labels import monitored_name
+from valkeyctl.kube.records.desired_state import SentinelConfig
 
 SENTINEL_PORT = 26379
 KEY = "between us"

@@ -22,11 +22,11 @@ from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import REPLICATION_POLL, ServerPhase, ServerPoller, ServerState
 from valkeyctl.agent.runtime import Threads
-from valkeyctl.dataplane.candidates import DataState
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Role
-from valkeyctl.kube.client import Api, connect
+from valkeyctl.kube.api.client import Api, connect
 
 
 class Gate:

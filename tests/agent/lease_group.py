@@ -26,10 +26,10 @@ import valkey
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.env import AGENT_PORT
-from valkeyctl.dataplane.acl import OPERATOR, server_rules
+from valkeyctl.dataplane.auth.acl import OPERATOR, server_rules
 from valkeyctl.dataplane.model import Member, pod_name
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.primary_lease import assign_holder, ensure_primary_lease, primary_lease_path
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.leases.primary import assign_holder, ensure_primary_lease, primary_lease_path
 
 CHECKOUT = Path(__file__).resolve().parents[2]
 NAMESPACE, INSTANCE, PASSWORD = "valkey", "sessions", b"let me in"

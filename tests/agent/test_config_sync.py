@@ -19,7 +19,7 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.live import MIN_REPLICAS
 from valkeyctl.agent.env import Environment
-from valkeyctl.dataplane.acl import REPLICATION
+from valkeyctl.dataplane.auth.acl import REPLICATION
 
 POLICY = "maxmemory-policy"
 

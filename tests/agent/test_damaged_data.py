@@ -14,7 +14,7 @@ from tests.agent.test_full_restart import AOF, PRIMARY, REPLICA, SPEC, aof_rewri
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
 from tests.core import core_on
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.primary_lease import record_data_loss_consent
+from valkeyctl.kube.leases.primary import record_data_loss_consent
 
 GARBAGE = b"this is no log\n"
 RDB = {"save": "3600 1"}

@@ -13,7 +13,7 @@ from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.monitor import REPLICATION_POLL, ServerPhase, ServerPoller, replication_state
-from valkeyctl.dataplane.acl import OPERATOR, server_rules
+from valkeyctl.dataplane.auth.acl import OPERATOR, server_rules
 from valkeyctl.dataplane.model import Endpoint
 
 

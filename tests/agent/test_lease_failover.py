@@ -26,7 +26,7 @@ from tests.core import core_on
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.kube.primary_lease import assign_holder, record_data_loss_consent, request_switchover
+from valkeyctl.kube.leases.primary import assign_holder, record_data_loss_consent, request_switchover
 
 LEASE_DURATION_S = 5
 LEASE_STATE = group_state(OWNER, INSTANCE, "replica", 2, port=PORT, automatic_failover_s=LEASE_DURATION_S)

@@ -13,8 +13,8 @@ from tests.agent.test_lease_failover import LEASE_DURATION_S, LEASE_STATE, form
 from tests.metrics import Scrape, scrape
 from valkeyctl.agent.env import METRICS_PORT
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.primary_lease import request_switchover
-from valkeyctl.kube.status import InstanceStatus, write_status
+from valkeyctl.kube.leases.primary import request_switchover
+from valkeyctl.kube.records.status import InstanceStatus, write_status
 
 
 def metrics(pods: Pods, member: Member) -> Scrape:

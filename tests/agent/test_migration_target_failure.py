@@ -11,8 +11,8 @@ import pytest
 from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import PORT
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, parse_layout
 from valkeyctl.dataplane.model import Member, Migration, Spec
-from valkeyctl.dataplane.slots import SlotSet, parse_layout
 
 SOURCE, TARGET, REPLICA = Member(0, 0), Member(2, 0), Member(2, 1)
 MOVED = SlotSet.span(0, 15)

@@ -20,7 +20,7 @@ from tests.core import core_on
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.config.files import LIVE
-from valkeyctl.dataplane.acl import DEFAULT
+from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.view import Unreachable, UnreachableReason

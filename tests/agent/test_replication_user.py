@@ -10,7 +10,7 @@ from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, GroupPods, ev
 from tests.agent.pods import PASSWORD
 from tests.dataplane.servers import Server, new_address
 from tests.desired_states import group_state
-from valkeyctl.dataplane.acl import REPLICATION
+from valkeyctl.dataplane.auth.acl import REPLICATION
 
 
 @pytest.fixture

@@ -19,8 +19,8 @@ from tests.dataplane.servers import PORT, Server
 from valkeyctl.cli.collect import find_instances, overview
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.primary_lease import read_primary_lease
-from valkeyctl.operations import switchover
+from valkeyctl.kube.leases.primary import read_primary_lease
+from valkeyctl.operations.primary import switchover
 from valkeyctl.operations.topology import source as source_update
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 

@@ -18,8 +18,8 @@ from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.prestop import TEARDOWN_OUTCOME
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.status import InstanceStatus, mark_destroying, write_status
+from valkeyctl.kube.api.client import Api, connect
+from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, write_status
 from valkeyctl.operations.teardown import last_primary
 
 READY = InstanceStatus("Ready", formed=True)

@@ -20,9 +20,9 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config.files import USERS, AppliedConfig
 from valkeyctl.agent.config.users import AppliedUsers, initialize_users
 from valkeyctl.agent.env import Log
-from valkeyctl.dataplane.acl import ADMIN, DEFAULT_RULES, REPLICATION, password_hash
-from valkeyctl.dataplane.users import UserSpec
-from valkeyctl.kube import client as kube_client
+from valkeyctl.dataplane.auth.acl import ADMIN, DEFAULT_RULES, REPLICATION, password_hash
+from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.kube.api import client as kube_client
 
 APP = UserSpec(name="app", secret="logins", keys=("blue", "green"), rules="~app:* +get +set +ping")  # noqa: S106
 OPEN = UserSpec(name="open", nopass=True, rules="+ping")

@@ -12,7 +12,7 @@ from tests.agent.group_sentinels import sentinel_group
 from tests.agent.pods import NAMESPACE
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
-from valkeyctl.kube.primary_lease import assign_holder
+from valkeyctl.kube.leases.primary import assign_holder
 
 LEASE, SENTINEL, MANUAL = "lease", "sentinel", "manual"
 LEASE_DURATION_S = 5

@@ -12,7 +12,7 @@ import valkey
 
 from tests.agent.config_sync_env import eventually
 from tests.dataplane.servers import PORT, binary, new_address
-from valkeyctl.dataplane import acl
+from valkeyctl.dataplane.auth import acl
 
 PASSWORD = "of-every-user"  # noqa: S105 - of a test
 

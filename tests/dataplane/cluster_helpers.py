@@ -18,11 +18,11 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Steps
-from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.slots import SlotSet, planned_layout
+from valkeyctl.dataplane.reconcile.plan import Steps
+from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.view import NodeView, Phase, View
 
 #: A reconcile takes seconds, or up to half a minute on a loaded machine.

@@ -16,8 +16,8 @@ import valkey
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.cluster.replicas import in_sync
+from valkeyctl.dataplane.cluster.slots.layout import SLOTS, SlotSet, union
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import SLOTS, SlotSet, union
 from valkeyctl.dataplane.view import NodeView, Role, View
 
 Chosen = TypeVar("Chosen")

@@ -17,9 +17,9 @@ from valkeyctl.dataplane.cluster.apply import apply
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
+from valkeyctl.dataplane.cluster.slots.layout import SLOTS, SlotSet, planned_layout, union
 from valkeyctl.dataplane.model import Migration, Spec
-from valkeyctl.dataplane.plan import Done, Steps
-from valkeyctl.dataplane.slots import SLOTS, SlotSet, planned_layout, union
+from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import Role, View
 
 #: Every acknowledged write is fsynced to the AOF, so a killed server restarts with all of its data.

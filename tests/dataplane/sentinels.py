@@ -17,14 +17,10 @@ import valkey
 
 from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.servers import PORT, READY_S, VERSIONS, Server, binary, new_address
-from valkeyctl.dataplane.acl import (
-    MONITORING_COMMANDS,
-    RULES_ON_SENTINELS,
-    SENTINEL_RULES_ON_SERVERS,
-)
-from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.auth.acl import MONITORING_COMMANDS, RULES_ON_SENTINELS, SENTINEL_RULES_ON_SERVERS
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.sentinel.apply import open_reconciler, reconcile_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, Sentinel, SentinelSpec, SentinelsView, sentinel
 from valkeyctl.dataplane.sentinel.observe import observe

@@ -25,7 +25,7 @@ from valkey.crc import key_slot
 
 from local.toolchain.servers import REDIS as REDIS  # noqa: PLC0414 - imported from here by the tests
 from local.toolchain.servers import binary
-from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
 from valkeyctl.kube.labels import bus_port
 

@@ -11,10 +11,10 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import PORT, VERSIONS, Fleet
 from tests.dataplane.test_scale import LIBRARY, each_migration_method, fill, formed_spec, scale
-from valkeyctl.dataplane import acl
-from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.auth import acl
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
+from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import planned_layout
 
 pytestmark = pytest.mark.core
 PASSWORD = "shared"  # noqa: S105 - test data

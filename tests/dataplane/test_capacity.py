@@ -10,16 +10,16 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from valkeyctl.dataplane import progress
-from valkeyctl.dataplane.acl import CLUSTER_COMMANDS
-from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.cluster import rebalance
-from valkeyctl.dataplane.cluster.migrate import measure_slots, outgoing_slots
+from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS
+from valkeyctl.dataplane.cluster.slots import rebalance
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout, union
+from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.pool import ConnectionPool
-from valkeyctl.dataplane.progress import MB, SlotSizes
-from valkeyctl.dataplane.slots import SlotSet, planned_layout, union
+from valkeyctl.dataplane.reconcile import progress
+from valkeyctl.dataplane.reconcile.progress import MB, SlotSizes
 
 THREE = Spec("t", 3, 0, planned_layout(3), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
 FOUR = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))

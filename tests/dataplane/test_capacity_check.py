@@ -15,11 +15,11 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_capacity import fill
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.cluster.slots.capacity import CapacityCheck
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import View
 
 LIMIT = 20 << 20

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
+from valkeyctl.dataplane.cluster.slots.layout import parse_layout
 from valkeyctl.dataplane.model import Member, Migration, Spec
-from valkeyctl.dataplane.slots import parse_layout
 
 COUNT = 50
 BEFORE, AFTER = parse_layout({0: "0-8191", 1: "8192-16383"}), parse_layout({0: "0-99", 1: "100-16383"})

@@ -15,9 +15,9 @@ from tests.dataplane.servers import READY_S, Fleet
 from valkeyctl.agent.datadir import read_disk
 from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.dataplane.candidates import CandidateRanking, DataKind
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.model import Member, member_of_host
+from valkeyctl.dataplane.ranking import CandidateRanking, DataKind
 from valkeyctl.dataplane.view import Phase, Role
 
 SPEC = spec_of(3, 1)

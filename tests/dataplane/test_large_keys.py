@@ -20,12 +20,13 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
 from tests.dataplane.test_scale import each_migration_method, formed_spec, meet_all, start_new_members
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster import large_keys, reconcile
+from valkeyctl.dataplane.cluster import reconcile
+from valkeyctl.dataplane.cluster.slots import large_keys
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.reconcile import MAX_ATTEMPTS
-from valkeyctl.dataplane.slots import SlotSet, planned_layout
-from valkeyctl.dataplane.steps import MigrateKeys
+from valkeyctl.dataplane.reconcile.loop import MAX_ATTEMPTS
+from valkeyctl.dataplane.reconcile.steps import MigrateKeys
 
 LIMIT = 128 * MIB
 SOURCE, SOURCE_REPLICA, TARGET = Member(0, 0), Member(0, 1), Member(1, 0)

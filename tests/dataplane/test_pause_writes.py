@@ -12,13 +12,13 @@ import valkey
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane.acl import PAUSE_COMMANDS
-from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.auth.acl import PAUSE_COMMANDS
 from valkeyctl.dataplane.cluster.pause import disk_problems, pause_writes, plan_pause, set_config, unpause_writes
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.pool import TIMEOUT_S
 from valkeyctl.dataplane.view import Role, View
 
 AOF = {"appendonly": "yes", "appendfsync": "everysec"}

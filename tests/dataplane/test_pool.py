@@ -6,10 +6,10 @@ import threading
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane.client import Client, Reply
+from valkeyctl.dataplane.connection.client import Client, Reply
+from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ReplyTimeoutError, UnreachableError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.pool import ConnectionPool
 
 MEMBER = Member(0, 0)
 

@@ -21,7 +21,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 
 from tests.dataplane.lifecycle import ClusterLifecycle
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane.slots import SLOTS
+from valkeyctl.dataplane.cluster.slots.layout import SLOTS
 
 EXAMPLES = int(os.environ.get("VALKEY_FAULT_EXAMPLES", "0"))
 SETTINGS = settings(

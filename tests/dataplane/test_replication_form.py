@@ -12,10 +12,10 @@ from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, spec_of
 from tests.dataplane.servers import NEWEST, PORT
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.acl import GROUP_COMMANDS
-from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.auth.acl import GROUP_COMMANDS
+from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.plan import Done
+from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.replication.apply import apply
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.plan import Promote, SetAnnounceIp, Switchover

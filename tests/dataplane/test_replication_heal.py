@@ -17,7 +17,7 @@ from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationG
 from tests.dataplane.servers import NEWEST, PORT, new_address
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.plan import Demote, Promote
 

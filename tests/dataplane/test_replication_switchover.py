@@ -8,7 +8,7 @@ from tests.dataplane import replication_group
 from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, Writer, spec_of
 from tests.dataplane.servers import PORT
-from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.replication.apply import apply
 from valkeyctl.dataplane.replication.model import SwitchoverState
 from valkeyctl.dataplane.replication.plan import AbortSwitchover, Switchover, plan

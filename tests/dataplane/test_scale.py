@@ -13,11 +13,11 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import WriteLog, writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.acl import CLUSTER_COMMANDS, CLUSTER_COMMANDS_SINCE_9
-from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.cluster import migrate
+from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS, CLUSTER_COMMANDS_SINCE_9
+from valkeyctl.dataplane.cluster.slots import migrate
+from valkeyctl.dataplane.cluster.slots.layout import Layout, parse_layout, planned_layout, slots_moved
+from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.model import Member, Migration, Spec
-from valkeyctl.dataplane.slots import Layout, parse_layout, planned_layout, slots_moved
 from valkeyctl.dataplane.view import View
 
 LONG_TIMEOUT_S = 120.0

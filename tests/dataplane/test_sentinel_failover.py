@@ -16,7 +16,7 @@ from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.sentinels import APPLICATION, ReplicationGroup
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Client, DirectDialer
+from valkeyctl.dataplane.connection.client import Client, DirectDialer
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.apply import run_switchover
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, primary_reported_by

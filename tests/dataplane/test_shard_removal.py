@@ -14,8 +14,8 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.background import Background
 from tests.dataplane.redirecting_client import RedirectingClient
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
+from valkeyctl.dataplane.cluster.slots.layout import parse_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.slots import parse_layout
 
 
 def formed_spec(shards: int, layout: dict[int, str]) -> Spec:

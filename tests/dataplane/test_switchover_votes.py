@@ -9,7 +9,7 @@ from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.cluster.apply import apply
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.steps import ClusterSwitchover
+from valkeyctl.dataplane.reconcile.steps import ClusterSwitchover
 
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=5000, formed=True)
 

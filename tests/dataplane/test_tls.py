@@ -14,9 +14,9 @@ import pytest
 from tests.certificates import Authority
 from tests.dataplane.servers import new_address
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
+from valkeyctl.dataplane.connection.tls import Certificates
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.tls import Certificates
 
 pytestmark = pytest.mark.core
 

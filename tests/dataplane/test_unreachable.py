@@ -17,9 +17,9 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, new_address
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.view import Absent, Outcome, Phase, Unreachable, UnreachableReason
 

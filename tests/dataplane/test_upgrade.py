@@ -14,8 +14,8 @@ from tests.dataplane.writer import Writer
 from tests.integration.operations.test_rollout import RolloutEnv, preflight_inputs, rollout_envs
 from tests.integration.operations.test_upgrade_and_scale import NEW, declare_newer, lines
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.dataplane.steps import CompletedStep
-from valkeyctl.operations.progress import ProgressReporter
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
+from valkeyctl.operations.output.progress import ProgressReporter
 from valkeyctl.providers.preflight import PreflightProvider
 
 SHARDS, MAX_KILLS = 3, 100

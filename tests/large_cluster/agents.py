@@ -27,9 +27,9 @@ from valkeyctl.agent.self_report import ClusterStatusReporter
 from valkeyctl.agent.startup_gate import ClusterStartPolicy
 from valkeyctl.agent.topology import cluster_hooks
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube import desired_state
-from valkeyctl.kube.client import path_of
+from valkeyctl.kube.api.client import path_of
 from valkeyctl.kube.labels import status_name
+from valkeyctl.kube.records import desired_state
 
 STEP_S = 0.5
 WAVE_S = 60

@@ -19,14 +19,14 @@ from tests.passwords import secret_object
 from tests.unit.kube import pod_builders
 from tests.unit.kube.fake_api import FakeApi, Object
 from valkeyctl.agent.env import Environment
+from valkeyctl.dataplane.cluster.slots.layout import describe_layout, equal_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.slots import describe_layout, equal_layout
-from valkeyctl.kube.client import Api, ApiConnection, path_of
-from valkeyctl.kube.desired_state import write_desired_state
-from valkeyctl.kube.kubeconfig import resolve
+from valkeyctl.kube.api.client import Api, ApiConnection, path_of
+from valkeyctl.kube.api.kubeconfig import resolve
 from valkeyctl.kube.labels import system_secret_name
-from valkeyctl.kube.lock import ensure_lease
-from valkeyctl.kube.status import InstanceStatus, write_status
+from valkeyctl.kube.leases.reconcile import ensure_lease
+from valkeyctl.kube.records.desired_state import write_desired_state
+from valkeyctl.kube.records.status import InstanceStatus, write_status
 
 OWNER = f"acme/valkey/prod/{INSTANCE}"
 REPLICAS = 5

@@ -12,12 +12,12 @@ from tests.large_cluster.instance import Instance, spec_of
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, Node, Servers, formed
 from valkeyctl.cli.collect import Overview, find_instances, overview
 from valkeyctl.cli.tables import print_overviews
-from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.cluster.slots.layout import equal_layout, planned_layout
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Spec
-from valkeyctl.dataplane.plan import Done, Steps
-from valkeyctl.dataplane.slots import equal_layout, planned_layout
+from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import View
 
 TIMEOUT_S = 120.0

@@ -14,8 +14,8 @@ import threading
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
-from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet
 from valkeyctl.kube.labels import bus_port, pod_host
 
 INSTANCE, NAMESPACE = "sessions", "valkey"

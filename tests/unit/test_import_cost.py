@@ -40,15 +40,16 @@ def imported_by(script: str) -> set[str]:
 
 
 def own(modules: set[str]) -> list[str]:
-    return sorted(name for name in modules if name.startswith("valkeyctl."))
+    """Return the project's modules, without the packages that only group them."""
+    return sorted(name for name in modules if (CHECKOUT / f"{name.replace('.', '/')}.py").is_file())
 
 
 @pytest.mark.parametrize(
     ("settings", "limit"),
     [
-        ({"architecture": "cluster"}, 66),
-        ({"architecture": "replica", "automatic_failover_s": 10.0}, 75),
-        ({"architecture": "failover"}, 69),
+        ({"architecture": "cluster"}, 52),
+        ({"architecture": "replica", "automatic_failover_s": 10.0}, 60),
+        ({"architecture": "failover"}, 55),
     ],
     ids=["cluster", "replica", "failover"],
 )
@@ -61,7 +62,7 @@ def test_agent_imports_no_library_before_the_gate_runs(settings: dict[str, objec
 def test_help_imports_no_client() -> None:
     modules = imported_by(RUN_COMMAND.format(arguments=["--help"]))
     assert not modules & LIBRARIES
-    assert len(own(modules)) <= 15, own(modules)
+    assert len(own(modules)) <= 10, own(modules)
 
 
 def test_status_does_not_import_the_update() -> None:

@@ -16,11 +16,11 @@ from tests.large_cluster.servers import INSTANCE, NAMESPACE, formed
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.agent.metrics.gauges import STATUS_SHARDS
 from valkeyctl.agent.reconcile.health import check_cluster
-from valkeyctl.dataplane import steps
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.plan import Done, Steps
+from valkeyctl.dataplane.reconcile import steps
+from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import Phase, View
-from valkeyctl.kube.discovery import NamedMemberDiscovery
+from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 
 SMALL, LARGE = 4, 16
 GROWTH = LARGE // SMALL

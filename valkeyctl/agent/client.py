@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import BinaryIO
 
-from valkeyctl.dataplane.acl import NO_EVICT, OPERATOR
+from valkeyctl.dataplane.auth.acl import NO_EVICT, OPERATOR
 from valkeyctl.dataplane.info import parse_info
 
 Command = Sequence[str | int | bytes]

@@ -9,10 +9,10 @@ from pathlib import Path
 
 from valkeyctl.agent.config.files import read_shared
 from valkeyctl.agent.member_status import MemberStatus, ShardReplica, SlotOwner
-from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.cluster import parse
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Peer, Role
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -25,8 +25,8 @@ from valkeyctl.dataplane.model import (
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, MEMORY_LIMIT_VARIABLE, REPLICA, WorkloadKind, bus_port
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.client import Api
-    from valkeyctl.kube.discovery import NamedMemberDiscovery
+    from valkeyctl.kube.api.client import Api
+    from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The agent's ports. The server's ports are in `dataplane.model`.
@@ -138,7 +138,7 @@ class Environment:
 
     def discovery(self, api: Api, members: Sequence[Member], *, skip_forbidden: bool = False) -> NamedMemberDiscovery:
         """Return a discovery of these members that sends only the requests that the agent's Role allows."""
-        from valkeyctl.kube.discovery import NamedMemberDiscovery  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.pods.discovery import NamedMemberDiscovery  # noqa: PLC0415 - slow import
 
         scope = self.namespace, self.instance
         return NamedMemberDiscovery(

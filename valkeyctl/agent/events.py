@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from valkeyctl.agent.env import Environment, Log
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.client import Api
+    from valkeyctl.kube.api.client import Api
 
 EVENT_INTERVAL_S = 60.0
 """Seconds before the same Event is recorded again, in case its cause keeps repeating."""
@@ -34,9 +34,9 @@ class PodEvents:
 
     def record(self, reason: str, message: str) -> None:
         """Record an Event."""
-        from valkeyctl.kube.client import path_of  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.errors import KubeError  # noqa: PLC0415
-        from valkeyctl.kube.status import WARNING, record_event  # noqa: PLC0415
+        from valkeyctl.kube.api.client import path_of  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
+        from valkeyctl.kube.records.status import WARNING, record_event  # noqa: PLC0415
 
         path = path_of("v1", "pods", self._environment.namespace, self._environment.pod)
         try:

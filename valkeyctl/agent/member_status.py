@@ -11,12 +11,12 @@ from functools import cache, cached_property, lru_cache
 from types import UnionType
 from typing import Any, get_args, get_origin, get_type_hints
 
-from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.replication.model import History
-from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Role
-from valkeyctl.kube.primary_lease import HolderIdentity
+from valkeyctl.kube.leases.primary import HolderIdentity
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The parts of a status.

@@ -24,10 +24,10 @@ from valkeyctl.agent.client import (
     string_reply,
 )
 from valkeyctl.agent.env import Log
-from valkeyctl.dataplane.candidates import AOF_KINDS, DataState
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.info import ListedReplica, is_database, listed_replicas, parse_info
 from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.ranking import AOF_KINDS, DataState
 from valkeyctl.dataplane.replication.model import GET_MIN_REPLICAS, OBSERVATION, ServerView, server_view
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY
 

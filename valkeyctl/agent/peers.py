@@ -20,7 +20,7 @@ from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.dataplane.model import Member
 
 if TYPE_CHECKING:
-    from valkeyctl.dataplane.tls import Certificates
+    from valkeyctl.dataplane.connection.tls import Certificates
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Message signatures. Agents authenticate with a key derived from the password of the `_operator` user, which
@@ -159,7 +159,7 @@ def mounted_certificates(environment: Environment) -> Certificates | None:
     """Read the currently mounted certificates, or return None without TLS. Raises OSError."""
     if environment.tls is None:
         return None
-    from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates  # noqa: PLC0415 - only with TLS
+    from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates  # noqa: PLC0415 - only with TLS
 
     contents = read_consistent(environment.tls / name for name in (CA_FILE, CERT_FILE, KEY_FILE))
     return Certificates(*(text.decode(errors="replace") for text in contents.values()))
@@ -174,7 +174,7 @@ def tls_handshake(environment: Environment, host: str = "") -> TlsHandshake | No
         return None
 
     def handshake(plain: socket.socket) -> socket.socket:
-        from valkeyctl.dataplane.tls import client_context  # noqa: PLC0415 - only with TLS
+        from valkeyctl.dataplane.connection.tls import client_context  # noqa: PLC0415 - only with TLS
 
         mounted = mounted_certificates(environment)
         assert mounted is not None  # noqa: S101 - environment.tls is set

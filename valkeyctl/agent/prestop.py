@@ -17,19 +17,19 @@ from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerCon
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S, THROTTLE_PAUSE_MS, Environment, Log
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
-from valkeyctl.dataplane.candidates import Candidate, best_first
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica, redirect_count
 from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Member, pod_name
+from valkeyctl.dataplane.ranking import Candidate, best_first
+from valkeyctl.dataplane.reconcile.steps import retry_election
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
-from valkeyctl.dataplane.steps import retry_election
-from valkeyctl.kube.desired_state import read_desired_state
-from valkeyctl.kube.errors import ApiForbiddenError
+from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.labels import DATA_VOLUME, FAILOVER, STILL_SERVING_ANNOTATION
+from valkeyctl.kube.records.desired_state import read_desired_state
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.client import Api, Object
+    from valkeyctl.kube.api.client import Api, Object
 
 SOURCE = "prestop"
 
@@ -149,8 +149,8 @@ class TeardownShutdown:
 
         The mark alone is not enough: an interrupted or targeted destroy leaves it on an instance that keeps serving.
         """
-        from valkeyctl.kube.client import terminating  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.status import read_status  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.api.client import terminating  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.records.status import read_status  # noqa: PLC0415 - slow import
 
         env, api = self._environment, self._api().with_timeout(QUERY_S)
         status = read_status(api, env.namespace, env.instance)
@@ -510,7 +510,7 @@ class LastCopyGuard:
 
         Without the annotation, no replica would be attached to a terminating Pod of a StatefulSet.
         """
-        from valkeyctl.kube.client import path_of  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.api.client import path_of  # noqa: PLC0415 - slow import
 
         env = self._environment
         if not env.may_patch_pods:
@@ -529,7 +529,7 @@ class LastCopyGuard:
 
     def _query_shard(self, known: ShardPods) -> ShardPods:
         """Query the API server for the state of the shard's Pods. Return `known` if the API server is unavailable."""
-        from valkeyctl.kube.client import path_of, terminating  # noqa: PLC0415 - slow import, rarely needed
+        from valkeyctl.kube.api.client import path_of, terminating  # noqa: PLC0415 - slow import, rarely needed
 
         env = self._environment
         try:
@@ -562,8 +562,8 @@ class LastCopyGuard:
 
     def _other_members(self, api: Api) -> dict[Member, Object | None]:
         """Return the other members that the shard's workloads request, each with its Pod if any. Raises KubeError."""
-        from valkeyctl.kube.client import terminating  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.workloads import requested_members  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.api.client import terminating  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.pods.workloads import requested_members  # noqa: PLC0415 - slow import
 
         env = self._environment
         possible = [Member(env.member.shard, ordinal) for ordinal in range(1 + MAX_REPLICAS)]

@@ -16,7 +16,7 @@ from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import ServerState
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.kube.desired_state import KEY, DesiredState, parse_desired_state
+from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desired_state
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Shutdown signals.

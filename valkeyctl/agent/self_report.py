@@ -25,13 +25,13 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Timeouts
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.monitor import ReplicaOffsets, ReplicationServerState, ServerPhase, ServerPoller, ServerState
-from valkeyctl.dataplane.acl import OPERATOR
-from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.cluster import parse
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.info import directive
 from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.replication.model import ServerView
-from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import Role
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -31,12 +31,12 @@ from valkeyctl.agent.peers import Peers, RecentStatusCache
 from valkeyctl.agent.recovery.failed_starts import FailedStarts
 from valkeyctl.agent.runtime import DesiredStateCache, read_mounted_state
 from valkeyctl.agent.self_report import StatusReporter
-from valkeyctl.dataplane.candidates import DataKind
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import DataKind
 from valkeyctl.dataplane.replication.model import SOURCE_REPLICA
-from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import Role
-from valkeyctl.kube.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import DesiredState
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The failsafe: a guarantee to a cluster's replicas that the local server will not start for `GUARANTEE_S`.

@@ -49,9 +49,9 @@ from valkeyctl.agent.self_report import ClusterStatusReporter, ReplicationStatus
 from valkeyctl.agent.source import report as source_report
 from valkeyctl.agent.source.loop import SourceLoop
 from valkeyctl.agent.startup_gate import ClusterStartPolicy, ReplicationStartPolicy, StartupGate
-from valkeyctl.dataplane.candidates import AOF_KINDS
 from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.ranking import AOF_KINDS
 from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, ReplicationSpec
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 
@@ -63,8 +63,8 @@ if TYPE_CHECKING:
     from valkeyctl.agent.reconcile.replication import SentinelReconciler
     from valkeyctl.agent.reconcile.routing import ClientRouter
     from valkeyctl.agent.source.follower import SourceFollower
-    from valkeyctl.kube.client import Api
-    from valkeyctl.kube.desired_state import DesiredState
+    from valkeyctl.kube.api.client import Api
+    from valkeyctl.kube.records.desired_state import DesiredState
 
 SERVER_TIMEOUT_S = 2.0
 PEER_TIMEOUT_S = 0.5
@@ -115,7 +115,7 @@ class LocalMember:
 
     @cached_property
     def _api(self) -> Api:
-        from valkeyctl.kube.client import connect
+        from valkeyctl.kube.api.client import connect
 
         return connect(None, None)
 
@@ -403,7 +403,7 @@ class ReplicationAgentTopology:
         return mode
 
     def _switch_over_through_sentinels(self, target: Member, timeout_s: float, check: Callable[[], None]) -> None:
-        from valkeyctl.kube.desired_state import read_desired_state
+        from valkeyctl.kube.records.desired_state import read_desired_state
 
         if self._desired.current is None:
             # The mount lags by a minute after a first `pulumi up`.
@@ -553,7 +553,7 @@ class ReplicationAgentTopology:
         )
 
     def _update_cache(self, api: Api, state: DesiredState | None) -> None:
-        from valkeyctl.kube.status import read_status
+        from valkeyctl.kube.records.status import read_status
 
         self._desired.store(state)
         status = read_status(api, self._environment.namespace, self._environment.instance)

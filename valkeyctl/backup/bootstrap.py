@@ -15,7 +15,7 @@ from valkeyctl.backup.job import Job
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.command import add_origin_arguments, instance_of, origin_of
 from valkeyctl.backup.restore.copy import Existing, NotEmptyError, not_empty, restore
-from valkeyctl.kube.status import BootstrapRecord, BootstrapState, read_status, write_bootstrap
+from valkeyctl.kube.records.status import BootstrapRecord, BootstrapState, read_status, write_bootstrap
 
 
 def add_subcommand(add_parser: Callable[..., ArgumentParser]) -> None:

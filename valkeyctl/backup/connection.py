@@ -21,7 +21,7 @@ from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import one_line
 
 if TYPE_CHECKING:
-    from valkeyctl.dataplane.client import Command
+    from valkeyctl.dataplane.connection.client import Command
 
 CONNECT_TIMEOUT_S = 10.0
 REPLY_TIMEOUT_S = 120.0
@@ -85,7 +85,7 @@ class Connection:
     ) -> Self:
         """Connect over TCP. With `tls`, raises PermanentError unless the certificate is valid for `server_name`."""
         # The Pulumi program imports this module through `scratch`, and must not load valkey-py.
-        from valkeyctl.dataplane.client import open_tcp  # noqa: PLC0415
+        from valkeyctl.dataplane.connection.client import open_tcp  # noqa: PLC0415
 
         try:
             connected = open_tcp(address, port, CONNECT_TIMEOUT_S)

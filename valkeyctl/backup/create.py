@@ -23,7 +23,7 @@ from valkeyctl.backup.sources import Servers, ServerState, Shard, plan_shards
 from valkeyctl.backup.storage import Storage, StorageError
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, parse_memory, server_version
-from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 #: Seconds for which a backup waits for the end of a failover or a slot migration, without storing a shard.
 WAIT_S = 300.0

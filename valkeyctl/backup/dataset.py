@@ -11,7 +11,7 @@ from valkeyctl.backup.manifest import Manifest
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.dataplane.info import is_database, keys_by_database, parse_memory, parse_subfields, server_version
 from valkeyctl.dataplane.model import pluralize
-from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 MORE_MEMORY = "Increase `resources.limits.memory` or `config.maxmemory`, or add shards."
 TIGHT_RATIO = 0.9

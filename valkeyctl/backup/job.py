@@ -10,14 +10,14 @@ from pathlib import Path
 from valkeyctl.backup import scratch
 from valkeyctl.backup.report import PermanentError, Reporter
 from valkeyctl.backup.storage import Storage, storage_from
-from valkeyctl.dataplane.client import Client, Credentials, DirectDialer
+from valkeyctl.dataplane.connection.client import Client, Credentials, DirectDialer
+from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
-from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.desired_state import DesiredState, read_desired_state
-from valkeyctl.kube.discovery import NamedMemberDiscovery
+from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.labels import WorkloadKind, desired_state_name
+from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
+from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
 
 #: Seconds for which a read from the API server is retried. A new Pod's NetworkPolicy may take a moment to apply.
 API_RETRY_S = 30.0

@@ -25,7 +25,7 @@ from valkeyctl.backup.sources import Servers
 from valkeyctl.backup.verify import verify_backup
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.kube.status import LastBackup, write_last_backup
+from valkeyctl.kube.records.status import LastBackup, write_last_backup
 
 Result = Mapping[str, object]
 Handler = Callable[[Job, argparse.Namespace], Result]

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.storage import CHUNK_BYTES, NotFoundError, Storage, copy_to_file
-from valkeyctl.kube.serialization import decode, encode
+from valkeyctl.kube.records.serialization import decode, encode
 
 MANIFEST_FILE = "manifest.json"
 #: The format version. Increment it if an older reader would misinterpret a backup.

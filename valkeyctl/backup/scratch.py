@@ -16,7 +16,7 @@ from pathlib import Path
 from valkeyctl.agent.client import encode
 from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
 from valkeyctl.backup.report import PROGRESS_INTERVAL_S, PermanentError, Reporter, Throttle
-from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 DIRECTORY = "/scratch"
 """The directory that the scratch server shares with the Job's container."""

@@ -8,12 +8,12 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import cast
 
-from valkeyctl.dataplane.client import Client, Command, Credentials, DirectDialer, translating_errors
 from valkeyctl.dataplane.cluster.parse import CLUSTER_NODES, node_table
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, coverage_problem
+from valkeyctl.dataplane.connection.client import Client, Command, Credentials, DirectDialer, translating_errors
 from valkeyctl.dataplane.errors import LoadingError, ValkeyctlError
 from valkeyctl.dataplane.info import is_loading, minor_version_tuple, parse_info, parse_subfields, server_version
 from valkeyctl.dataplane.model import Endpoint, EndpointSource
-from valkeyctl.dataplane.slots import EMPTY, SlotSet, coverage_problem
 
 REPLY_TIMEOUT_S = 10.0
 _MAX_PARALLEL = 8

@@ -16,10 +16,10 @@ from rich.text import Text
 
 from valkeyctl.backup.dataset import format_keys
 from valkeyctl.dataplane.model import pluralize
-from valkeyctl.kube.client import Api, Object
-from valkeyctl.kube.errors import KubeError
+from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.labels import backup_name, job_selector
-from valkeyctl.kube.status import LastBackup
+from valkeyctl.kube.records.status import LastBackup
 from valkeyctl.operations.backup.commands import Backups, describe_contents
 from valkeyctl.operations.backup.diagnosis import failure_of, start_problem
 from valkeyctl.operations.backup.jobs import JobState, job_path, job_state, main_container, pods_of, read_template

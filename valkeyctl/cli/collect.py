@@ -23,24 +23,23 @@ from valkeyctl.cli.members import (
     with_limits,
 )
 from valkeyctl.cli.memory import limit_conditions, memory_conditions
-from valkeyctl.dataplane.client import Credentials
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
+from valkeyctl.dataplane.cluster.slots.layout import Layout, planned_layout
+from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S
 from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pluralize
-from valkeyctl.dataplane.plan import PlanLine, lines_of
-from valkeyctl.dataplane.pool import STATUS_TIMEOUT_S
+from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.dataplane.slots import Layout, planned_layout
 from valkeyctl.dataplane.view import Condition, Phase, Status
-from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.desired_state import CONFIGURATION_WARNING, DesiredState, GroupMembers, read_desired_state
-from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, running_pods
-from valkeyctl.kube.errors import ApiForbiddenError, DesiredStateError, KubeError
+from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.errors import ApiForbiddenError, DesiredStateError, KubeError
+from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
@@ -53,8 +52,8 @@ from valkeyctl.kube.labels import (
     WorkloadKind,
     status_name,
 )
-from valkeyctl.kube.lock import held_by
-from valkeyctl.kube.pod_diagnosis import (
+from valkeyctl.kube.leases.reconcile import held_by
+from valkeyctl.kube.pods.diagnosis import (
     describe_pod_problems,
     log_hints,
     mark_served_data,
@@ -65,8 +64,11 @@ from valkeyctl.kube.pod_diagnosis import (
     pod_remarks,
     suggest_fixes,
 )
-from valkeyctl.kube.pods import PodState, mark_lost_nodes, mark_orphans, read_nodes, read_pod_states, zones_of
-from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, running_pods
+from valkeyctl.kube.pods.state import PodState, mark_lost_nodes, mark_orphans, read_nodes, read_pod_states, zones_of
+from valkeyctl.kube.pods.workloads import list_workloads, requested_members
+from valkeyctl.kube.records.desired_state import CONFIGURATION_WARNING, DesiredState, GroupMembers, read_desired_state
+from valkeyctl.kube.records.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
 from valkeyctl.kube.replication import (
     ReplicationObservation,
     observe_replication_group,
@@ -74,8 +76,6 @@ from valkeyctl.kube.replication import (
     trusted_sentinel_config,
 )
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
-from valkeyctl.kube.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
-from valkeyctl.kube.workloads import list_workloads, requested_members
 from valkeyctl.operations.memory.limits import PodLimits, read_limits
 
 _MAX_PARALLEL = 4

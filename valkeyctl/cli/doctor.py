@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 
-from valkeyctl.kube.client import Api, path_of
-from valkeyctl.kube.errors import ApiForbiddenError, KubeError
+from valkeyctl.kube.api.client import Api, path_of
+from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
 
 _MAX_PARALLEL = 8
 _MANAGE = ("get", "list", "create", "patch", "delete")

@@ -27,7 +27,7 @@ from valkeyctl.dataplane.model import CLIENT_PORT
 
 if TYPE_CHECKING:
     from valkeyctl.cli.collect import FoundInstance, Overview
-    from valkeyctl.kube.client import Api
+    from valkeyctl.kube.api.client import Api
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
 backup_app = typer.Typer(no_args_is_help=True, help="Create, list and verify backups. Each command runs a Job.")
@@ -341,7 +341,7 @@ def _print_json(result: Mapping[str, Any]) -> None:
 
 
 def _connect(kubeconfig: str | None, context: str | None) -> Api:
-    from valkeyctl.kube.client import connect
+    from valkeyctl.kube.api.client import connect
 
     # Retry reads, because an overloaded API server rejects some requests, as it may during an incident.
     return connect(kubeconfig, context).with_retries(_API_RETRY_S)
@@ -416,7 +416,7 @@ def _not_found_message(
 
 
 def _namespace_missing(api: Api, namespace: str) -> bool:
-    from valkeyctl.kube.client import path_of
+    from valkeyctl.kube.api.client import path_of
 
     with suppress(ValkeyctlError):
         return api.find(path_of("v1", "namespaces", None, namespace)) is None

@@ -6,17 +6,17 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from valkeyctl.agent.source.report import SourceReport
+from valkeyctl.dataplane.connection.tls import verify_certificates
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member, Spec
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
 from valkeyctl.dataplane.sentinel.state import SentinelState
-from valkeyctl.dataplane.tls import verify_certificates
 from valkeyctl.dataplane.view import Absent, Condition, NodeView, Role, Status, View
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.pod_diagnosis import pod_remarks, unreachable_reason
-from valkeyctl.kube.pods import PodState
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.pods.diagnosis import pod_remarks, unreachable_reason
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.replication import ReplicationObservation
 from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.operations.memory.limits import PodLimits

@@ -11,11 +11,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, join_truncated
 from valkeyctl.kube.labels import SERVER_CONTAINER
-from valkeyctl.kube.pods import PodState
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower
 
 CROWDED_SHARE = 0.85

@@ -22,14 +22,14 @@ import yaml
 from valkeyctl.cli.collect import FoundInstance, credentials_of, overview
 from valkeyctl.cli.logs import InstanceLogs, instance_selector
 from valkeyctl.cli.tables import as_json
-from valkeyctl.dataplane.client import Client
+from valkeyctl.dataplane.connection.client import Client
+from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.pool import STATUS_TIMEOUT_S
-from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.errors import KubeError
+from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import CLUSTER
-from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 
 REDACTED = "[redacted]"
 #: The number of lines that the archive keeps of each log.

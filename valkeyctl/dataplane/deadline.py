@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Protocol
 
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, View
 
 #: How many attempts at a load or a full synchronization count as progress. Further attempts indicate a loop.

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from typing import Literal
 
+from valkeyctl.dataplane.cluster.slots.layout import Layout, coverage_problem
 from valkeyctl.dataplane.errors import InvalidSlotsError
-from valkeyctl.dataplane.slots import Layout, coverage_problem
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Members, endpoints and the spec.

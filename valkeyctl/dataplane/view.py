@@ -9,9 +9,9 @@ from functools import cached_property
 from itertools import islice
 from typing import Protocol
 
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.info import Memory, supports_atomic_migration
 from valkeyctl.dataplane.model import Endpoint, Member, service_of_host
-from valkeyctl.dataplane.slots import SlotSet
 
 
 class Role(StrEnum):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 from zlib import crc32
 
-from valkeyctl.dataplane.acl import OPERATOR
+from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.model import Member, pod_name
 
 NAME_LABEL = "app.kubernetes.io/name"

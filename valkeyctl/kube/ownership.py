@@ -9,10 +9,10 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.errors import ApiConflictError, ApiError, ApiNotFoundError, OwnershipError
+from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REVISION_ANNOTATION
-from valkeyctl.kube.workloads import kind_of, workload_path
+from valkeyctl.kube.pods.workloads import kind_of, workload_path
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Owner checks. Without them, server-side apply would silently adopt another owner's objects.

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 
-from valkeyctl.dataplane.client import Credentials, Dialer
+from valkeyctl.dataplane.connection.client import Credentials, Dialer
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.model import EndpointSource as MemberDirectory
-from valkeyctl.dataplane.plan import Done, Plan
+from valkeyctl.dataplane.reconcile.plan import Done, Plan
 from valkeyctl.dataplane.replication.conditions import ENDPOINTS, GroupReport, combine_reports, report, report_sentinels
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
@@ -23,9 +23,9 @@ from valkeyctl.dataplane.sentinel.plan import plan as plan_sentinels
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, primary_reported_by
 from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
 from valkeyctl.dataplane.view import Condition, Status
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import GroupMembers, SentinelConfig
-from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, SentinelHosts
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiConflictError, KubeError, SecretMissingError, UntrustedStatusError
+from valkeyctl.kube.api.portforward import DIRECT, dialer_for
 from valkeyctl.kube.endpointslices import (
     DesiredEndpoints,
     desired_endpoints,
@@ -33,7 +33,6 @@ from valkeyctl.kube.endpointslices import (
     with_endpoints,
     write_endpoints,
 )
-from valkeyctl.kube.errors import ApiConflictError, KubeError, SecretMissingError, UntrustedStatusError
 from valkeyctl.kube.labels import (
     monitored_name,
     primary_service_name,
@@ -41,8 +40,9 @@ from valkeyctl.kube.labels import (
     status_name,
     system_secret_name,
 )
-from valkeyctl.kube.portforward import DIRECT, dialer_for
-from valkeyctl.kube.primary_lease import read_primary_lease
+from valkeyctl.kube.leases.primary import read_primary_lease
+from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, SentinelHosts
+from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig
 from valkeyctl.kube.secrets import read_credentials
 
 # ----------------------------------------------------------------------------------------------------------------------

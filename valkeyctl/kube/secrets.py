@@ -9,12 +9,12 @@ import string
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
-from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.system_secret import decode_data
-from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
-from valkeyctl.dataplane.users import UserSpec, password_hashes
-from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError, OwnershipError, SecretMissingError
+from valkeyctl.dataplane.auth.system_secret import decode_data
+from valkeyctl.dataplane.auth.users import UserSpec, password_hashes
+from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
+from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, OwnershipError, SecretMissingError
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     OWNER_ANNOTATION,
@@ -27,7 +27,7 @@ from valkeyctl.kube.labels import (
     system_credentials,
     system_secret_name,
 )
-from valkeyctl.kube.workloads import template_of
+from valkeyctl.kube.pods.workloads import template_of
 
 LENGTH = 32
 #: Letters and digits give 190 bits at this length, and need no escaping in a shell, a URL or a config file.

@@ -10,17 +10,17 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol, cast
 
-from valkeyctl.dataplane.acl import render_users
-from valkeyctl.dataplane.client import Client, Dialer
+from valkeyctl.dataplane.auth.acl import render_users
+from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.dataplane.connection.client import Client, Dialer
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.info import changed_settings, directive, loadmodule_directive, parse_config_get
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
 from valkeyctl.dataplane.model import Endpoint, Member, one_line
-from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.users import UserSpec
-from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.errors import KubeError
+from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import (
     NAME_LABEL,
     NO_MESH_ANNOTATIONS,
@@ -29,12 +29,12 @@ from valkeyctl.kube.labels import (
     REFUSED_REASON,
     instance_labels,
 )
-from valkeyctl.kube.pods import NO_CAPACITY_REASONS, exit_message_of, pod_state_of, read_pod_states
-from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, exit_message_of, pod_state_of, read_pod_states
 from valkeyctl.kube.secrets import read_credentials, read_user_secret
 from valkeyctl.operations.auth.user_check import RulesRejectedError, rules_rejected, try_rules, user_differences
 from valkeyctl.operations.memory.limits import PodLimits, is_lower, read_limits
-from valkeyctl.operations.progress import Engine
+from valkeyctl.operations.output.progress import Engine
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.session import kube_client
 

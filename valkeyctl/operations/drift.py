@@ -9,16 +9,16 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 
+from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, fan_out
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.plan import PlanLine
-from valkeyctl.dataplane.pool import STATUS_TIMEOUT_S, fan_out
+from valkeyctl.dataplane.reconcile.plan import PlanLine
 from valkeyctl.dataplane.view import Condition, Phase, Status
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import read_desired_state
-from valkeyctl.kube.discovery import MemberDiscovery, running_pods
-from valkeyctl.kube.errors import DesiredStateError
-from valkeyctl.kube.pod_diagnosis import paused_condition
-from valkeyctl.kube.status import read_status
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import DesiredStateError
+from valkeyctl.kube.pods.diagnosis import paused_condition
+from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
+from valkeyctl.kube.records.desired_state import read_desired_state
+from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.props import endpoint_outputs
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.topology.base import DriftQuery, Observation, Topology, health_outputs

@@ -9,17 +9,19 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.client import Credentials, Dialer
 from valkeyctl.dataplane.cluster.observe import observe
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
+from valkeyctl.dataplane.connection.client import Credentials, Dialer
 from valkeyctl.dataplane.model import MAX_REPLICAS, Endpoint, Member, Spec, member_of_host
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.observe import observe as observe_group
-from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import GroupMembers
-from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.portforward import dialer_for
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.workloads import name_of, requested_members, shard_of
+from valkeyctl.kube.records.desired_state import GroupMembers
+from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_primary
 from valkeyctl.kube.replication import (
     ReplicationObservation,
     SentinelAccess,
@@ -27,12 +29,10 @@ from valkeyctl.kube.replication import (
     previous_sentinel_access_of,
 )
 from valkeyctl.kube.secrets import read_credentials
-from valkeyctl.kube.status import InstanceStatus, read_status, recorded_primary
-from valkeyctl.kube.workloads import name_of, requested_members, shard_of
+from valkeyctl.operations.primary.switchover import SwitchoverStrategy, open_strategy
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout_plan import VersionedServer
+from valkeyctl.operations.rollout.plan import VersionedServer
 from valkeyctl.operations.session import kube_client
-from valkeyctl.operations.switchover import SwitchoverStrategy, open_strategy
 from valkeyctl.operations.teardown import recorded_sentinels
 from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S
 

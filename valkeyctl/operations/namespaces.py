@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.view import Phase
-from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.errors import ApiConflictError, ApiError, ApiForbiddenError, ApiNotFoundError
+from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     MANAGED_BY_LABEL,
@@ -20,8 +20,8 @@ from valkeyctl.kube.labels import (
     SHARD_LABEL,
     WorkloadKind,
 )
-from valkeyctl.kube.status import InstanceStatus, read_status
-from valkeyctl.kube.workloads import list_workloads
+from valkeyctl.kube.pods.workloads import list_workloads
+from valkeyctl.kube.records.status import InstanceStatus, read_status
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Namespaces. One is deleted only if this stack created it and it contains nothing that must be kept.

@@ -8,7 +8,6 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Protocol, TypeVar
 
-from valkeyctl.dataplane.client import Dialer
 from valkeyctl.dataplane.cluster.pause import (
     aof_problems,
     disk_problems,
@@ -21,34 +20,31 @@ from valkeyctl.dataplane.cluster.pause import (
     unpause_writes,
 )
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import DiskProblem
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.plan import Done, Plan, Steps
-from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
+from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Action
-from valkeyctl.dataplane.steps import Wait
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import (
-    DesiredState,
-    read_desired_state,
-    write_desired_state,
-)
-from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.errors import DesiredStateError
-from valkeyctl.kube.pods import read_pod_states
-from valkeyctl.kube.status import read_status, write_status
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import DesiredStateError
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import read_pod_states
+from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state, write_desired_state
+from valkeyctl.kube.records.status import read_status, write_status
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
+from valkeyctl.operations.output.progress import Engine
 from valkeyctl.operations.pod_wait import restore_selector_labels
-from valkeyctl.operations.progress import Engine
+from valkeyctl.operations.primary.switchover import SwitchoverStrategy, spec_with_fresh_primary
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout_plan import serving_primary
+from valkeyctl.operations.rollout.plan import serving_primary
 from valkeyctl.operations.session import hold_update_lease, kube_client
-from valkeyctl.operations.switchover import SwitchoverStrategy, spec_with_fresh_primary
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The pause flag in the desired state that is published to the agents, for all topologies.

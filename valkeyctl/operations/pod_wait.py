@@ -16,13 +16,13 @@ from valkeyctl.agent.env import AGENT_PORT
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import Member, pluralize
-from valkeyctl.dataplane.steps import CompletedStep
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.view import Absent, Unreachable
-from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.discovery import MemberDiscovery, is_ready
-from valkeyctl.kube.errors import ApiForbiddenError, ApiNotFoundError, KubeError
+from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError, KubeError
+from valkeyctl.kube.api.portforward import open_tunnel
 from valkeyctl.kube.labels import AGENT_CONTAINER, WorkloadKind
-from valkeyctl.kube.pod_diagnosis import (
+from valkeyctl.kube.pods.diagnosis import (
     Rejection,
     as_remedy,
     describe_pod_problems,
@@ -30,7 +30,8 @@ from valkeyctl.kube.pod_diagnosis import (
     rejection_of,
     suggest_fixes,
 )
-from valkeyctl.kube.pods import (
+from valkeyctl.kube.pods.discovery import MemberDiscovery, is_ready
+from valkeyctl.kube.pods.state import (
     DATA_DAMAGED,
     NO_CAPACITY_REASONS,
     NO_WORKLOAD_REASONS,
@@ -40,8 +41,7 @@ from valkeyctl.kube.pods import (
     PodState,
     read_pod_states,
 )
-from valkeyctl.kube.portforward import open_tunnel
-from valkeyctl.kube.workloads import kind_of, name_of, replicas_of, scale, shard_of
+from valkeyctl.kube.pods.workloads import kind_of, name_of, replicas_of, scale, shard_of
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Timeouts for Pods that cannot start.

@@ -6,9 +6,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
+from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import ExternalAddress, Migration
-from valkeyctl.dataplane.users import UserSpec
-from valkeyctl.kube.desired_state import (
+from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name, service_host
+from valkeyctl.kube.records.desired_state import (
     COMPUTED,
     ClusterSection,
     DesiredState,
@@ -17,8 +18,7 @@ from valkeyctl.kube.desired_state import (
     SentinelConfig,
     SourceConfig,
 )
-from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name, service_host
-from valkeyctl.kube.serialization import JSON_KEY, decode, json_key
+from valkeyctl.kube.records.serialization import JSON_KEY, decode, json_key
 from valkeyctl.operations.bootstrap.spec import BootstrapSpec
 
 Props = Mapping[str, Any]

@@ -11,44 +11,40 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Protocol
 
-from valkeyctl.dataplane.cluster.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_scale_in
+from valkeyctl.dataplane.cluster.slots.capacity import CapacityCheck
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, planned_layout, union
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, Spec, member_of_host, one_line
-from valkeyctl.dataplane.plan import Done, Plan, Steps
-from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
+from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.reconcile.steps import Wait, format_slots
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Action, plan
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
-from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet, planned_layout, union
-from valkeyctl.dataplane.steps import Wait, format_slots
 from valkeyctl.dataplane.view import JobState, NodeView, Role, View
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import GroupMembers, SentinelConfig, read_desired_state, write_desired_state
-from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
-from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.labels import status_name, workload_name
-from valkeyctl.kube.pods import read_failover_modes
-from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
+from valkeyctl.kube.pods.state import read_failover_modes
+from valkeyctl.kube.pods.workloads import name_of, shard_of
+from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig, read_desired_state, write_desired_state
+from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.kube.replication import sentinel_access_of
 from valkeyctl.kube.secrets import read_credentials
-from valkeyctl.kube.status import InstanceStatus, read_status
-from valkeyctl.kube.workloads import name_of, shard_of
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
 from valkeyctl.operations.memory.limits import settings_by_shard
+from valkeyctl.operations.output.progress import Engine, log_step
 from valkeyctl.operations.pause import holds_data
-from valkeyctl.operations.progress import Engine, log_step
-from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
-from valkeyctl.operations.rollout import EXTRA_SWITCHOVER_S
-from valkeyctl.operations.rollout_plan import describe_switchover, group_switchover_candidate
-from valkeyctl.operations.session import hold_update_lease, kube_client
-from valkeyctl.operations.switchover import (
+from valkeyctl.operations.primary.switchover import (
     GroupPlanner,
     SentinelStrategy,
     SwitchoverContext,
@@ -56,6 +52,10 @@ from valkeyctl.operations.switchover import (
     reconcile_sentinels,
     spec_with_fresh_primary,
 )
+from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
+from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
+from valkeyctl.operations.rollout.plan import describe_switchover, group_switchover_candidate
+from valkeyctl.operations.session import hold_update_lease, kube_client
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Removing replicas: switch each departing primary over to a remaining member while all Pods still run.

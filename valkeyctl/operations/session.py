@@ -11,18 +11,18 @@ from typing import Generic, TypeVar
 
 import valkey
 
-from valkeyctl.dataplane.client import Credentials, Dialer
+from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.dataplane.connection.client import Credentials, Dialer
 from valkeyctl.dataplane.errors import AuthFailedError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.users import UserSpec
-from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.errors import KubeError
-from valkeyctl.kube.lock import Lease, hold
-from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.api.client import Api, connect
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.portforward import dialer_for
+from valkeyctl.kube.leases.reconcile import Lease, hold
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.secrets import read_credentials
-from valkeyctl.operations.progress import Engine
+from valkeyctl.operations.output.progress import Engine
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -7,25 +7,25 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
-from valkeyctl.dataplane.client import Client, Credentials
+from valkeyctl.dataplane.connection.client import Client, Credentials
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize, pod_name
-from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.sentinel.model import UNKNOWN_NAME_ERROR
-from valkeyctl.dataplane.steps import CompletedStep
-from valkeyctl.kube.client import Api, path_of
-from valkeyctl.kube.desired_state import DesiredState, SentinelConfig, read_desired_state
-from valkeyctl.kube.discovery import member_of
+from valkeyctl.kube.api.client import Api, path_of
+from valkeyctl.kube.api.errors import ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.endpointslices import pods_in, slice_path
-from valkeyctl.kube.errors import ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, primary_service_name, selector, status_name
+from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.ownership import ObjectRef, find_objects
-from valkeyctl.kube.primary_lease import read_primary_lease
+from valkeyctl.kube.pods.discovery import member_of
+from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig, read_desired_state
+from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, read_status
 from valkeyctl.kube.replication import previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.kube.secrets import read_credentials
-from valkeyctl.kube.status import InstanceStatus, mark_destroying, read_status
+from valkeyctl.operations.output.progress import Engine
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
-from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import (
     WRITE_RETRY_S,
     AssignmentInputs,

@@ -13,12 +13,10 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status, View
-from valkeyctl.kube.client import Api, Object
-from valkeyctl.kube.desired_state import DesiredState, write_desired_state
-from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.errors import KubeError
+from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.ownership import prune_stale_managed_fields
-from valkeyctl.kube.pod_diagnosis import (
+from valkeyctl.kube.pods.diagnosis import (
     as_remedy,
     describe_pod_problems,
     mark_served_data,
@@ -26,18 +24,20 @@ from valkeyctl.kube.pod_diagnosis import (
     paused_condition,
     repair_advice,
 )
-from valkeyctl.kube.pods import TERMINATING, read_pod_states
-from valkeyctl.kube.status import EventRecorder, FailureDetails, InstanceStatus, read_status, write_status
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import TERMINATING, read_pod_states
+from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
+from valkeyctl.kube.records.status import EventRecorder, FailureDetails, InstanceStatus, read_status, write_status
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.config_check import verify_config, verify_modules
 from valkeyctl.operations.memory.eviction import prepare_lower_limit
+from valkeyctl.operations.output.progress import Engine, ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pod_wait import (
     EgressWatch,
     restore_replica_counts,
     restore_selector_labels,
     wait_for_sidecars,
 )
-from valkeyctl.operations.progress import Engine, ProgressReporter, UpdateFailedError
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.session import hold_update_lease, kube_client
 from valkeyctl.operations.topology.base import Topology, UpdateContext, Updater, health_outputs

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import pulumi
 from pulumi import dynamic
 
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.slots import EMPTY, SlotSet
 from valkeyctl.dataplane.view import Phase
-from valkeyctl.operations import preview
+from valkeyctl.operations.output import preview
 from valkeyctl.operations.preflight.immutable import ROLLOUT_KEYS, planned_inputs, refuse_invalid_primary
 from valkeyctl.operations.props import (
     CONNECTION_KEYS,
@@ -194,7 +194,7 @@ class SlotAssignmentProvider(AssignmentProvider):
 
     def on_check(self, olds: Props, news: Props) -> Props:
         """Add the planned slot layout to the inputs, so that the preview shows it."""
-        from valkeyctl.kube.status import read_status
+        from valkeyctl.kube.records.status import read_status
         from valkeyctl.operations.session import kube_client
 
         live = None

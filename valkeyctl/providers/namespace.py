@@ -59,7 +59,7 @@ class NamespaceProvider(Provider):
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
         from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-        from valkeyctl.kube.client import path_of  # noqa: PLC0415
+        from valkeyctl.kube.api.client import path_of  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
         ref = instance_ref_of(props)
@@ -105,8 +105,8 @@ def _warn_of_deleted_instances(props: Props) -> None:
 def _lacks_sentinels(props: Props, owner: str) -> bool:
     """Return whether the Sentinel StatefulSet of `owner` is missing. False if that cannot be determined."""
     from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-    from valkeyctl.kube.discovery import SentinelDiscovery  # noqa: PLC0415
     from valkeyctl.kube.labels import sentinel_set_name  # noqa: PLC0415
+    from valkeyctl.kube.pods.discovery import SentinelDiscovery  # noqa: PLC0415
     from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
     ref = instance_ref_of(props)

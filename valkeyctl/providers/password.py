@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.dataplane.acl import DEFAULT, EXPORTER, INSTANCE_USERS, SENTINEL_SET_USERS
+from valkeyctl.dataplane.auth.acl import DEFAULT, EXPORTER, INSTANCE_USERS, SENTINEL_SET_USERS
 from valkeyctl.kube.labels import INSTANCE_LABEL, PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
 from valkeyctl.operations.preflight.immutable import owners
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, is_unknown
@@ -82,7 +82,7 @@ class PasswordProvider(Provider):
 
     def on_delete(self, props: Props) -> None:
         """Delete the Secret unless it has another owner. Idempotent."""
-        from valkeyctl.kube.client import path_of  # noqa: PLC0415
+        from valkeyctl.kube.api.client import path_of  # noqa: PLC0415
         from valkeyctl.kube.ownership import owner_of  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
@@ -94,7 +94,7 @@ class PasswordProvider(Provider):
 
 
 def _read_secret(props: Props) -> dict[str, Any] | None:
-    from valkeyctl.kube.client import path_of  # noqa: PLC0415
+    from valkeyctl.kube.api.client import path_of  # noqa: PLC0415
     from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
     ref = instance_ref_of(props)

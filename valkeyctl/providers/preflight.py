@@ -9,8 +9,8 @@ from typing import Any
 import pulumi
 from pulumi import dynamic
 
+from valkeyctl.operations.output.preview import describe_changes
 from valkeyctl.operations.preflight.immutable import owners, refuse_access_change, refuse_move
-from valkeyctl.operations.preview import describe_changes
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, urns, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import OutputState, engine, output_of, requested_urn, state_of
@@ -169,7 +169,7 @@ class PreflightProvider(Provider):
         instance needs, such as the last primaries.
         """
         from valkeyctl.kube.ownership import delete_owned  # noqa: PLC0415
-        from valkeyctl.kube.status import delete_runtime_objects  # noqa: PLC0415
+        from valkeyctl.kube.records.status import delete_runtime_objects  # noqa: PLC0415
         from valkeyctl.operations.preflight import checks  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
         from valkeyctl.operations.teardown import save_retained_state  # noqa: PLC0415

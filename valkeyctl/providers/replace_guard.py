@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.errors import ApiError
+from valkeyctl.kube.api.errors import ApiError
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import CONNECTION_KEYS, InstanceRef, Props, instance_ref_of, is_unknown
 
@@ -257,8 +257,8 @@ def _cluster(props: Props) -> Mapping[str, Any] | None:
 
     Also return None for the default kubeconfig, which the Kubernetes provider does not compare.
     """
-    from valkeyctl.kube.errors import KubeconfigError  # noqa: PLC0415
-    from valkeyctl.kube.kubeconfig import resolve  # noqa: PLC0415
+    from valkeyctl.kube.api.errors import KubeconfigError  # noqa: PLC0415
+    from valkeyctl.kube.api.kubeconfig import resolve  # noqa: PLC0415
 
     if props.get("kubeconfig"):
         with suppress(KubeconfigError):

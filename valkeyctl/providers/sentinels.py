@@ -34,7 +34,7 @@ class SentinelMonitorProvider(Provider):
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed or a Pod is outdated, and log the planned steps."""
-        from valkeyctl.operations.sentinel_rollout import preview_sentinel_rollout  # noqa: PLC0415
+        from valkeyctl.operations.rollout.sentinels import preview_sentinel_rollout  # noqa: PLC0415
 
         replaces = changed(olds, news, ("namespace", "set_name"))
         if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]):
@@ -55,7 +55,7 @@ class SentinelMonitorProvider(Provider):
         Idempotent and resumable. Raises BlockedError, DeadlineExceededError, ReconcileInterruptedError,
         SecretMissingError, or API errors.
         """
-        from valkeyctl.operations.sentinel_rollout import roll_out_sentinels  # noqa: PLC0415
+        from valkeyctl.operations.rollout.sentinels import roll_out_sentinels  # noqa: PLC0415
 
         roll_out_sentinels(news, engine(), engine().progress)
         return dict(news)

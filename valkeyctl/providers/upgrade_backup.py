@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.kube.errors import KubeError
+from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import engine

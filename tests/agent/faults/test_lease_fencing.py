@@ -16,8 +16,8 @@ from tests.agent.lease_group import DURATION_S, INSTANCE, NAMESPACE, LeaseGroup
 from tests.agent.member_writers import MemberWriters
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.primary_lease import read_primary_lease, request_switchover
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.leases.primary import read_primary_lease, request_switchover
 
 ZERO, ONE, TWO = (Member(0, ordinal) for ordinal in range(3))
 SLACK_S = 3.0

@@ -12,9 +12,9 @@ from tests.core import core_on
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.client import RawErrorReply, ServerConnection
-from valkeyctl.dataplane.acl import SENTINEL
+from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.status import delete_runtime_objects
+from valkeyctl.kube.records.status import delete_runtime_objects
 
 ALL = (FIRST, SECOND, THIRD)
 #: Allows for a split vote, after which the Sentinels wait before the next election.

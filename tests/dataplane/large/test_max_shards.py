@@ -8,8 +8,8 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import Fleet
 from tests.dataplane.test_scale import assert_no_write_lost, fill, formed_spec, scale
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import MAX_SHARDS, Spec
-from valkeyctl.dataplane.slots import planned_layout
 
 #: The production value. With this many servers on one machine, some respond late.
 NODE_TIMEOUT_MS = 5000

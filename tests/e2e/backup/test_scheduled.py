@@ -14,7 +14,7 @@ from tests.e2e.harness.program import Stack
 from tests.e2e.harness.s3 import S3Server, s3_server
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from valkeyctl.backup.report import Record, RecordType, parse_record
-from valkeyctl.dataplane.slots import SlotSet, coverage_problem
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem
 from valkeyctl.operations.namespaces import RESTRICTED
 
 pytestmark = pytest.mark.xdist_group("scheduled-backups")

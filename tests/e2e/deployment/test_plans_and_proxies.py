@@ -22,8 +22,8 @@ from tests.e2e.harness.rbac import DEPLOYER, create_account, documented_role
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys.steps import assert_refused
 from tests.unit.kube.proxy_server import HOST, ProxyServer
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.portforward import open_tunnel
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.api.portforward import open_tunnel
 
 pytestmark = pytest.mark.xdist_group("plans-and-proxies")
 

@@ -9,7 +9,7 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Result
 from tests.e2e.harness.scraping import AGENT_PORT, Scraper
 from tests.e2e.journeys import commands, steps
-from valkeyctl.kube.status import LastBackup
+from valkeyctl.kube.records.status import LastBackup
 
 CLAIM = "backups"
 SPEC = {"destination": {"pvc": {"claimName": CLAIM}}}

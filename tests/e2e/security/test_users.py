@@ -9,7 +9,7 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks, secret_of
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 from tests.e2e.journeys import steps
-from valkeyctl.dataplane.acl import password_hash
+from valkeyctl.dataplane.auth.acl import password_hash
 
 pytestmark = pytest.mark.xdist_group("users")
 

@@ -22,10 +22,10 @@ from valkeyctl.agent.reconcile.leader import Leader, ReconcileLock
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.topology import cluster_hooks
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.desired_state import write_desired_state
-from valkeyctl.kube.lock import ensure_lease
-from valkeyctl.kube.status import ensure_status
+from valkeyctl.kube.api.client import Api, connect
+from valkeyctl.kube.leases.reconcile import ensure_lease
+from valkeyctl.kube.records.desired_state import write_desired_state
+from valkeyctl.kube.records.status import ensure_status
 
 FIRST = Member(0, 0)
 OWNER, PASSWORD = "acme/valkey/prod/sessions", "very-secret-password"

@@ -31,15 +31,15 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.agent.reconcile import heal
 from valkeyctl.agent.reconcile.leader import Outcome, ReconcileResult
-from valkeyctl.dataplane.acl import OPERATOR
+from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done
-from valkeyctl.dataplane.slots import describe_layout, planned_layout
-from valkeyctl.kube.errors import ApiError
+from valkeyctl.dataplane.reconcile.plan import Done
+from valkeyctl.kube.api.errors import ApiError
 from valkeyctl.kube.labels import ROLE_LABEL
-from valkeyctl.kube.lock import RELEASE_REQUEST_ANNOTATION, LeaseRequest, LockTiming, acquire, this_process
-from valkeyctl.kube.status import mark_destroying
+from valkeyctl.kube.leases.reconcile import RELEASE_REQUEST_ANNOTATION, LeaseRequest, LockTiming, acquire, this_process
+from valkeyctl.kube.records.status import mark_destroying
 
 SPEC = Spec("sessions", 3, 1, planned_layout(3), node_timeout_ms=NODE_TIMEOUT_MS)
 FORMED = replace(SPEC, formed=True)

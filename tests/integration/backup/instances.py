@@ -21,10 +21,10 @@ from valkeyctl.backup.manifest import Manifest, ShardFile, download
 from valkeyctl.backup.report import Reporter
 from valkeyctl.backup.sources import Servers
 from valkeyctl.backup.storage import Storage
-from valkeyctl.dataplane import acl
-from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.auth import acl
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.slots import SlotSet
 
 NAMESPACE, INSTANCE = "valkey", "sessions"
 PASSWORD = "secret-of-backup"  # noqa: S105 - test data

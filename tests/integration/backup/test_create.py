@@ -22,9 +22,9 @@ from valkeyctl.backup.manifest import list_backups
 from valkeyctl.backup.report import Reporter
 from valkeyctl.backup.sources import Servers, ServerState
 from valkeyctl.backup.storage import DirectoryStorage, Writer
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.slots import SlotSet, coverage_problem, planned_layout
 
 SOURCE, TARGET = Member(0, 0), Member(1, 0)
 TIMEOUT_S = 60.0

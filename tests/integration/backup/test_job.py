@@ -24,10 +24,10 @@ from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.backup.manifest import find_backup, list_backups
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, Record, RecordType, parse_record
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, URL_VARIABLE, NotFoundError, Storage, storage_from
-from valkeyctl.dataplane.acl import BACKUP
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.desired_state import write_desired_state
-from valkeyctl.kube.status import (
+from valkeyctl.dataplane.auth.acl import BACKUP
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.records.desired_state import write_desired_state
+from valkeyctl.kube.records.status import (
     BootstrapRecord,
     BootstrapState,
     LastBackup,

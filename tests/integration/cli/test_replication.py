@@ -14,7 +14,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, Object, waiting
 from valkeyctl.cli.collect import Overview, find_instances, overview
 from valkeyctl.cli.main import app
-from valkeyctl.kube.client import connect
+from valkeyctl.kube.api.client import connect
 
 
 @pytest.fixture

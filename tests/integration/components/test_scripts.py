@@ -20,7 +20,7 @@ from tests.core import core_on
 from tests.dataplane.servers import VERSIONS, binary
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
 from valkeyctl.agent.datadir import AOF_DIRECTORY, AOF_MANIFEST, TEMPORARY_AOF
-from valkeyctl.dataplane.acl import ADMIN, OPERATOR, REPLICATION
+from valkeyctl.dataplane.auth.acl import ADMIN, OPERATOR, REPLICATION
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 CLI = binary("8.1").parent / "valkey-cli"

@@ -26,7 +26,7 @@ from tests.integration.components.test_sentinel_script import (
     role,
     wait_until,
 )
-from valkeyctl.dataplane.acl import SENTINEL
+from valkeyctl.dataplane.auth.acl import SENTINEL
 
 SCRIPT = Path("components/scripts/sentinel_names.sh").resolve()
 OWN, OTHER = "sessions-sentinel-0.sessions-sentinel.data.svc", "sessions-sentinel-1.sessions-sentinel.data.svc"

@@ -15,7 +15,7 @@ import valkey
 from components.manifests.sentinel import config_data, sentinel_id
 from tests.dataplane.servers import VERSIONS, binary
 from tests.passwords import mount_secret
-from valkeyctl.dataplane.acl import DEFAULT, OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
+from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
 
 CLI = binary("8.1").parent / "valkey-cli"
 DEFAULT_PASSWORD, CLIENT_PASSWORD, OPERATOR_PASSWORD = "all", "asks", "manages"

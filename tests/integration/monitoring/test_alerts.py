@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 from components import Monitoring
-from components.manifests.alerts import ALERT_NAMES, AlertScope
-from components.manifests.monitoring import prometheus_rule_spec
+from components.manifests.monitoring.alerts import ALERT_NAMES, AlertScope
+from components.manifests.monitoring.objects import prometheus_rule_spec
 from local.toolchain import prometheus
 from tests.metrics import dashboard_queries
 

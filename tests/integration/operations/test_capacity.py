@@ -13,16 +13,16 @@ from tests.dataplane.cluster_helpers import key_in
 from tests.dataplane.test_capacity import fill
 from tests.integration.operations.test_rollout import STATUS, RolloutEnv, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.dataplane.cluster import capacity, large_keys
+from valkeyctl.dataplane.cluster.slots import capacity, large_keys
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, describe_layout
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import SlotSet, describe_layout
-from valkeyctl.kube.client import connect, path_of
+from valkeyctl.kube.api.client import connect, path_of
 from valkeyctl.kube.labels import desired_state_name
-from valkeyctl.kube.status import read_status
-from valkeyctl.operations.preview import has_more_memory
-from valkeyctl.operations.progress import UpdateFailedError
+from valkeyctl.kube.records.status import read_status
+from valkeyctl.operations.output.preview import has_more_memory
+from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 

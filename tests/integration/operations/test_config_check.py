@@ -16,11 +16,11 @@ from tests.example_module import compile_module
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, with_memory_limit, workload
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.slots import planned_layout
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.operations import config_check
 from valkeyctl.operations.config_check import ConfigMismatchError, verify_config, verify_modules
 from valkeyctl.operations.props import AssignmentInputs

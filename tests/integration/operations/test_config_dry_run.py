@@ -14,8 +14,8 @@ from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from tests.unit.operations.fake_dry_run_node import DryRunNode, ended
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.operations.config_check import ConfigRejectedError
 from valkeyctl.providers.preflight import PreflightProvider
 

@@ -29,7 +29,7 @@ from tests.unit.kube.pod_builders import SETS
 from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.kube.client import connect
+from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
 from valkeyctl.kube.labels import OWNER_ANNOTATION
 from valkeyctl.operations import pause, scale_in

@@ -15,8 +15,8 @@ from tests.unit.kube.pod_builders import PODS, SETS, with_memory_limit
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member
 from valkeyctl.operations.memory.check import check_lower_memory
+from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
-from valkeyctl.operations.progress import UpdateFailedError
 
 LIMIT = 32 * MIB
 MAXMEMORY = str(MemoryBudget(LIMIT).maxmemory)

@@ -22,10 +22,10 @@ from tests.unit.kube.conftest import fake
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.failover.sentinel_client import remove_expired_passwords
-from valkeyctl.dataplane.acl import DEFAULT, INSTANCE_USERS, OPERATOR, REPLICATION, SENTINEL
+from valkeyctl.dataplane.auth.acl import DEFAULT, INSTANCE_USERS, OPERATOR, REPLICATION, SENTINEL
+from valkeyctl.dataplane.auth.system_secret import EXPIRES_KEY, SystemSecret, decode_data
 from valkeyctl.dataplane.errors import DeadlineExceededError
-from valkeyctl.dataplane.system_secret import EXPIRES_KEY, SystemSecret, decode_data
-from valkeyctl.kube.client import connect
+from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.secrets import generate_password
 from valkeyctl.operations.auth.rotation import PasswordRotation, is_rotation_due
 

@@ -17,10 +17,10 @@ from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.dataplane.cluster.pause import aof_problems
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.desired_state import DesiredState, read_desired_state
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
 from valkeyctl.operations import pause
-from valkeyctl.operations.progress import UpdateFailedError
+from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 

@@ -18,17 +18,18 @@ from tests.dataplane.writer import Writer
 from tests.integration.operations.stateful_sets import StatefulSets
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, unschedulable, workload
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.slots import planned_layout
-from valkeyctl.dataplane.steps import CompletedStep
-from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.errors import KubeError
-from valkeyctl.operations import pod_wait, rollout
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.operations import pod_wait
+from valkeyctl.operations.output.progress import ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pod_wait import scale_down_drained_shards
 from valkeyctl.operations.preflight import steps as preflight_steps
-from valkeyctl.operations.progress import ProgressReporter, UpdateFailedError
+from valkeyctl.operations.rollout import execute as rollout
 from valkeyctl.operations.topology import cluster as cluster_topology
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider

@@ -15,7 +15,8 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.rollout import plan_roles
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.view import View
-from valkeyctl.operations import rollout, scale_in
+from valkeyctl.operations import scale_in
+from valkeyctl.operations.rollout import execute as rollout
 from valkeyctl.providers.preflight import PreflightProvider
 
 REFUSAL = "The disruption budget sessions needs 5 healthy pods and has 5 currently"

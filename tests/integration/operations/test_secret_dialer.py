@@ -10,8 +10,8 @@ from tests.dataplane.replication_group import ReplicationGroup, spec_of
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.errors import AuthFailedError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.portforward import DIRECT
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.api.portforward import DIRECT
 from valkeyctl.operations.session import dialer_by_secret
 
 pytestmark = pytest.mark.core

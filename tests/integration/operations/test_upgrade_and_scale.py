@@ -13,11 +13,11 @@ from tests.integration.operations.test_rollout import GOOD, STATUS, RolloutEnv, 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done
-from valkeyctl.dataplane.slots import planned_layout
+from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import View
-from valkeyctl.operations.progress import UpdateFailedError
+from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 

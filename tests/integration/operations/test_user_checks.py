@@ -16,11 +16,11 @@ from tests.integration.operations.dry_run_server import real_server
 from tests.integration.operations.test_config_dry_run import BEFORE, SPEC, fleet, inputs_with_config, props, servers
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.fake_dry_run_node import DryRunNode
-from valkeyctl.dataplane.acl import DEFAULT_RULES, password_hash
-from valkeyctl.dataplane.client import Client
-from valkeyctl.dataplane.users import UserSpec
-from valkeyctl.kube.errors import SecretMissingError
-from valkeyctl.kube.serialization import encode
+from valkeyctl.dataplane.auth.acl import DEFAULT_RULES, password_hash
+from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.dataplane.connection.client import Client
+from valkeyctl.kube.api.errors import SecretMissingError
+from valkeyctl.kube.records.serialization import encode
 from valkeyctl.operations.auth.user_check import RulesRejectedError, user_differences
 from valkeyctl.providers.preflight import PreflightProvider
 

@@ -19,7 +19,9 @@ from tests.dataplane.servers import PORT
 from tests.integration.operations.stateful_sets import StatefulSets
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube import desired_state, discovery, endpointslices
+from valkeyctl.kube import endpointslices
+from valkeyctl.kube.pods import discovery
+from valkeyctl.kube.records import desired_state
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 PASSWORD = "very-secret-password"  # noqa: S105 - only for the test servers

@@ -24,12 +24,12 @@ from tests.integration.providers.replication_env import (
 )
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, unschedulable
-from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
 from valkeyctl.kube.labels import INSTANCE_LABEL
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
-from valkeyctl.operations.progress import UpdateFailedError
+from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.topology import replication as topology
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 

@@ -15,8 +15,8 @@ from tests.integration.providers.replication_env import FIRST, SECOND, THIRD, Gr
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import unschedulable
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.primary_lease import (
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.leases.primary import (
     CANDIDATES_ANNOTATION,
     SWITCHOVER_REQUEST_ANNOTATION,
     HolderIdentity,
@@ -25,11 +25,11 @@ from valkeyctl.kube.primary_lease import (
     read_primary_lease,
     with_holder,
 )
-from valkeyctl.kube.status import read_status
-from valkeyctl.operations import switchover
-from valkeyctl.operations.progress import UpdateFailedError
+from valkeyctl.kube.records.status import read_status
+from valkeyctl.operations.output.progress import UpdateFailedError
+from valkeyctl.operations.primary import switchover
+from valkeyctl.operations.primary.switchover import vacate_stale_lease
 from valkeyctl.operations.props import parse_inputs
-from valkeyctl.operations.switchover import vacate_stale_lease
 
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions-primary"
 

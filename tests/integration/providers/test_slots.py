@@ -19,17 +19,17 @@ from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, workload
 from tests.unit.kube.test_objects import owned
-from valkeyctl.dataplane.client import Credentials, DirectDialer
 from valkeyctl.dataplane.cluster.observe import observe
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.slots import SlotSet, planned_layout
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.desired_state import read_desired_state
-from valkeyctl.kube.errors import LeaseHeldError
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.api.errors import LeaseHeldError
+from valkeyctl.kube.records.desired_state import read_desired_state
 from valkeyctl.operations import drift, pod_wait, update
-from valkeyctl.operations.progress import UpdateFailedError
+from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.scale_in import ShardStillNeededError
 from valkeyctl.operations.topology import cluster as topology
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider

@@ -26,12 +26,12 @@ from valkeyctl.backup.manifest import Manifest, read_manifest
 from valkeyctl.backup.report import Record, RecordType, Reporter, parse_record
 from valkeyctl.backup.scratch import server_arguments
 from valkeyctl.backup.storage import DirectoryStorage
-from valkeyctl.dataplane import acl
-from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.auth import acl
+from valkeyctl.dataplane.cluster.slots.layout import equal_layout
+from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.slots import equal_layout
 
 PASSWORD = "two words\n"  # noqa: S105 - a test password
 BACKUP = "20261130-030000-4f9c"

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from components import ReplicaArgs
-from components.manifests.bootstrap import bootstrap_cron_job_spec, bootstrap_input
+from components.manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input
 from components.manifests.metadata import Identity
 from local.toolchain import rclone
 from tests.dataplane.servers import PORT
@@ -40,10 +40,10 @@ from tests.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, S3Server
 from tests.unit.kube.fake_api import FakeApi, Object
 from valkeyctl.backup import main
 from valkeyctl.backup.report import Reporter
-from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
-from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.serialization import encode
+from valkeyctl.kube.api.client import Api, connect
+from valkeyctl.kube.records.serialization import encode
 from valkeyctl.operations.backup.jobs import main_container
 from valkeyctl.operations.bootstrap import lifecycle
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider

@@ -24,7 +24,7 @@ from tests.integration.restore.harness import (
 )
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, RecordType
-from valkeyctl.dataplane import acl
+from valkeyctl.dataplane.auth import acl
 
 
 @pytest.mark.core

@@ -29,7 +29,7 @@ from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT
 from valkeyctl.backup.restore.counts import Keyspace
 from valkeyctl.backup.restore.reader import BATCH_BYTES, Expiry, payload_bytes, read_database
 from valkeyctl.backup.restore.source import Source
-from valkeyctl.dataplane import acl
+from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.model import Address
 
 TLS_PORT = PORT + 1

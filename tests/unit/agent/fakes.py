@@ -12,9 +12,9 @@ from tests.passwords import mount_secret
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.agent.monitor import ServerPhase, ServerState
-from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
 ONE, OTHER = Member(0, 0), Member(0, 1)

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from tests.unit.agent.failover.startup_cases import node_id, stream
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
-from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.cluster.slots.layout import equal_layout
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import equal_layout
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
 LAYOUT = equal_layout(3)

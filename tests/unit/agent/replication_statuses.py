@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
 ME, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))

@@ -20,9 +20,9 @@ from valkeyctl.agent.datadir import (
     read_disk,
 )
 from valkeyctl.agent.member_status import MemberStatus, ShardReplica, SlotOwner
-from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member, member_of_host
-from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
 ME, REPLICA, OTHER = Member(0, 0), Member(0, 1), Member(1, 0)

@@ -10,7 +10,7 @@ import pytest
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.runtime import DesiredStateCache
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.desired_state import DesiredState, ReplicationSection, render_desired_state
+from valkeyctl.kube.records.desired_state import DesiredState, ReplicationSection, render_desired_state
 
 
 def group(replicas: int) -> DesiredState:

@@ -10,8 +10,8 @@ from tests.unit.agent.failover.startup_cases import node_id
 from tests.unit.agent.member_statuses import P0, P1, P2, R0, by_member, live, primary, rdb, replica
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.agent.startup_gate import MembershipState, classify_membership
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, equal_layout
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import EMPTY, SlotSet, equal_layout
 
 REMOVED, REMOVED_REPLICA = Member(3, 0), Member(3, 1)
 SERVING = tuple(

@@ -16,8 +16,8 @@ from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.prestop import LastCopyGuard, TeardownShutdown
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import Api, Object
-from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError
+from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.errors import ApiForbiddenError, ApiUnreachableError
 from valkeyctl.kube.labels import DATA_VOLUME, STILL_SERVING_ANNOTATION, status_name
 
 OWN, OTHER, WORKLOAD = "sessions-s0-0", "sessions-s0-1", "sessions-s0"

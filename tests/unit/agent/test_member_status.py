@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
-from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SLOTS, SlotSet
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import EMPTY, SLOTS, SlotSet
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
 _members = st.builds(Member, st.integers(0, 127), st.integers(0, 5))

@@ -26,7 +26,7 @@ from valkeyctl.agent.metrics.promotions import PromotionCounter, Silence, bus_si
 from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Condition, Status
-from valkeyctl.kube.status import InstanceStatus, LastBackup
+from valkeyctl.kube.records.status import InstanceStatus, LastBackup
 
 ENVIRONMENT = Environment("s-s0-0", "n", "s", "127.0.0.1", "s-s0-0.s-headless.n.svc", Member(0, 0))
 DOWN = ServerState(0, ServerPhase.DOWN, 0, 0)

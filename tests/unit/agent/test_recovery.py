@@ -22,9 +22,9 @@ from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.recovery import busy
 from valkeyctl.agent.recovery.busy import BUSY_LIMIT_S, ONLY_COPY_FILE, BusyServerGuard, cluster_copy, has_group_copy
 from valkeyctl.agent.recovery.reserve import ReservedConnection
-from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import EMPTY
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
 BUSY = RawErrorReply("BUSY Valkey is busy running a script")

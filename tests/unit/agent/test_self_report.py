@@ -12,9 +12,9 @@ from valkeyctl.agent.datadir import NodeTableError
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.self_report import FROZEN_S, ClusterStatusReporter
-from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
 THIRD_ID = "3" * 40

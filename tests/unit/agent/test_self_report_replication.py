@@ -11,7 +11,7 @@ from tests.unit.agent.fakes import FakeMonitor, make_environment
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase, ServerState
 from valkeyctl.agent.self_report import ReplicationStatusReporter
-from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.ranking import DataKind, DataState
 
 INFO = (
     "loading:0\r\nrun_id:r\r\nvalkey_version:9.1.0\r\nmaster_replid:abc\r\nmaster_replid2:0\r\nsecond_repl_offset:-1\r\n"

@@ -14,7 +14,7 @@ from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.source.follower import MAX_FULL_SYNCS, SourceSession
 from valkeyctl.agent.source.relay import Relay
 from valkeyctl.agent.source.report import capacity_problem, incompatibility
-from valkeyctl.kube.desired_state import SourceConfig
+from valkeyctl.kube.records.desired_state import SourceConfig
 
 REDIS = {"redis_version": "7.2.5", "redis_mode": "standalone"}
 

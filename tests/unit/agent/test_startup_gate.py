@@ -41,8 +41,8 @@ from valkeyctl.agent.startup_gate import (
     ClusterStartPolicy,
     StartupGate,
 )
-from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.kube.labels import MAX_FAILED_STARTS
 
 

@@ -11,8 +11,8 @@ from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
 from valkeyctl.agent.self_report import ServerFiles
-from valkeyctl.dataplane.acl import OPERATOR
-from valkeyctl.dataplane.candidates import DataKind
+from valkeyctl.dataplane.auth.acl import OPERATOR
+from valkeyctl.dataplane.ranking import DataKind
 
 
 def write_aof(folder: Path) -> None:

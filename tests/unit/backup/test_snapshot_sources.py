@@ -9,9 +9,9 @@ import pytest
 
 from valkeyctl.backup import snapshot
 from valkeyctl.backup.sources import ServerState, UnstableError, plan_shards
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.errors import ConnectFailedError, ReplyTimeoutError
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.slots import SlotSet
 
 MARK = b"0123456789" * 4
 

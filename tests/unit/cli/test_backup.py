@@ -15,9 +15,9 @@ from tests.unit.operations.backup.fake_jobs import INSTANCE, JOBS, NAMESPACE, Fa
 from valkeyctl.backup.report import timestamp
 from valkeyctl.cli.backups import format_age
 from valkeyctl.cli.main import app
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import DesiredState
-from valkeyctl.kube.status import InstanceStatus, LastBackup, read_status, write_last_backup, write_status
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.status import InstanceStatus, LastBackup, read_status, write_last_backup, write_status
 from valkeyctl.operations.backup.jobs import job_from, main_container
 
 NAME, LOCATION = "20260101-000000-abcd", "s3://bucket/shop/carts"

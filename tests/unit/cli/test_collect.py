@@ -19,13 +19,13 @@ from valkeyctl.cli.main import app, exit_code_of
 from valkeyctl.cli.tables import _condition_lines, _detail_lines
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Steps, lines_of
-from valkeyctl.dataplane.steps import Wait
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, PlanLine, Steps, lines_of
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import Condition, Status
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import DesiredState
-from valkeyctl.kube.errors import ApiForbiddenError
-from valkeyctl.kube.status import FailureDetails, InstanceStatus, write_status
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, write_status
 
 OWNER = "acme/valkey/prod/sessions"
 

@@ -17,9 +17,15 @@ from valkeyctl.cli.members import MemberOverview
 from valkeyctl.cli.report import REDACTED, redact, sanitized, secret_names
 from valkeyctl.cli.tables import print_log, print_overviews
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.client import Api, Object
-from valkeyctl.kube.errors import ApiBusyError
-from valkeyctl.kube.status import InstanceStatus, PrimaryChange, read_status, write_observed_status, write_status
+from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.errors import ApiBusyError
+from valkeyctl.kube.records.status import (
+    InstanceStatus,
+    PrimaryChange,
+    read_status,
+    write_observed_status,
+    write_status,
+)
 
 A, B = Container("a", "server"), Container("b", "agent")
 RUNNING: Object = {"state": {"running": {}}}
@@ -150,7 +156,7 @@ def test_report_omits_literal_variables_and_finds_every_secret() -> None:
 
 def test_last_failover_is_recorded_across_a_time_without_primary(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     def observe(time: str, **primaries: str) -> PrimaryChange | None:
-        monkeypatch.setattr("valkeyctl.kube.status._now", lambda: time)
+        monkeypatch.setattr("valkeyctl.kube.records.status._now", lambda: time)
         status = InstanceStatus("Ready", primaries=primaries, formed=True, observed_at="an earlier update")
         write_observed_status(api, "valkey", "sessions", status)
         stored = read_status(api, "valkey", "sessions")

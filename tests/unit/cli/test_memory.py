@@ -9,7 +9,7 @@ from valkeyctl.cli.memory import limit_conditions, memory_conditions
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.view import Status, View
-from valkeyctl.kube.pods import PodState
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.memory.limits import PodLimits
 
 MB = 1_000_000

@@ -12,7 +12,7 @@ from components import ClusterArgs, FailoverArgs, ReplicaArgs, ValkeyCluster, Va
 from settings import parse
 from tests.unit.components.recording import Program, record
 from valkeyctl.backup.main import _parser  # pyright: ignore[reportPrivateUsage]
-from valkeyctl.kube.serialization import decode
+from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.bootstrap.spec import BootstrapSpec
 
 BUCKET = {"s3": {"bucket": "backups", "credentialsSecret": {"name": "s3"}}}

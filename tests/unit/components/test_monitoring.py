@@ -12,8 +12,8 @@ import pytest
 from pydantic import ValidationError
 
 from components import ClusterArgs, FailoverArgs, Monitoring, ReplicaArgs, create_instance
-from components.manifests.alerts import ALERT_NAMES
-from components.manifests.monitoring import DASHBOARD_FILE
+from components.manifests.monitoring.alerts import ALERT_NAMES
+from components.manifests.monitoring.objects import DASHBOARD_FILE
 from tests.unit.components.recording import Program, record
 from tools import generate_dashboard
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import valkeyctl
-from valkeyctl.dataplane import acl
+from valkeyctl.dataplane.auth import acl
 
 GRANTED = {
     *acl.CLUSTER_COMMANDS,
@@ -83,7 +83,7 @@ def _keyword(node: ast.expr) -> str:
 
 
 def test_every_command_in_the_source_is_granted() -> None:
-    assert set(commands_in_source()) - GRANTED == set(), "add the command to a list in valkeyctl/dataplane/acl.py"
+    assert set(commands_in_source()) - GRANTED == set(), "add the command to a list in valkeyctl/dataplane/auth/acl.py"
 
 
 def test_every_granted_command_is_used() -> None:

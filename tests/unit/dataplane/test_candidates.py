@@ -7,7 +7,8 @@ from itertools import combinations, pairwise
 
 import pytest
 
-from valkeyctl.dataplane.candidates import (
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import (
     IN_FLIGHT_BYTES,
     Candidate,
     CandidateRanking,
@@ -19,7 +20,6 @@ from valkeyctl.dataplane.candidates import (
     least_data_loss,
     switchover_target,
 )
-from valkeyctl.dataplane.model import Member
 
 FIRST, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
 

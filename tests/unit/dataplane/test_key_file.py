@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
-from valkeyctl.dataplane import tls
+from valkeyctl.dataplane.connection import tls
 
 
 @pytest.mark.parametrize("matching", [True, False])

@@ -11,14 +11,15 @@ from valkey import exceptions as valkey_errors
 
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.dataplane.cluster.views import S00, S01, S10, endpoint
-from valkeyctl.dataplane import errors, steps
-from valkeyctl.dataplane.acl import CLUSTER_COMMANDS
-from valkeyctl.dataplane.client import Credentials, DirectDialer, translate_error, translating_errors
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS
 from valkeyctl.dataplane.cluster.apply import _commands
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer, translate_error, translating_errors
+from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.pool import fan_out
-from valkeyctl.dataplane.progress import Progress, ProgressEmitter
-from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.reconcile import steps
+from valkeyctl.dataplane.reconcile.progress import Progress, ProgressEmitter
 
 
 def test_fan_out_limits_concurrency() -> None:

@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.dataplane.cluster.views import absent, formed
-from valkeyctl.dataplane import progress
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.cluster.migrate import outgoing_slots
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, moved, planned_layout
+from valkeyctl.dataplane.cluster.slots.migrate import outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.progress import MB, MigrationProgress, SlotSizes, format_bytes, format_migration
-from valkeyctl.dataplane.slots import EMPTY, SlotSet, moved, planned_layout
+from valkeyctl.dataplane.reconcile import progress
+from valkeyctl.dataplane.reconcile.progress import MB, MigrationProgress, SlotSizes, format_bytes, format_migration
 
 ALL = SlotSet.span(0, 99)
 

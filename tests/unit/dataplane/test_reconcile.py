@@ -9,14 +9,15 @@ from typing import ClassVar
 
 import pytest
 
-from valkeyctl.dataplane import errors, pool
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.connection import pool
+from valkeyctl.dataplane.connection.pool import MemberTracker
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.plan import Blocked, Done, Plan, PlanBuilder, Steps
-from valkeyctl.dataplane.pool import MemberTracker
-from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.reconcile import MAX_ATTEMPTS, run
-from valkeyctl.dataplane.steps import BaseStep, Wait
+from valkeyctl.dataplane.reconcile.loop import MAX_ATTEMPTS, run
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanBuilder, Steps
+from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.reconcile.steps import BaseStep, Wait
 from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
 
 M = Member(0, 0)

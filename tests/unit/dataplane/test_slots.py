@@ -6,8 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from valkeyctl.dataplane.errors import InvalidSlotsError
-from valkeyctl.dataplane.slots import (
+from valkeyctl.dataplane.cluster.slots.layout import (
     SLOTS,
     Layout,
     SlotSet,
@@ -18,6 +17,7 @@ from valkeyctl.dataplane.slots import (
     planned_layout,
     union,
 )
+from valkeyctl.dataplane.errors import InvalidSlotsError
 
 slot_numbers = st.sets(st.integers(0, SLOTS - 1), max_size=60)
 ranges = st.lists(st.tuples(st.integers(0, SLOTS - 1), st.integers(0, 900)), max_size=8).map(

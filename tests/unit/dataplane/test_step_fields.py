@@ -9,11 +9,11 @@ import pytest
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S01, S10, S11, S21
 from tests.unit.dataplane.replication import test_plan_rules as group
-from valkeyctl.dataplane import steps
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.reconcile import steps
+from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.replication.plan import Demote
 from valkeyctl.dataplane.replication.plan import plan as plan_replication
 

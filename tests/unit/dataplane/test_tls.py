@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
-from valkeyctl.dataplane.tls import CertificateCheck, Certificates, verify_certificates
+from valkeyctl.dataplane.connection.tls import CertificateCheck, Certificates, verify_certificates
 
 MEMBERS = ("s-s0-0.s-headless.n.svc", "s-s0-1.s-headless.n.svc")
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.kube.client import Api, connect
+from valkeyctl.kube.api.client import Api, connect
 
 
 @pytest.fixture

@@ -8,13 +8,13 @@ import pytest
 from tests.desired_states import cluster_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import SETS, workload
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Spec
-from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.dataplane.view import Condition, Status
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import ClusterSection, DesiredState, read_desired_state, write_desired_state
-from valkeyctl.kube.errors import ApiNotFoundError
-from valkeyctl.kube.status import (
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiNotFoundError
+from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState, read_desired_state, write_desired_state
+from valkeyctl.kube.records.status import (
     EventRecorder,
     InstanceStatus,
     delete_runtime_objects,

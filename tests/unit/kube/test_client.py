@@ -11,9 +11,9 @@ import urllib3
 
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.kube import client
-from valkeyctl.kube.client import Api, connect, path_of
-from valkeyctl.kube.errors import (
+from valkeyctl.kube.api import client
+from valkeyctl.kube.api.client import Api, connect, path_of
+from valkeyctl.kube.api.errors import (
     ApiBusyError,
     ApiConflictError,
     ApiError,
@@ -23,7 +23,7 @@ from valkeyctl.kube.errors import (
     ApiUnreachableError,
     KubeError,
 )
-from valkeyctl.kube.kubeconfig import ApiTarget
+from valkeyctl.kube.api.kubeconfig import ApiTarget
 
 PATH = "/api/v1/namespaces/valkey/configmaps/one"
 

@@ -4,8 +4,8 @@ import ssl
 
 import pytest
 
-from valkeyctl.kube.client import ThreadSafeSslContext, proxy_of
-from valkeyctl.kube.kubeconfig import ApiTarget
+from valkeyctl.kube.api.client import ThreadSafeSslContext, proxy_of
+from valkeyctl.kube.api.kubeconfig import ApiTarget
 
 
 def test_alpn_protocols_are_set_only_on_change(monkeypatch: pytest.MonkeyPatch) -> None:

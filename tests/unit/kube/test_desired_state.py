@@ -9,11 +9,12 @@ import pytest
 
 from tests.desired_states import cluster_state, group_state
 from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.dataplane.cluster.slots.layout import parse_layout, planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.slots import parse_layout, planned_layout
-from valkeyctl.kube import desired_state, status
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import (
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiBusyError, DesiredStateError
+from valkeyctl.kube.records import desired_state, status
+from valkeyctl.kube.records.desired_state import (
     FORMAT,
     KEY,
     DesiredState,
@@ -27,7 +28,6 @@ from valkeyctl.kube.desired_state import (
     render_desired_state,
     write_desired_state,
 )
-from valkeyctl.kube.errors import ApiBusyError, DesiredStateError
 from valkeyctl.operations import props
 from valkeyctl.operations.props import AssignmentInputs
 

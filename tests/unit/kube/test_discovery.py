@@ -9,12 +9,12 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, without_owner, workload
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Status
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.errors import ApiBusyError
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiBusyError
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SHARD_LABEL, STILL_SERVING_ANNOTATION, bus_port
-from valkeyctl.kube.pod_diagnosis import describe_pod_problems, pod_conditions, pod_remarks, suggest_fixes
-from valkeyctl.kube.pods import PodState, mark_lost_nodes, mark_orphans, pod_state_of, read_pod_states
+from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions, pod_remarks, suggest_fixes
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import PodState, mark_lost_nodes, mark_orphans, pod_state_of, read_pod_states
 
 MEMBERS = [Member(shard, ordinal) for shard in range(2) for ordinal in range(2)]
 

@@ -5,10 +5,10 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, workload
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.discovery import FOUND_TTL_S, MISSING_TTL_S, NamedMemberDiscovery
-from valkeyctl.kube.errors import ApiBusyError, ApiForbiddenError
-from valkeyctl.kube.pods import read_pod_states
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiBusyError, ApiForbiddenError
+from valkeyctl.kube.pods.discovery import FOUND_TTL_S, MISSING_TTL_S, NamedMemberDiscovery
+from valkeyctl.kube.pods.state import read_pod_states
 
 MEMBERS = [Member(shard, ordinal) for shard in range(2) for ordinal in range(2)]
 

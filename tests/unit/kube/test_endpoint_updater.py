@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, promote_manually, unreachable
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.kube.client import Api
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.endpointslices import ensure_endpoints, pods_in, slice_path
 from valkeyctl.kube.replication import EndpointUpdater
 

@@ -6,7 +6,8 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.kube.client import Api
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError
 from valkeyctl.kube.endpointslices import (
     desired_endpoints,
     ensure_endpoints,
@@ -15,7 +16,6 @@ from valkeyctl.kube.endpointslices import (
     with_endpoints,
     write_endpoints,
 )
-from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError
 
 OWNER = "acme/valkey/prod/sessions"
 RW, RO = slice_path("valkey", "sessions-rw"), slice_path("valkey", "sessions-ro")

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from valkeyctl.kube.client import Api
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.ownership import prune_stale_managed_fields
 
 SET = "/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s0"

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import yaml
 
-from valkeyctl.kube import kubeconfig
-from valkeyctl.kube.errors import KubeconfigError
-from valkeyctl.kube.kubeconfig import CredentialCache, credentials_of, in_cluster, resolve
+from valkeyctl.kube.api import kubeconfig
+from valkeyctl.kube.api.errors import KubeconfigError
+from valkeyctl.kube.api.kubeconfig import CredentialCache, credentials_of, in_cluster, resolve
 
 
 def config(

@@ -12,9 +12,9 @@ from tests.certificates import Authority
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.proxy_server import HOST, ProxyServer
 from tests.unit.kube.test_portforward import echo, read_exactly, serving
-from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.errors import ApiUnreachableError, KubeconfigError
-from valkeyctl.kube.portforward import TunnelError, open_tunnel
+from valkeyctl.kube.api.client import Api, connect
+from valkeyctl.kube.api.errors import ApiUnreachableError, KubeconfigError
+from valkeyctl.kube.api.portforward import TunnelError, open_tunnel
 
 PODS = "/api/v1/namespaces/valkey/pods"
 

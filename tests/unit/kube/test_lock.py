@@ -13,9 +13,9 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_lock_holder import holder_process
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.errors import ApiError, ApiNotFoundError, LeaseHeldError
-from valkeyctl.kube.lock import (
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiError, ApiNotFoundError, LeaseHeldError
+from valkeyctl.kube.leases.reconcile import (
     AGENT_ANNOTATION,
     HOLDER_ANNOTATION,
     RELEASE_REQUEST_ANNOTATION,
@@ -381,7 +381,7 @@ def test_agent_is_preempted_by_up(api: Api, fake: FakeApi) -> None:
 def test_agent_honors_release_request_until_it_expires(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("valkeyctl.kube.lock.RELEASE_REQUEST_TTL_S", 0.5)
+    monkeypatch.setattr("valkeyctl.kube.leases.reconcile.RELEASE_REQUEST_TTL_S", 0.5)
     ensure_lease(api, "valkey", "sessions", OWNER)
     api.merge(PATH, {"metadata": {"annotations": {RELEASE_REQUEST_ANNOTATION: "ann@laptop"}}})
     lock = agent_lock(api)

@@ -9,8 +9,8 @@ from tests.unit.operations.test_shard_deletion import node
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Absent
-from valkeyctl.kube.pod_diagnosis import mark_served_data, suggest_fixes
-from valkeyctl.kube.pods import PodState
+from valkeyctl.kube.pods.diagnosis import mark_served_data, suggest_fixes
+from valkeyctl.kube.pods.state import PodState
 
 STRANDED = PodState(
     Member(0, 1),

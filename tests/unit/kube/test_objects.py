@@ -8,15 +8,14 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import workload
-from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.view import Condition, Status
-from valkeyctl.kube import status
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import ClusterSection, DesiredState
-from valkeyctl.kube.errors import ApiBusyError, ApiConflictError, ApiError, OwnershipError, SecretMissingError
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiError, OwnershipError, SecretMissingError
 from valkeyctl.kube.ownership import ForeignObject, ObjectRef, check_ownership, delete_owned, foreign_objects, plural_of
-from valkeyctl.kube.secrets import ALPHABET, ensure_passwords, generate_password, read_credentials
-from valkeyctl.kube.status import (
+from valkeyctl.kube.records import status
+from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState
+from valkeyctl.kube.records.status import (
     EventRecorder,
     InstanceStatus,
     delete_runtime_objects,
@@ -26,6 +25,7 @@ from valkeyctl.kube.status import (
     record_event,
     write_status,
 )
+from valkeyctl.kube.secrets import ALPHABET, ensure_passwords, generate_password, read_credentials
 from valkeyctl.operations import namespaces
 from valkeyctl.operations.namespaces import contents, delete_namespace, ensure_namespace, is_ours
 

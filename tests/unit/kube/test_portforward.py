@@ -18,11 +18,11 @@ from tests.certificates import Authority
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.websocket_server import CLOSE, PING, ForwardServer, Session
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.errors import KubeconfigError
-from valkeyctl.kube.portforward import (
+from valkeyctl.kube.api.client import Api, connect
+from valkeyctl.kube.api.errors import KubeconfigError
+from valkeyctl.kube.api.portforward import (
     PortForwardDialer,
     TlsStream,
     TunnelClosedError,

@@ -6,9 +6,9 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import Api, connect
-from valkeyctl.kube.errors import ApiConflictError
-from valkeyctl.kube.primary_lease import (
+from valkeyctl.kube.api.client import Api, connect
+from valkeyctl.kube.api.errors import ApiConflictError
+from valkeyctl.kube.leases.primary import (
     HolderIdentity,
     PrimaryLease,
     assign_holder,

@@ -12,16 +12,16 @@ import pytest
 from tests.certificates import Authority
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.pod_builders import PODS, SETS
-from valkeyctl.dataplane.client import Credentials, DirectDialer
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
+from valkeyctl.dataplane.connection.tls import Certificates
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
-from valkeyctl.dataplane.tls import Certificates
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import GroupMembers, SentinelConfig
-from valkeyctl.kube.discovery import SentinelDiscovery, SentinelHosts
-from valkeyctl.kube.errors import SecretMissingError, UntrustedStatusError
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import SecretMissingError, UntrustedStatusError
+from valkeyctl.kube.pods.discovery import SentinelDiscovery, SentinelHosts
+from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig
+from valkeyctl.kube.records.serialization import encode
 from valkeyctl.kube.replication import previous_sentinel_access_of, sentinel_spec, trusted_sentinel_config
-from valkeyctl.kube.serialization import encode
 from valkeyctl.operations.props import parse_sentinel_config
 
 LABELS = {"app.kubernetes.io/name": "valkey-sentinel", "app.kubernetes.io/instance": "sessions"}

@@ -7,7 +7,7 @@ from typing import Any, Literal
 
 import pytest
 
-from valkeyctl.kube.serialization import JSON_KEY, DecodeError, decode, encode
+from valkeyctl.kube.records.serialization import JSON_KEY, DecodeError, decode, encode
 
 
 @dataclass(frozen=True)

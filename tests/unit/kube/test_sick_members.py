@@ -13,10 +13,10 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Unreachable, UnreachableReason
 from valkeyctl.kube.labels import MAX_FAILED_STARTS
-from valkeyctl.kube.pod_diagnosis import overload_advice, suggest_fixes
-from valkeyctl.kube.pods import DATA_DAMAGED, START_HELD, PodState, pod_state_of
+from valkeyctl.kube.pods.diagnosis import overload_advice, suggest_fixes
+from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_state_of
 from valkeyctl.operations.pod_wait import OVERLOAD_TIMEOUT_S, check_overloaded
-from valkeyctl.operations.rollout import _crashes_on_old_config  # pyright: ignore[reportPrivateUsage]
+from valkeyctl.operations.rollout.execute import _crashes_on_old_config  # pyright: ignore[reportPrivateUsage]
 
 MEMBER = Member(0, 0)
 PREFIX = "1:M 26 Dec 2026 14:37:37.614"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from valkeyctl.kube.status import InstanceStatus, parse_status, recorded_primary
+from valkeyctl.kube.records.status import InstanceStatus, parse_status, recorded_primary
 
 
 @pytest.mark.parametrize("key", ["conditions", "layout", "primaries", "done", "failureDetails", "declared", "shards"])

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.errors import ApiError
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiError
 from valkeyctl.kube.ownership import ObjectRef, find_objects, terminating_objects, wait_for_deletion
 
 TERMINATING: dict[str, Any] = {

@@ -7,13 +7,13 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import DEPLOYMENTS, PODS, SETS, Object, deployment, deployment_pod, store, workload
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.discovery import MemberDiscovery, NamedMemberDiscovery
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import ORDINAL_LABEL, WorkloadKind
-from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes
-from valkeyctl.kube.pods import read_pod_states
-from valkeyctl.kube.status import EventRecorder
-from valkeyctl.kube.workloads import is_outdated, sync_paused
+from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes
+from valkeyctl.kube.pods.discovery import MemberDiscovery, NamedMemberDiscovery
+from valkeyctl.kube.pods.state import read_pod_states
+from valkeyctl.kube.pods.workloads import is_outdated, sync_paused
+from valkeyctl.kube.records.status import EventRecorder
 
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 WITHIN_GRACE, PAST_GRACE = "2999-01-01T00:00:00Z", "2020-01-01T00:00:00Z"

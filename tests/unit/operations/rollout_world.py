@@ -8,10 +8,10 @@ from tests.unit.dataplane.cluster.views import formed
 from tests.unit.dataplane.cluster.world import Unsafe, World
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Steps
-from valkeyctl.dataplane.slots import planned_layout
-from valkeyctl.operations.rollout_plan import (
+from valkeyctl.dataplane.reconcile.plan import Steps
+from valkeyctl.operations.rollout.plan import (
     Finished,
     ObservedCluster,
     Replace,

@@ -10,7 +10,7 @@ from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.pod_builders import waiting
 from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode, ended
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
-from valkeyctl.kube.client import Api
+from valkeyctl.kube.api.client import Api
 from valkeyctl.operations import config_check
 from valkeyctl.operations.config_check import DryRun, DryRunResult, run_dry_run_job
 

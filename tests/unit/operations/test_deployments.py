@@ -10,17 +10,17 @@ from tests.unit.kube.pod_builders import DEPLOYMENTS, PODS, Object, deployment, 
 from tests.unit.providers.test_providers import props
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.pods import read_pod_states
-from valkeyctl.operations import rollout
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.operations.live_instance import shard_sizes
 from valkeyctl.operations.pod_wait import restore_replica_counts
 from valkeyctl.operations.preflight.checks import check_workload_kind
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout import EvictionRefusal, Evictor
-from valkeyctl.operations.rollout_plan import Replace
+from valkeyctl.operations.rollout import execute as rollout
+from valkeyctl.operations.rollout.execute import EvictionRefusal, Evictor
+from valkeyctl.operations.rollout.plan import Replace
 
 MEMBER = Member(0, 0)
 POD, DEPLOYMENT = f"{PODS}/sessions-s0-0-5d9c-x7k2p", f"{DEPLOYMENTS}/sessions-s0-0"

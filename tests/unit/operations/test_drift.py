@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from valkeyctl.dataplane.plan import Blocked, Done, PlanLine, Steps
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, PlanLine, Steps
 from valkeyctl.operations.topology.base import Observation, PartialPlan, data_loss_blocker
 
 DATA_LOSS, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: true`."), Blocked("a foreign node", "")

@@ -13,8 +13,8 @@ from valkeyctl.agent.connectivity import PATH, Destination, connectivity_route
 from valkeyctl.agent.http import Request
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.operations import pod_wait
 from valkeyctl.operations.pod_wait import EGRESS_TIMEOUT_S, EgressWatch
 

@@ -10,10 +10,10 @@ import pytest
 
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.kube.desired_state import KEY, parse_desired_state, render_desired_state
+from valkeyctl.kube.records.desired_state import KEY, parse_desired_state, render_desired_state
+from valkeyctl.operations.output.preview import describe_access_changes
+from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError, refuse_access_change
-from valkeyctl.operations.preview import describe_access_changes
-from valkeyctl.operations.progress import UpdateFailedError
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs, parse_inputs
 from valkeyctl.operations.topology import external
 from valkeyctl.operations.topology.replication import ReplicationTopology

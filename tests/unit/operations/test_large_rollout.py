@@ -14,18 +14,19 @@ import pytest
 
 from tests.unit.dataplane.cluster.views import endpoint, formed
 from tests.unit.operations.rollout_world import spec_of
-from valkeyctl.dataplane import deadline, reconcile
+from valkeyctl.dataplane import deadline
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done, Plan, Steps
-from valkeyctl.dataplane.steps import Action, Wait
+from valkeyctl.dataplane.reconcile import loop as reconcile
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
+from valkeyctl.dataplane.reconcile.steps import Action, Wait
 from valkeyctl.dataplane.view import Absent, ReplicaLink, View
 from valkeyctl.kube.labels import SERVER_CONTAINER
-from valkeyctl.kube.pods import PodState
-from valkeyctl.operations import rollout
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout import PodReplacer, Rollout, RolloutContext
-from valkeyctl.operations.rollout_plan import (
+from valkeyctl.operations.rollout import execute as rollout
+from valkeyctl.operations.rollout.execute import PodReplacer, Rollout, RolloutContext
+from valkeyctl.operations.rollout.plan import (
     ObservedInstance,
     ObservedShard,
     PendingWork,

@@ -10,8 +10,8 @@ import pytest
 from tests.unit.dataplane.cluster.views import S00, S01, absent, formed
 from tests.unit.kube.pod_builders import pod, workload
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
-from valkeyctl.kube.pod_diagnosis import describe_pod_problems
-from valkeyctl.kube.pods import (
+from valkeyctl.kube.pods.diagnosis import describe_pod_problems
+from valkeyctl.kube.pods.state import (
     DATA_DAMAGED,
     NO_WORKLOAD_REASONS,
     NOT_SELECTED,

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from pulumi.runtime import rpc
 
-from valkeyctl.operations.preview import describe_changes, describe_config_changes, describe_sentinel_changes
+from valkeyctl.operations.output.preview import describe_changes, describe_config_changes, describe_sentinel_changes
 
 
 def sized(replicas: Any, shards: Any = 3.0, **more: Any) -> dict[str, Any]:

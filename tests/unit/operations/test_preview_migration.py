@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from pulumi.runtime import rpc
 
-from valkeyctl.dataplane.progress import MB, SlotSizes
-from valkeyctl.dataplane.slots import SlotSet, describe_layout, planned_layout
-from valkeyctl.operations.preview import describe_migration, describe_misplaced_slots, planned_moves
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, describe_layout, planned_layout
+from valkeyctl.dataplane.reconcile.progress import MB, SlotSizes
+from valkeyctl.operations.output.preview import describe_migration, describe_misplaced_slots, planned_moves
 
 THREE = planned_layout(3)
 FOUR = planned_layout(4, THREE)

@@ -4,8 +4,8 @@ from typing import Any
 
 from components import ClusterArgs
 from components.args.users import user_specs
-from valkeyctl.kube.serialization import encode
-from valkeyctl.operations.preview import describe_changes
+from valkeyctl.kube.records.serialization import encode
+from valkeyctl.operations.output.preview import describe_changes
 
 APP = {"name": "app", "commands": {"allow": ["get", "set"]}}
 

@@ -13,11 +13,11 @@ from tests.unit.dataplane.cluster.views import absent, change, formed
 from tests.unit.operations.rollout_world import spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Done, Steps
-from valkeyctl.dataplane.steps import ClusterSwitchover
+from valkeyctl.dataplane.reconcile.plan import Done, Steps
+from valkeyctl.dataplane.reconcile.steps import ClusterSwitchover
 from valkeyctl.dataplane.view import ReplicaLink
-from valkeyctl.kube.pods import Placement
-from valkeyctl.operations.primary_placement import ShardRoles, spread, with_spread_primaries
+from valkeyctl.kube.pods.state import Placement
+from valkeyctl.operations.primary.placement import ShardRoles, spread, with_spread_primaries
 
 Table = dict[int, list[str]]
 

@@ -8,16 +8,16 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import SlotSet
-from valkeyctl.dataplane.steps import AssignSlots
+from valkeyctl.dataplane.reconcile.steps import AssignSlots
 from valkeyctl.dataplane.view import Phase
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.pods import PodState
-from valkeyctl.kube.status import EventRecorder
-from valkeyctl.operations.progress import TIMEOUT_REMEDY, ProgressReporter
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.records.status import EventRecorder
+from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.providers.pulumi_compat import PulumiEngine
 

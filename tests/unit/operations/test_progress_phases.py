@@ -8,12 +8,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from valkeyctl.dataplane import steps
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.slots import EMPTY, SlotSet
-from valkeyctl.operations.progress import PhaseLog, ProgressReporter
+from valkeyctl.dataplane.reconcile import steps
+from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.operations.output.progress import PhaseLog, ProgressReporter
 from valkeyctl.operations.props import InstanceRef
 
 OLD, NEW, REPLICA = Member(0, 0), Member(1, 0), Member(1, 1)

@@ -18,26 +18,26 @@ from tests.unit.kube.pod_builders import PODS, SETS, pod, waiting, workload
 from valkeyctl.agent.reconcile.heal import ReconcileReporter
 from valkeyctl.cli import collect
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.connection.pool import unreachable
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
-from valkeyctl.dataplane.plan import PlanLine, Steps
-from valkeyctl.dataplane.pool import unreachable
-from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.slots import SlotSet
-from valkeyctl.dataplane.steps import AssignSlots, CompletedStep, DropSlots, TakeOver, Wait
+from valkeyctl.dataplane.reconcile.plan import PlanLine, Steps
+from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.reconcile.steps import AssignSlots, CompletedStep, DropSlots, TakeOver, Wait
 from valkeyctl.dataplane.view import Phase
-from valkeyctl.kube import pods
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.errors import ApiBusyError
-from valkeyctl.kube.pod_diagnosis import describe_pod_problems, suggest_fixes, unreachable_reason
-from valkeyctl.kube.pods import PodState, evict
-from valkeyctl.kube.status import FailureDetails, InstanceStatus, read_status
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.api.errors import ApiBusyError
+from valkeyctl.kube.pods import state as pods
+from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes, unreachable_reason
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import PodState, evict
+from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status
 from valkeyctl.operations import update
-from valkeyctl.operations.progress import ProgressReporter
+from valkeyctl.operations.output.progress import ProgressReporter
+from valkeyctl.operations.primary.switchover import LeaseStrategy, SentinelStrategy
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.switchover import LeaseStrategy, SentinelStrategy
 
 TEXT = "any text"
 FIRST, SECOND = Member(0, 0), Member(0, 1)

@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 from tests.unit.dataplane.cluster.views import DOWN, absent, change, formed, unreachable
 from tests.unit.operations.rollout_world import Rollout, simulate_rollout, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, describe_layout, planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Steps
-from valkeyctl.dataplane.slots import SlotSet, describe_layout, planned_layout
+from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.view import View
 from valkeyctl.operations.props import parse_inputs
-from valkeyctl.operations.rollout_plan import (
+from valkeyctl.operations.rollout.plan import (
     Await,
     Finished,
     ObservedCluster,

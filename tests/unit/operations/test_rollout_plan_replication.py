@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from tests.unit.dataplane.replication.test_plan_rules import change, formed, gone, unreachable
 from tests.unit.dataplane.replication.world import World
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Switchover, plan
 from valkeyctl.dataplane.view import Role
-from valkeyctl.operations.rollout_plan import (
+from valkeyctl.operations.rollout.plan import (
     Await,
     Finished,
     ObservedGroup,

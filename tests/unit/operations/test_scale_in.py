@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from tests.unit.dataplane.cluster.views import formed
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Spec
-from valkeyctl.dataplane.slots import planned_layout
 from valkeyctl.operations import scale_in
-from valkeyctl.operations.rollout import EXTRA_SWITCHOVER_S
+from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
 
 SHARDS = 3
 

@@ -9,10 +9,10 @@ import pytest
 from tests.passwords import secret_object
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import pod
-from valkeyctl.dataplane.client import Dialer
+from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.errors import ConnectFailedError
 from valkeyctl.dataplane.model import Endpoint
-from valkeyctl.kube.client import connect
+from valkeyctl.kube.api.client import connect
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
 
 MOUNTS: dict[str, Any] = {"volumes": [{"name": "sentinel", "secret": {"secretName": "shared-sentinel-system"}}]}

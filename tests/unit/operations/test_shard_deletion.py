@@ -15,13 +15,13 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.plan import Done, Steps
-from valkeyctl.dataplane.slots import SlotSet, planned_layout
+from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import NodeView, Role, View
-from valkeyctl.kube.errors import ApiUnreachableError
-from valkeyctl.kube.status import InstanceStatus
+from valkeyctl.kube.api.errors import ApiUnreachableError
+from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.scale_in import (
     ShardState,

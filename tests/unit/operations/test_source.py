@@ -14,17 +14,17 @@ from tests.unit.operations.test_rollout_plan_replication import A, B, C, next_st
 from tests.unit.providers.test_providers import OWNER, props
 from valkeyctl.agent.source.report import SourceProblem, SourceReport
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Replicate, plan
 from valkeyctl.dataplane.view import Phase, ReplicaLink, Role
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import ReplicationSection, SourceConfig, write_desired_state
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.preflight.source import check_source
 from valkeyctl.operations.props import parse_inputs
-from valkeyctl.operations.rollout_plan import Replace
+from valkeyctl.operations.rollout.plan import Replace
 from valkeyctl.operations.topology import source as source_update
 from valkeyctl.operations.topology.source import IDLE_S, cutover_obstacle, preview_source
 

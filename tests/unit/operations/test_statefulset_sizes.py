@@ -7,14 +7,14 @@ from tests.unit.dataplane.cluster.world import World
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import SETS, workload
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Steps
-from valkeyctl.dataplane.slots import planned_layout
-from valkeyctl.dataplane.steps import CompletedStep
+from valkeyctl.dataplane.reconcile.plan import Steps
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.view import Absent, View
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.operations.pod_wait import drained_shards, restore_replica_counts, scale_down_drained_shards
 
 MEMBERS = [Member(shard, ordinal) for shard in range(3) for ordinal in range(2)]

@@ -9,17 +9,17 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.kube.client import Api, path_of
+from valkeyctl.kube.api.client import Api, path_of
 from valkeyctl.kube.endpointslices import DesiredEndpoints, ensure_endpoints, write_endpoints
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
-from valkeyctl.kube.primary_lease import (
+from valkeyctl.kube.leases.primary import (
     HolderIdentity,
     assign_holder,
     ensure_primary_lease,
     read_primary_lease,
     with_holder,
 )
-from valkeyctl.kube.status import (
+from valkeyctl.kube.records.status import (
     InstanceStatus,
     ensure_status,
     mark_destroying,

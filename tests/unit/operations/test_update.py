@@ -9,8 +9,8 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
+from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.slots import describe_layout, planned_layout
 from valkeyctl.operations import update
 from valkeyctl.operations.props import InstanceRef, parse_inputs
 from valkeyctl.operations.session import hold_update_lease

@@ -13,11 +13,11 @@ from tests.unit.dataplane.cluster.world import PHASES
 from tests.unit.operations.rollout_world import Rollout, simulate_rollout, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done, Steps
-from valkeyctl.dataplane.slots import SlotSet, planned_layout
-from valkeyctl.dataplane.steps import MigrateKeys, MigrateSlots
-from valkeyctl.operations.rollout_plan import Finished, RolloutPod, migration_waits_for_rollout
+from valkeyctl.dataplane.reconcile.plan import Done, Steps
+from valkeyctl.dataplane.reconcile.steps import MigrateKeys, MigrateSlots
+from valkeyctl.operations.rollout.plan import Finished, RolloutPod, migration_waits_for_rollout
 
 OLD, NEW = "8.1.8", "9.1.2"
 

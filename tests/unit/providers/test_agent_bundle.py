@@ -110,7 +110,9 @@ def test_modules_that_the_agent_does_not_import_do_not_change_the_bundle(package
     assert build(package) == agent_bundle()
 
 
-@pytest.mark.parametrize("path", ["agent/main.py", "kube/lock.py", "dataplane/cluster/plan.py", "agent/bootstrap.py"])
+@pytest.mark.parametrize(
+    "path", ["agent/main.py", "kube/leases/reconcile.py", "dataplane/cluster/plan.py", "agent/bootstrap.py"]
+)
 def test_code_that_the_agent_runs_changes_the_digest(package: Path, path: str) -> None:
     append(package / path, "CHANGED = True\n")
     assert build(package).digest != agent_bundle().digest

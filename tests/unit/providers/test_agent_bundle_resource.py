@@ -12,7 +12,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OTHER, OWNER, props
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.errors import OwnershipError
+from valkeyctl.kube.api.errors import OwnershipError
 from valkeyctl.providers.agent_bundle import BUNDLE_FILE, AgentCodeProvider, agent_bundle
 
 CONFIG_MAP = "/api/v1/namespaces/valkey/configmaps/sessions-agent"

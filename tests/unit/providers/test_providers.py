@@ -11,12 +11,12 @@ from pulumi.runtime import rpc
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
+from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.slots import describe_layout, planned_layout
-from valkeyctl.kube.desired_state import DesiredState
-from valkeyctl.kube.errors import ApiUnreachableError, OwnershipError
+from valkeyctl.kube.api.errors import ApiUnreachableError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
-from valkeyctl.kube.status import InstanceStatus, parse_status, render_status
+from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.status import InstanceStatus, parse_status, render_status
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION
 from valkeyctl.providers import assignment

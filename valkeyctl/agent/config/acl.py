@@ -11,7 +11,7 @@ from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerCon
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, read_system_secret, replace_file
 from valkeyctl.agent.config.users import with_application_users
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.dataplane.acl import (
+from valkeyctl.dataplane.auth.acl import (
     SENTINEL,
     SENTINEL_RULES_ON_SERVERS,
     User,

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from valkeyctl.dataplane.acl import DEFAULT, INSTANCE_USERS, REPLICATION
+from valkeyctl.dataplane.auth.acl import DEFAULT, INSTANCE_USERS, REPLICATION
+from valkeyctl.dataplane.auth.system_secret import SystemSecret
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, fit_to_limit
-from valkeyctl.dataplane.system_secret import SystemSecret
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Consistent reads of several files from a mounted Secret or ConfigMap.

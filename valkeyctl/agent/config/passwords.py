@@ -19,9 +19,9 @@ from valkeyctl.agent.config import render
 from valkeyctl.agent.config.files import SERVER_USERS, AppliedConfig, Passwords
 from valkeyctl.agent.peers import tls_handshake
 from valkeyctl.agent.runtime import Runtime
-from valkeyctl.dataplane.acl import DEFAULT, OPERATOR, listed_hashes, password_hash
+from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR, listed_hashes, password_hash
+from valkeyctl.dataplane.auth.system_secret import GRACE_S, SystemSecret
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.system_secret import GRACE_S, SystemSecret
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The rotation of one user's password.

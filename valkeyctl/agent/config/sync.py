@@ -35,11 +35,11 @@ from valkeyctl.agent.config.user_sync import UserSync
 from valkeyctl.agent.events import PodEvents
 from valkeyctl.agent.metrics import counters
 from valkeyctl.agent.runtime import Runtime
+from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
 from valkeyctl.dataplane.info import changed_settings
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.system_secret import SystemSecret, decode_data
-from valkeyctl.kube.client import Api, ObjectWatch, connect, path_of
-from valkeyctl.kube.errors import ApiForbiddenError, KubeError
+from valkeyctl.kube.api.client import Api, ObjectWatch, connect, path_of
+from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
 from valkeyctl.kube.labels import CLUSTER, DRIFT_REASON, REFUSED_REASON, config_name, system_secret_name
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -17,10 +17,10 @@ from valkeyctl.agent.config.render import RenderError
 from valkeyctl.agent.config.users import SOURCE, AppliedUsers, parse_users
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.metrics import counters
+from valkeyctl.dataplane.auth.system_secret import decode_data
+from valkeyctl.dataplane.auth.users import UserSpec, dry_run_commands, password_hashes
 from valkeyctl.dataplane.model import one_line
-from valkeyctl.dataplane.system_secret import decode_data
-from valkeyctl.dataplane.users import UserSpec, dry_run_commands, password_hashes
-from valkeyctl.kube.client import Api, Object, ObjectWatch, path_of
+from valkeyctl.kube.api.client import Api, Object, ObjectWatch, path_of
 from valkeyctl.kube.labels import DRIFT_REASON, REFUSED_REASON, SECRET_MISSING_REASON
 
 _LIST = ("ACL", "LIST")

@@ -15,10 +15,10 @@ from dataclasses import dataclass
 
 from valkeyctl.agent.config.files import USERS, AppliedConfig, read_consistent, read_shared, replace_file
 from valkeyctl.agent.env import Environment, Log
-from valkeyctl.dataplane.acl import DEFAULT, User
-from valkeyctl.dataplane.users import UserSpec
-from valkeyctl.kube.errors import KubeError, SecretMissingError
-from valkeyctl.kube.serialization import decode, encode
+from valkeyctl.dataplane.auth.acl import DEFAULT, User
+from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.kube.api.errors import KubeError, SecretMissingError
+from valkeyctl.kube.records.serialization import decode, encode
 
 Hashes = Mapping[str, tuple[str, ...]]
 """The password hashes of each user, by name."""
@@ -97,7 +97,7 @@ def initialize_users(environment: Environment, log: Log) -> bool:
 
 
 def _read_hashes(namespace: str, users: Sequence[UserSpec], log: Log) -> Hashes:
-    from valkeyctl.kube.client import connect  # noqa: PLC0415 - slow import
+    from valkeyctl.kube.api.client import connect  # noqa: PLC0415 - slow import
     from valkeyctl.kube.secrets import read_user_secret  # noqa: PLC0415
 
     hashes: dict[str, tuple[str, ...]] = {}

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.dataplane.candidates import DataKind
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.desired_state import DesiredState
+from valkeyctl.dataplane.ranking import DataKind
+from valkeyctl.kube.records.desired_state import DesiredState
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The interface through which the rest of the agent learns which member is the primary.

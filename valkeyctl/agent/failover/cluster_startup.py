@@ -18,9 +18,9 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
-from valkeyctl.dataplane.candidates import CandidateRanking, DataKind
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import SlotSet, union
+from valkeyctl.dataplane.ranking import CandidateRanking, DataKind
 from valkeyctl.dataplane.view import Role
 
 PeerStatuses = Mapping[Member, MemberStatus]

@@ -28,9 +28,9 @@ from valkeyctl.agent.monitor import ServerPoller, ServerState
 from valkeyctl.agent.peers import Peers, RecentStatusCache, is_server_loading
 from valkeyctl.agent.prestop import failover_disabled
 from valkeyctl.agent.self_report import StatusReporter
-from valkeyctl.dataplane.candidates import NO_DATA_RANK, CandidateRanking, DataKind
+from valkeyctl.dataplane.cluster.slots.layout import union
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import union
+from valkeyctl.dataplane.ranking import NO_DATA_RANK, CandidateRanking, DataKind
 from valkeyctl.dataplane.view import Role
 
 # ----------------------------------------------------------------------------------------------------------------------

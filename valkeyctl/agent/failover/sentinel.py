@@ -28,10 +28,10 @@ from valkeyctl.agent.monitor import ReplicationServerState, ServerPoller, in_syn
 from valkeyctl.agent.peers import Peers, RecentStatusCache, is_server_loading, tls_handshake
 from valkeyctl.agent.runtime import DesiredStateCache
 from valkeyctl.agent.self_report import ReplicationStatusReporter
-from valkeyctl.dataplane.acl import OPERATOR
+from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected
-from valkeyctl.kube.desired_state import SentinelConfig
+from valkeyctl.kube.records.desired_state import SentinelConfig
 
 PRIORITY = "replica-priority"
 FAST_POLL_S, SLOW_POLL_S = 0.2, 2.0

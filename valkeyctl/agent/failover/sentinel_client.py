@@ -22,10 +22,10 @@ from valkeyctl.agent.client import (
     connect_authenticated,
 )
 from valkeyctl.agent.env import Log
-from valkeyctl.dataplane.acl import RULES_ON_SENTINELS, SENTINEL, listed_hashes, password_hash
+from valkeyctl.dataplane.auth.acl import RULES_ON_SENTINELS, SENTINEL, listed_hashes, password_hash
+from valkeyctl.dataplane.auth.system_secret import SystemSecret
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import UNKNOWN_NAME_ERROR, is_rejected, majority, reported_primary_entry
-from valkeyctl.dataplane.system_secret import SystemSecret
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The Sentinels' addresses.

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.agent.client import MalformedReplyError, Reply, ServerConnection, info_fields, string_reply
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
-from valkeyctl.dataplane.acl import SENTINEL
+from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.memory_budget import MAXMEMORY_CLIENTS
 
 if TYPE_CHECKING:

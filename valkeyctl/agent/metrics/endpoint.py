@@ -18,8 +18,8 @@ from valkeyctl.kube.labels import status_name
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
 
-    from valkeyctl.kube.client import Api, Object
-    from valkeyctl.kube.status import InstanceStatus
+    from valkeyctl.kube.api.client import Api, Object
+    from valkeyctl.kube.records.status import InstanceStatus
 
 SOURCE = "metrics"
 PATH = "/metrics"
@@ -62,9 +62,9 @@ class StatusWatch:
         return self._status
 
     def _run(self) -> None:
-        from valkeyctl.kube.client import ObjectWatch, path_of  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.errors import KubeError  # noqa: PLC0415
-        from valkeyctl.kube.status import parse_status  # noqa: PLC0415
+        from valkeyctl.kube.api.client import ObjectWatch, path_of  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
+        from valkeyctl.kube.records.status import parse_status  # noqa: PLC0415
 
         def on_change(config_map: Object | None) -> None:
             self._status = None if config_map is None else parse_status(config_map)

@@ -16,7 +16,7 @@ from pathlib import Path
 from valkeyctl.agent.config.files import AppliedConfig, replace_file
 from valkeyctl.agent.env import EXPORTER_PORT, Environment, Log
 from valkeyctl.agent.http import Request, send_all
-from valkeyctl.dataplane.acl import EXPORTER
+from valkeyctl.dataplane.auth.acl import EXPORTER
 
 SOURCE = "exporter"
 INTERVAL_S = 5.0

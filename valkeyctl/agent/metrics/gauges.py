@@ -14,7 +14,7 @@ from valkeyctl.agent.monitor import ServerState, is_unattached_primary
 from valkeyctl.dataplane.view import Phase, Role, Status
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.status import InstanceStatus
+    from valkeyctl.kube.records.status import InstanceStatus
 
 STATUS_SHARDS = 8
 """The number of shards whose agents report the instance's status.
@@ -69,7 +69,7 @@ class AgentCollector(Collector):
         directory = self._environment.tls
         if directory is None:
             return
-        from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, validity_periods  # noqa: PLC0415 - only with TLS
+        from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, validity_periods  # noqa: PLC0415 - only with TLS
 
         starts: dict[tuple[str, ...], float] = {}
         ends: dict[tuple[str, ...], float] = {}

@@ -15,25 +15,31 @@ from typing import Protocol
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.peers import mounted_certificates
 from valkeyctl.agent.reconcile.leader import SOURCE, Outcome, ReconcileContext, ReconcileResult, skipped
-from valkeyctl.dataplane.acl import OPERATOR
-from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
+from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.cluster.slots.layout import coverage_problem, describe_layout
+from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDialer
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, pluralize
-from valkeyctl.dataplane.plan import Blocked, Done
-from valkeyctl.dataplane.progress import Progress
-from valkeyctl.dataplane.slots import coverage_problem, describe_layout
-from valkeyctl.dataplane.steps import TakeOver
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done
+from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.reconcile.steps import TakeOver
 from valkeyctl.dataplane.view import Condition, Phase, View
-from valkeyctl.kube.desired_state import DesiredState
-from valkeyctl.kube.discovery import NamedMemberDiscovery, mark_members_without_data
-from valkeyctl.kube.errors import KubeError
-from valkeyctl.kube.pod_diagnosis import describe_pod_problems, pod_conditions
-from valkeyctl.kube.pods import read_pod_states
-from valkeyctl.kube.status import EventRecorder, FailureDetails, InstanceStatus, read_status, write_observed_status
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions
+from valkeyctl.kube.pods.discovery import NamedMemberDiscovery, mark_members_without_data
+from valkeyctl.kube.pods.state import read_pod_states
+from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.status import (
+    EventRecorder,
+    FailureDetails,
+    InstanceStatus,
+    read_status,
+    write_observed_status,
+)
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Cancellation, status updates and Events.

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.monitor import ReplicationServerState, ServerState, replication_state
 from valkeyctl.dataplane.cluster import parse
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.replication.model import SOURCE_REPLICA
-from valkeyctl.dataplane.slots import SlotSet, union
 from valkeyctl.dataplane.view import NodeView, Peer, Role
 
 DEBOUNCE_S = 1.0

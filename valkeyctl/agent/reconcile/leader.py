@@ -20,11 +20,11 @@ from valkeyctl.agent.runtime import Runtime
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
-from valkeyctl.kube.client import Api, path_of
-from valkeyctl.kube.desired_state import DesiredState, read_desired_state
-from valkeyctl.kube.errors import ApiNotFoundError
+from valkeyctl.kube.api.client import Api, path_of
+from valkeyctl.kube.api.errors import ApiNotFoundError
 from valkeyctl.kube.labels import ROLE_LABEL
-from valkeyctl.kube.lock import AgentLock, Lease, ensure_lease
+from valkeyctl.kube.leases.reconcile import AgentLock, Lease, ensure_lease
+from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
 
 SOURCE = "leader"
 

@@ -17,12 +17,12 @@ from valkeyctl.agent.peers import mounted_certificates
 from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
 from valkeyctl.agent.reconcile.leader import SOURCE, ReconcileContext, ReconcileResult
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.acl import OPERATOR, SENTINEL
-from valkeyctl.dataplane.client import Credentials, Dialer, DirectDialer
+from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
+from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.plan import Blocked, Done, Plan, Steps, merge_blocked
-from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, Steps, merge_blocked
+from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.conditions import SentinelReport, report, report_sentinels
 from valkeyctl.dataplane.replication.conditions import combine_reports as combined_report
@@ -34,11 +34,11 @@ from valkeyctl.dataplane.sentinel.apply import reconcile_sentinels
 from valkeyctl.dataplane.sentinel.model import SentinelSpec, sentinel
 from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
-from valkeyctl.kube.desired_state import DesiredState, SentinelConfig
+from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints
-from valkeyctl.kube.errors import KubeError
+from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig
+from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.kube.replication import EndpointUpdater, desired_endpoints_of, endpoints_condition
-from valkeyctl.kube.status import InstanceStatus
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Split-brain protection in the manual failover mode.

@@ -15,8 +15,8 @@ from valkeyctl.agent.runtime import DesiredStateCache, Runtime
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.view import Role
-from valkeyctl.kube.client import Api, path_of
-from valkeyctl.kube.discovery import endpoint_of
+from valkeyctl.kube.api.client import Api, path_of
+from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.endpointslices import (
     EndpointSlices,
     desired_endpoints,
@@ -25,9 +25,9 @@ from valkeyctl.kube.endpointslices import (
     slice_path,
     update_slices,
 )
-from valkeyctl.kube.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.labels import ROLE_LABEL, primary_service_name
-from valkeyctl.kube.status import write_empty
+from valkeyctl.kube.pods.discovery import endpoint_of
+from valkeyctl.kube.records.status import write_empty
 
 SOURCE = "routing"
 

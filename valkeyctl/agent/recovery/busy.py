@@ -22,8 +22,8 @@ from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_startup import is_replica_of
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
-from valkeyctl.dataplane.candidates import DataKind
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import DataKind
 
 BUSY_LIMIT_S = 20.0
 """Seconds for which a script may block the server. It is shorter than `repl-timeout`, so replicas are still in sync."""

@@ -14,7 +14,7 @@ from valkeyctl.agent.config.render import START_DIR
 from valkeyctl.agent.datadir import AOF_DIRECTORY, RDB_FILE
 from valkeyctl.agent.env import SOCKET, Environment, Log
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.dataplane.candidates import DataState
+from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.kube.labels import MAX_FAILED_STARTS
 
 SET_ASIDE_AFTER = 2

@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from functools import partial
 
 from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
+from valkeyctl.dataplane.connection.tls import CERT_FILE, KEY_FILE, load_pair
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import one_line
-from valkeyctl.dataplane.tls import CERT_FILE, KEY_FILE, load_pair
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import SecretReference, SourceConfig
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.records.desired_state import SecretReference, SourceConfig
 from valkeyctl.kube.secrets import read_keys
 
 TIMEOUT_S = 5.0

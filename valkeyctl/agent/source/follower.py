@@ -30,18 +30,18 @@ from valkeyctl.agent.source.report import (
     describe_server,
     incompatibility,
 )
-from valkeyctl.dataplane.acl import REPLICATION
+from valkeyctl.dataplane.auth.acl import REPLICATION
+from valkeyctl.dataplane.connection.tls import context_of, load_pair
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count
 from valkeyctl.dataplane.model import Endpoint, one_line
 from valkeyctl.dataplane.replication.model import ServerView
-from valkeyctl.dataplane.tls import context_of, load_pair
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import SourceConfig, read_desired_state
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import slice_path, with_endpoints
-from valkeyctl.kube.errors import KubeError
 from valkeyctl.kube.labels import primary_service_name
-from valkeyctl.kube.primary_lease import read_primary_lease
+from valkeyctl.kube.leases.primary import read_primary_lease
+from valkeyctl.kube.records.desired_state import SourceConfig, read_desired_state
 
 LOG_SOURCE = "source"
 POLL_TIMEOUT_S = 0.5

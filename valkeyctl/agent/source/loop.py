@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.runtime import DesiredStateCache
-from valkeyctl.kube.serialization import encode
+from valkeyctl.kube.records.serialization import encode
 
 if TYPE_CHECKING:
     from valkeyctl.agent.source.follower import SourceFollower

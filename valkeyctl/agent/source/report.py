@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, server_version
-from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 PATH = "/source"
 """The agent's HTTP route that returns a `SourceReport` as one line of JSON."""

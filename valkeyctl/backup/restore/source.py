@@ -12,10 +12,10 @@ from typing import Self
 
 from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
 from valkeyctl.backup.report import PermanentError
-from valkeyctl.dataplane.acl import DEFAULT, SOURCE_COMMANDS
+from valkeyctl.dataplane.auth.acl import DEFAULT, SOURCE_COMMANDS
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
+from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.slots import SlotSet, union
-from valkeyctl.dataplane.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.kube.labels import PASSWORD_KEY
 
 _CONNECT_REMEDY = (

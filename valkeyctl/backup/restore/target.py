@@ -12,12 +12,12 @@ from valkeyctl.backup.connection import Connection, RejectedError, UnavailableEr
 from valkeyctl.backup.dataset import MORE_MEMORY, missing_database
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.reader import Entry
-from valkeyctl.dataplane.acl import NO_EVICT
-from valkeyctl.dataplane.client import Command, Credentials
+from valkeyctl.dataplane.auth.acl import NO_EVICT
 from valkeyctl.dataplane.cluster.parse import CLUSTER_NODES, node_table
+from valkeyctl.dataplane.cluster.slots.layout import SLOTS, SlotSet, coverage_problem
+from valkeyctl.dataplane.connection.client import Command, Credentials
 from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.model import Endpoint
-from valkeyctl.dataplane.slots import SLOTS, SlotSet, coverage_problem
 
 REPLICA_LAG_BYTES = 32 << 20
 """The bytes after which a primary's replicas may catch up. One that exceeds its output buffer would resynchronize."""

@@ -12,8 +12,8 @@ from itertools import islice
 from valkeyctl.dataplane.cluster.shards import Shard
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState, StaleKind, StaleNode
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, PlanBuilder
-from valkeyctl.dataplane.steps import Action, Announce, Forget, Leave, LeaveForeignCluster, Meet, SetEpoch
+from valkeyctl.dataplane.reconcile.plan import Blocked, PlanBuilder
+from valkeyctl.dataplane.reconcile.steps import Action, Announce, Forget, Leave, LeaveForeignCluster, Meet, SetEpoch
 from valkeyctl.dataplane.view import JobState, NodeView, Outcome, Peer, Role, View
 
 # ----------------------------------------------------------------------------------------------------------------------

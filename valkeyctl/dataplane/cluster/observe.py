@@ -6,11 +6,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Client, Dialer, Reply
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.info import is_loading, parse_info, server_version, supports_atomic_migration
-from valkeyctl.dataplane.model import Endpoint, Member, Spec, describe_endpoint, member_of_host
-from valkeyctl.dataplane.pool import (
+from valkeyctl.dataplane.connection.client import Client, Dialer, Reply
+from valkeyctl.dataplane.connection.pool import (
     MAX_PARALLEL,
     TIMEOUT_S,
     ConnectionPool,
@@ -20,6 +18,8 @@ from valkeyctl.dataplane.pool import (
     still_loading,
     unreachable,
 )
+from valkeyctl.dataplane.info import is_loading, parse_info, server_version, supports_atomic_migration
+from valkeyctl.dataplane.model import Endpoint, Member, Spec, describe_endpoint, member_of_host
 from valkeyctl.dataplane.view import Absent, NodeView, Outcome, Role, View
 
 

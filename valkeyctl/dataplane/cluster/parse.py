@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, cast
 
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.info import (
     EMPTY_DATASET_BYTES,
     StillLoadingError,
@@ -26,11 +27,10 @@ from valkeyctl.dataplane.info import (
     server_version,
 )
 from valkeyctl.dataplane.model import Endpoint
-from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
 from valkeyctl.dataplane.view import Job, JobState, NodeView, Peer, ReplicaLink, Role
 
 if TYPE_CHECKING:
-    from valkeyctl.dataplane.client import Command
+    from valkeyctl.dataplane.connection.client import Command
 
 
 CLUSTER_NODES: Command = ("CLUSTER", "NODES")

@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import TypeVar
 
-from valkeyctl.dataplane.client import Client, Command, Dialer
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.replicas import in_sync, lag_bytes, owner_of
 from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.connection.client import Client, Command, Dialer
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ReplyTimeoutError, ValkeyctlError
 from valkeyctl.dataplane.info import aof_problem, parse_info, persistence_problem
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.plan import Done, PlanBuilder, Steps
-from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.steps import Action
+from valkeyctl.dataplane.reconcile.plan import Done, PlanBuilder, Steps
+from valkeyctl.dataplane.reconcile.steps import Action
 from valkeyctl.dataplane.view import NodeView, View
 
 # ----------------------------------------------------------------------------------------------------------------------

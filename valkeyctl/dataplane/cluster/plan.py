@@ -11,15 +11,16 @@ from valkeyctl.dataplane.cluster.membership import (
     remove_drained_members,
     separate_from_foreign,
 )
-from valkeyctl.dataplane.cluster.open_slots import close_open_slots
-from valkeyctl.dataplane.cluster.rebalance import (
+from valkeyctl.dataplane.cluster.replicas import attach_replicas, plan_switchovers
+from valkeyctl.dataplane.cluster.shards import decide_shards
+from valkeyctl.dataplane.cluster.slots.layout import union
+from valkeyctl.dataplane.cluster.slots.open_slots import close_open_slots
+from valkeyctl.dataplane.cluster.slots.rebalance import (
     assign_slots,
     migrate_slots,
     reset_banned_nodes,
     resolve_slot_conflicts,
 )
-from valkeyctl.dataplane.cluster.replicas import attach_replicas, plan_switchovers
-from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import (
@@ -30,9 +31,8 @@ from valkeyctl.dataplane.model import (
     client_announcement,
     is_external_host,
 )
-from valkeyctl.dataplane.plan import WAIT_FOR_REPLACEMENT, Blocked, Done, PlanBuilder, Steps, merge_blocked
-from valkeyctl.dataplane.slots import union
-from valkeyctl.dataplane.steps import Action, SetClientAddress, SetNodeTimeout
+from valkeyctl.dataplane.reconcile.plan import WAIT_FOR_REPLACEMENT, Blocked, Done, PlanBuilder, Steps, merge_blocked
+from valkeyctl.dataplane.reconcile.steps import Action, SetClientAddress, SetNodeTimeout
 from valkeyctl.dataplane.view import Absent, NodeView, Role, UnreachableReason, View
 
 # ----------------------------------------------------------------------------------------------------------------------

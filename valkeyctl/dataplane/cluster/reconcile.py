@@ -6,23 +6,23 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Dialer
 from valkeyctl.dataplane.cluster.apply import apply_all
-from valkeyctl.dataplane.cluster.large_keys import LargeKeyCheck
 from valkeyctl.dataplane.cluster.membership import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
-from valkeyctl.dataplane.cluster.migrate import measure_slots
 from valkeyctl.dataplane.cluster.observe import observe_over
 from valkeyctl.dataplane.cluster.plan import WAIT_FOR_BAN_EXPIRY, ClusterPlan, plan
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
+from valkeyctl.dataplane.cluster.slots.large_keys import LargeKeyCheck
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
+from valkeyctl.dataplane.cluster.slots.migrate import measure_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.connection.client import Dialer
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import EndpointSource, Member, Spec, describe_endpoint
-from valkeyctl.dataplane.plan import Steps
-from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
-from valkeyctl.dataplane.progress import MigrationProgress, Progress, format_migration
-from valkeyctl.dataplane.reconcile import Hooks, run
-from valkeyctl.dataplane.slots import EMPTY, SlotSet, union
-from valkeyctl.dataplane.steps import (
+from valkeyctl.dataplane.reconcile.loop import Hooks, run
+from valkeyctl.dataplane.reconcile.plan import Steps
+from valkeyctl.dataplane.reconcile.progress import MigrationProgress, Progress, format_migration
+from valkeyctl.dataplane.reconcile.steps import (
     Action,
     Announce,
     ClusterSwitchover,

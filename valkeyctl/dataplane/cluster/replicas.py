@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from valkeyctl.dataplane.candidates import Candidate, failover_target
 from valkeyctl.dataplane.cluster.membership import knows
 from valkeyctl.dataplane.cluster.shards import Shard, has_copy, starts_election
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import candidate_disk_problem
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import PlanBuilder
-from valkeyctl.dataplane.slots import SlotSet, union
-from valkeyctl.dataplane.steps import (
+from valkeyctl.dataplane.ranking import Candidate, failover_target
+from valkeyctl.dataplane.reconcile.plan import PlanBuilder
+from valkeyctl.dataplane.reconcile.steps import (
     Action,
     Announce,
     ClusterReplicate,

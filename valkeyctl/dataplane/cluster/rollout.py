@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from valkeyctl.dataplane.candidates import Candidate, switchover_target
 from valkeyctl.dataplane.cluster.membership import announce_slots
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.replicas import (
@@ -19,8 +18,9 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import minor_version
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Done, PlanBuilder, Steps
-from valkeyctl.dataplane.steps import Action
+from valkeyctl.dataplane.ranking import Candidate, switchover_target
+from valkeyctl.dataplane.reconcile.plan import Done, PlanBuilder, Steps
+from valkeyctl.dataplane.reconcile.steps import Action
 from valkeyctl.dataplane.view import NodeView, View
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -9,7 +9,7 @@ from itertools import chain
 
 from valkeyctl.dataplane.cluster.state import ClusterState, StaleKind, StaleNode
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked
+from valkeyctl.dataplane.reconcile.plan import Blocked
 from valkeyctl.dataplane.view import NodeView, Outcome, Role
 
 # ----------------------------------------------------------------------------------------------------------------------

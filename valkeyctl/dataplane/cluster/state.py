@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cached_property
 
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, planned_layout, slots_moved, union
 from valkeyctl.dataplane.model import Member, Spec, is_external_host, member_of_host, service_of_host
-from valkeyctl.dataplane.slots import EMPTY, Layout, SlotSet, planned_layout, slots_moved, union
 from valkeyctl.dataplane.view import (
     Absent,
     JobState,

@@ -7,14 +7,15 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from valkeyctl.dataplane import errors, reconcile
-from valkeyctl.dataplane.client import Client, Command, Dialer
+from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK, ROLE, is_primary
+from valkeyctl.dataplane.connection.client import Client, Command, Dialer
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member
-from valkeyctl.dataplane.plan import Plan, StepT
-from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
-from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile import loop as reconcile
+from valkeyctl.dataplane.reconcile.plan import Plan, StepT
+from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.replication import plan as replication_plan
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, failover_to
 from valkeyctl.dataplane.replication.observe import query_members

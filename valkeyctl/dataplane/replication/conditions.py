@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.cluster.conditions import MemberReport
 from valkeyctl.dataplane.model import Member, pod_name
-from valkeyctl.dataplane.plan import Blocked, Done, Plan
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import Action, plan

@@ -6,15 +6,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 
-from valkeyctl.dataplane.candidates import (
-    Candidate,
-    failover_target,
-    initial_primary,
-    least_data_loss,
-)
 from valkeyctl.dataplane.info import candidate_disk_problem
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked
+from valkeyctl.dataplane.ranking import Candidate, failover_target, initial_primary, least_data_loss
+from valkeyctl.dataplane.reconcile.plan import Blocked
 from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, Lineage, ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.view import Absent, Role, Unreachable, UnreachableReason
 

@@ -28,7 +28,7 @@ from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Endpoint, Member, m
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
 
 if TYPE_CHECKING:
-    from valkeyctl.dataplane.client import Command
+    from valkeyctl.dataplane.connection.client import Command
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The desired state.

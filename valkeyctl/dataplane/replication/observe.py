@@ -6,10 +6,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Client, Dialer
-from valkeyctl.dataplane.info import StillLoadingError
-from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
-from valkeyctl.dataplane.pool import (
+from valkeyctl.dataplane.connection.client import Client, Dialer
+from valkeyctl.dataplane.connection.pool import (
     MAX_PARALLEL,
     TIMEOUT_S,
     ConnectionPool,
@@ -18,6 +16,8 @@ from valkeyctl.dataplane.pool import (
     outcome_of,
     still_loading,
 )
+from valkeyctl.dataplane.info import StillLoadingError
+from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.replication.model import (
     FULL_OBSERVATION,
     Outcome,

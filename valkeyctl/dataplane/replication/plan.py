@@ -8,7 +8,8 @@ from typing import ClassVar, TypeAlias
 
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.plan import WAIT_FOR_REPLACEMENT, Plan, PlanBuilder
+from valkeyctl.dataplane.reconcile.plan import WAIT_FOR_REPLACEMENT, Plan, PlanBuilder
+from valkeyctl.dataplane.reconcile.steps import BaseStep
 from valkeyctl.dataplane.replication.election import (
     NEEDS_INTERVENTION,
     PrimaryChoice,
@@ -16,7 +17,6 @@ from valkeyctl.dataplane.replication.election import (
     decide_primary,
 )
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, SwitchoverState
-from valkeyctl.dataplane.steps import BaseStep
 from valkeyctl.dataplane.view import Absent, Role, Unreachable
 
 # ----------------------------------------------------------------------------------------------------------------------

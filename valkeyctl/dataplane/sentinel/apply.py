@@ -7,14 +7,15 @@ import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 
-from valkeyctl.dataplane import errors, reconcile
-from valkeyctl.dataplane.client import Client, Command, Credentials, Dialer
+from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
+from valkeyctl.dataplane.connection.client import Client, Command, Credentials, Dialer
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
-from valkeyctl.dataplane.plan import Done, Plan, Steps
-from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
-from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile import loop as reconcile
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
+from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.replication.apply import send_steps
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 from valkeyctl.dataplane.sentinel import observe, steps

@@ -6,7 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Client, Dialer, Reply
+from valkeyctl.dataplane.connection.client import Client, Dialer, Reply
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, outcome_of, still_loading
 from valkeyctl.dataplane.info import (
     is_loading,
     parse_info,
@@ -14,7 +15,6 @@ from valkeyctl.dataplane.info import (
     server_version,
 )
 from valkeyctl.dataplane.model import Address, Endpoint, Member, describe_endpoint
-from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, outcome_of, still_loading
 from valkeyctl.dataplane.sentinel.model import (
     UNKNOWN_NAME_ERROR,
     KnownReplica,
@@ -33,7 +33,7 @@ from valkeyctl.dataplane.sentinel.model import (
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
 if TYPE_CHECKING:
-    from valkeyctl.dataplane.client import Command
+    from valkeyctl.dataplane.connection.client import Command
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Commands to Sentinels and servers, and parsing of their replies.

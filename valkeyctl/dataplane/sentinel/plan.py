@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.plan import Plan, PlanBuilder
+from valkeyctl.dataplane.reconcile.plan import Plan, PlanBuilder
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.sentinel.model import (
     KnownReplica,
     KnownSentinel,
@@ -40,7 +41,6 @@ from valkeyctl.dataplane.sentinel.steps import (
     SetQuorum,
     StopMonitoring,
 )
-from valkeyctl.dataplane.steps import Wait
 from valkeyctl.dataplane.view import Absent, Role, Unreachable
 
 # ----------------------------------------------------------------------------------------------------------------------

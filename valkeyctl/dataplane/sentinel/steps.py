@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.reconcile.steps import BaseStep
 from valkeyctl.dataplane.sentinel.model import Parameters
-from valkeyctl.dataplane.steps import BaseStep
 
 
 @dataclass(frozen=True)

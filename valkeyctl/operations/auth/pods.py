@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 
-from valkeyctl.dataplane.acl import listed_hashes
-from valkeyctl.dataplane.client import Client, Dialer
+from valkeyctl.dataplane.auth.acl import listed_hashes
+from valkeyctl.dataplane.connection.client import Client, Dialer
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, fan_out
 from valkeyctl.dataplane.errors import ReplyTimeoutError, ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint
-from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, fan_out
-from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.discovery import endpoint_of, is_server_running
-from valkeyctl.kube.errors import ApiNotFoundError, SecretMissingError
+from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.errors import ApiNotFoundError, SecretMissingError
+from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SECRET_VERSION_ANNOTATION, system_secret_name
-from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.pods.discovery import endpoint_of, is_server_running
 from valkeyctl.kube.secrets import operator_credentials, read_credentials
 
 Hashes = frozenset[tuple[str, str]]

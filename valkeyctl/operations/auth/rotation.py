@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from valkeyctl.dataplane.acl import (
+from valkeyctl.dataplane.auth.acl import (
     DEFAULT,
     INSTANCE_USERS,
     OPERATOR,
@@ -26,19 +26,26 @@ from valkeyctl.dataplane.acl import (
     listed_hashes,
     password_hash,
 )
-from valkeyctl.dataplane.client import Client, Command
+from valkeyctl.dataplane.auth.system_secret import (
+    EXPIRES_KEY,
+    GRACE_S,
+    SystemSecret,
+    decode_data,
+    next_key,
+    previous_key,
+)
+from valkeyctl.dataplane.connection.client import Client, Command
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import DeadlineExceededError, ValkeyctlError
-from valkeyctl.dataplane.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
-from valkeyctl.dataplane.system_secret import EXPIRES_KEY, GRACE_S, SystemSecret, decode_data, next_key, previous_key
-from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.discovery import SentinelDiscovery, is_ready
+from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
-from valkeyctl.kube.portforward import dialer_for
+from valkeyctl.kube.pods.discovery import SentinelDiscovery, is_ready
 from valkeyctl.kube.secrets import generate_password, operator_credentials, read_credentials
 from valkeyctl.operations.auth.pods import list_hashes, refresh_mounts, servers_using
-from valkeyctl.operations.progress import Engine
+from valkeyctl.operations.output.progress import Engine
 
 ACCEPT_TIMEOUT_S = 180.0
 """Seconds to wait for the Pods to accept new passwords. It covers the kubelet's periodic update of a mounted Secret."""

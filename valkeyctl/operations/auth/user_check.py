@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from valkeyctl.dataplane.client import Client, Reply
+from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX, UserSpec, dry_run_commands
+from valkeyctl.dataplane.connection.client import Client, Reply
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import one_line
-from valkeyctl.dataplane.users import SYSTEM_PREFIX, UserSpec, dry_run_commands
 
 _AUTHENTICATION_FIELDS = (b"flags", b"passwords")
 

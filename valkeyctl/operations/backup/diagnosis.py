@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from valkeyctl.backup.report import RecordType, parse_record
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member, one_line
-from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.errors import ApiForbiddenError
+from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.labels import JOB_CONTAINER, SCRATCH_CONTAINER
-from valkeyctl.kube.pod_diagnosis import IMAGE_REASONS, Rejection, rejection_of
-from valkeyctl.kube.pods import NODE_LOST, PodState, pod_state_of
+from valkeyctl.kube.pods.diagnosis import IMAGE_REASONS, Rejection, rejection_of
+from valkeyctl.kube.pods.state import NODE_LOST, PodState, pod_state_of
 from valkeyctl.operations.backup.jobs import JobState, container_state, job_condition, phase_of
 from valkeyctl.operations.pod_wait import stuck_timeout_s
 

@@ -11,17 +11,17 @@ from dataclasses import dataclass
 from hashlib import sha256
 
 from valkeyctl.dataplane.model import member_of_host
-from valkeyctl.kube.client import Api, Object
-from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.api.client import Api, Object
 from valkeyctl.kube.labels import SERVER_CONTAINER, VERSION_LABEL, backup_name
-from valkeyctl.kube.status import BootstrapState, read_status
-from valkeyctl.kube.workloads import name_of, replicas_of, shard_of, template_of
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.workloads import name_of, replicas_of, shard_of, template_of
+from valkeyctl.kube.records.status import BootstrapState, read_status
 from valkeyctl.operations.backup.commands import describe_contents, require_template
 from valkeyctl.operations.backup.diagnosis import JobError
 from valkeyctl.operations.backup.jobs import job_from
 from valkeyctl.operations.backup.runner import run_job
+from valkeyctl.operations.output.progress import Engine, format_duration
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
-from valkeyctl.operations.progress import Engine, format_duration
 from valkeyctl.operations.props import InstanceRef
 
 #: On the Job: a hash of the target image and of the Pods that were backed up.

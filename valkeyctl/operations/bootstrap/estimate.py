@@ -21,12 +21,12 @@ from valkeyctl.backup.manifest import find_backup
 from valkeyctl.backup.restore.origin import SourceOrigin
 from valkeyctl.backup.restore.source import Source
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, Storage, storage_from
+from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.pool import fan_out
-from valkeyctl.dataplane.progress import format_bytes
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import SourceConfig
+from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.secrets import read_keys
 from valkeyctl.operations.bootstrap.forward import Forwarder
 from valkeyctl.operations.bootstrap.spec import BootstrapSpec, BucketAccess, SecretKeyRef

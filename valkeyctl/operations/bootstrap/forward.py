@@ -9,10 +9,10 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.model import Address
-from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.errors import ApiForbiddenError
+from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.portforward import SocketLike, open_tunnel
 from valkeyctl.kube.labels import SERVICE_LABEL
-from valkeyctl.kube.portforward import SocketLike, open_tunnel
 
 _LOOPBACK = "127.0.0.1"
 _TIMEOUT_S = 5.0

@@ -17,12 +17,12 @@ from dataclasses import dataclass
 
 from valkeyctl.backup.dataset import format_keys
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.steps import CompletedStep
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.labels import bootstrap_name, status_name
-from valkeyctl.kube.status import BootstrapRecord, BootstrapState, read_status, write_bootstrap
+from valkeyctl.kube.records.status import BootstrapRecord, BootstrapState, read_status, write_bootstrap
 from valkeyctl.operations.backup.jobs import delete_job, job_from, main_container, read_template
 from valkeyctl.operations.backup.runner import run_job
-from valkeyctl.operations.progress import format_duration
+from valkeyctl.operations.output.progress import format_duration
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.topology.base import UpdateContext
 

@@ -14,13 +14,13 @@ from valkeyctl.backup.bootstrap import refusal, treatment_of_existing_keys
 from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, format_keys
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.copy import Existing
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info
 from valkeyctl.dataplane.model import pluralize
-from valkeyctl.dataplane.pool import MAX_PARALLEL, ConnectionPool
-from valkeyctl.dataplane.progress import format_bytes
-from valkeyctl.kube.desired_state import SourceConfig
-from valkeyctl.kube.status import BootstrapRecord, BootstrapState, read_status
+from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.kube.records.desired_state import SourceConfig
+from valkeyctl.kube.records.status import BootstrapRecord, BootstrapState, read_status
 from valkeyctl.operations.bootstrap.estimate import NotReadableError, estimate
 from valkeyctl.operations.bootstrap.spec import BootstrapSpec
 from valkeyctl.operations.live_instance import find_instance

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from valkeyctl.kube.desired_state import SourceConfig
+from valkeyctl.kube.records.desired_state import SourceConfig
 
 #: Stands for the namespace, which may be an Output, in a default path. The kubelet expands it in the Job's Pod.
 NAMESPACE_REFERENCE = "$(POD_NAMESPACE)"

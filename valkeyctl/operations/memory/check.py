@@ -7,19 +7,19 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.cluster.capacity import (
+from valkeyctl.dataplane.cluster.slots.capacity import (
     DEFAULT_POLICY,
     MAXMEMORY_POLICY,
     OverfullShard,
     capacity_warning,
     describe_overfull,
 )
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.pool import MAX_PARALLEL, STATUS_TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.memory.servers import read_servers

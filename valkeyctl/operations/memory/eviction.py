@@ -10,15 +10,15 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 
-from valkeyctl.dataplane.client import Client
-from valkeyctl.dataplane.cluster.capacity import DEFAULT_POLICY, MAXMEMORY_POLICY, OVERFULL_RATIO
+from valkeyctl.dataplane.cluster.slots.capacity import DEFAULT_POLICY, MAXMEMORY_POLICY, OVERFULL_RATIO
+from valkeyctl.dataplane.connection.client import Client
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Milestone
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.memory_budget import MemoryBudget, limit_for
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.pool import MAX_PARALLEL, STATUS_TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.progress import format_bytes
-from valkeyctl.kube.workloads import revision_of, template_of
+from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.kube.pods.workloads import revision_of, template_of
 from valkeyctl.operations.memory.limits import format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.memory.servers import ServerMemory, read_servers
 from valkeyctl.operations.session import AnySession

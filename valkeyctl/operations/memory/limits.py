@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, fit_to_limit
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.client import Object
-from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.api.client import Object
 from valkeyctl.kube.labels import AGENT_CONTAINER, MEMORY_LIMIT_VARIABLE, SERVER_CONTAINER
-from valkeyctl.kube.workloads import revision_of
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.workloads import revision_of
 from valkeyctl.operations.memory.quantity import quantity
 
 

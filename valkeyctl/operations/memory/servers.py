@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.client import Client
+from valkeyctl.dataplane.connection.client import Client
+from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import Memory, parse_info, parse_memory
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.pool import ConnectionPool
 
 
 @dataclass(frozen=True)

@@ -9,11 +9,11 @@ import time
 from contextlib import suppress
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.errors import KubeError
+from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.labels import CERT_MANAGER_API
+from valkeyctl.operations.output.progress import Engine
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
-from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef, Props
 from valkeyctl.operations.session import kube_client
 

@@ -9,10 +9,8 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
-from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.desired_state import SentinelConfig, published_architecture
-from valkeyctl.kube.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
-from valkeyctl.kube.errors import ApiError, KubeError, SecretMissingError
+from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.errors import ApiError, KubeError, SecretMissingError
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
@@ -31,7 +29,11 @@ from valkeyctl.kube.labels import (
     status_name,
 )
 from valkeyctl.kube.ownership import ObjectRef, check_ownership, find_objects, owner_of
-from valkeyctl.kube.pods import Orphan, delete_pod, find_orphans
+from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
+from valkeyctl.kube.pods.state import Orphan, delete_pod, find_orphans
+from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of, shard_of
+from valkeyctl.kube.records.desired_state import SentinelConfig, published_architecture
+from valkeyctl.kube.records.status import InstanceStatus, parse_status, read_status
 from valkeyctl.kube.secrets import (
     is_pod_running,
     mounted_certificates,
@@ -41,9 +43,8 @@ from valkeyctl.kube.secrets import (
     read_credentials,
     running_servers,
 )
-from valkeyctl.kube.status import InstanceStatus, parse_status, read_status
-from valkeyctl.kube.workloads import kind_of, list_workloads, name_of, shard_of
 from valkeyctl.operations.live_instance import SecretReference, find_instance
+from valkeyctl.operations.output.progress import Engine
 from valkeyctl.operations.preflight.cert_manager import refuse_issuer_change
 from valkeyctl.operations.preflight.crds import refuse_missing_crds
 from valkeyctl.operations.preflight.immutable import (
@@ -61,9 +62,8 @@ from valkeyctl.operations.preflight.storage import (
     with_accepted_sizes,
 )
 from valkeyctl.operations.preflight.tls import PAUSE_FIRST_REMEDY, PodGroup, check_certificates, refuse_incompatible_tls
-from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, is_unknown, parse_sentinel_config
-from valkeyctl.operations.rollout_plan import VersionedServer, nodes_blocking_downgrade
+from valkeyctl.operations.rollout.plan import VersionedServer, nodes_blocking_downgrade
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION, read_retained_state
 

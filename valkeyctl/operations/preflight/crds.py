@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.errors import ApiNotFoundError
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiNotFoundError
 from valkeyctl.kube.ownership import ObjectRef, plural_of
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
+from valkeyctl.dataplane.cluster.slots.layout import Layout, describe_layout, planned_layout
 from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import Layout, describe_layout, planned_layout
-from valkeyctl.kube.desired_state import layout_of
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
+from valkeyctl.kube.records.desired_state import layout_of
 from valkeyctl.operations.props import Props, is_unknown, parse_switchover
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.status import InstanceStatus
+    from valkeyctl.kube.records.status import InstanceStatus
 
 # These functions run in `check`, before any write. They use only the old inputs, the new inputs and the last status.
 #

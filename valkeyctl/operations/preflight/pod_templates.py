@@ -13,11 +13,11 @@ from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.client import Api, Object, path_of
-from valkeyctl.kube.errors import ApiError, ApiForbiddenError, ApiInvalidError, ApiNotFoundError
+from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiInvalidError, ApiNotFoundError
 from valkeyctl.kube.labels import DATA_VOLUME
-from valkeyctl.kube.pod_diagnosis import Rejection, quota_advice, rejection_of
-from valkeyctl.operations.progress import Engine
+from valkeyctl.kube.pods.diagnosis import Rejection, quota_advice, rejection_of
+from valkeyctl.operations.output.progress import Engine
 from valkeyctl.operations.props import Props, changed, instance_ref_of
 from valkeyctl.operations.session import kube_client
 

@@ -10,14 +10,15 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member, pluralize
-from valkeyctl.kube.client import Object
-from valkeyctl.kube.desired_state import ensure_desired_state, layout_of
-from valkeyctl.kube.lock import ensure_lease
+from valkeyctl.kube.api.client import Object
+from valkeyctl.kube.leases.reconcile import ensure_lease
 from valkeyctl.kube.ownership import ObjectRef, delete_owned, release_fields, wait_for_deletion
-from valkeyctl.kube.status import ensure_status, read_status
-from valkeyctl.kube.workloads import shard_of
+from valkeyctl.kube.pods.workloads import shard_of
+from valkeyctl.kube.records.desired_state import ensure_desired_state, layout_of
+from valkeyctl.kube.records.status import ensure_status, read_status
 from valkeyctl.operations import scale_in
 from valkeyctl.operations.config_check import ConfigUnderTest, dry_run
+from valkeyctl.operations.output.progress import Engine
 from valkeyctl.operations.pause import PauseSpec, describe_pause, pause, resume
 from valkeyctl.operations.preflight import storage
 from valkeyctl.operations.preflight.checks import (
@@ -31,7 +32,6 @@ from valkeyctl.operations.preflight.checks import (
     workloads_of_other_kind,
 )
 from valkeyctl.operations.preflight.immutable import owners
-from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import WRITE_RETRY_S, Props, changed, instance_ref_of, users_of
 from valkeyctl.operations.scale_in import ReplicaScaleIn, ShardScaleIn, require_shard_capacity
 from valkeyctl.operations.session import kube_client

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from valkeyctl.dataplane.model import member_of_host
-from valkeyctl.kube.client import Api, Object, path_of, terminating
-from valkeyctl.kube.errors import ApiForbiddenError, ApiInvalidError
+from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.errors import ApiForbiddenError, ApiInvalidError
 from valkeyctl.kube.labels import sentinel_set_name, status_name, workload_name
 from valkeyctl.kube.ownership import PLURALS, ObjectRef, find_objects
-from valkeyctl.kube.status import read_status
+from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.memory.quantity import quantity
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError, refuse_storage_difference
 from valkeyctl.operations.props import InstanceRef, Props

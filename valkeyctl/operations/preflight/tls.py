@@ -6,14 +6,14 @@ from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from enum import StrEnum
 
-from valkeyctl.dataplane.tls import Certificates, verify_certificates
+from valkeyctl.dataplane.connection.tls import Certificates, verify_certificates
 from valkeyctl.dataplane.view import join_truncated
-from valkeyctl.kube.client import Object
-from valkeyctl.kube.errors import SecretMissingError
+from valkeyctl.kube.api.client import Object
+from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.labels import service_host
 from valkeyctl.kube.secrets import mounted_certificates, read_certificates
+from valkeyctl.operations.output.progress import Engine
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
-from valkeyctl.operations.progress import Engine
 from valkeyctl.operations.props import InstanceRef, Props
 from valkeyctl.operations.session import kube_client
 

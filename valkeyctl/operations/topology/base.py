@@ -7,19 +7,19 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, Done, PlanLine
-from valkeyctl.dataplane.progress import SlotSizes
-from valkeyctl.dataplane.slots import EMPTY, SlotSet
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, PlanLine
+from valkeyctl.dataplane.reconcile.progress import SlotSizes
 from valkeyctl.dataplane.view import Condition, Phase
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.lock import Lease
-from valkeyctl.kube.status import InstanceStatus
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.leases.reconcile import Lease
+from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.operations.output.progress import Engine, Health, ProgressReporter
 from valkeyctl.operations.pod_wait import EgressWatch, PodWatch
-from valkeyctl.operations.progress import Engine, Health, ProgressReporter
 from valkeyctl.operations.props import AssignmentInputs
-from valkeyctl.operations.rollout import PodReplacer, RolloutContext
+from valkeyctl.operations.rollout.execute import PodReplacer, RolloutContext
 from valkeyctl.operations.session import AnySession
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -8,42 +8,42 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from valkeyctl.dataplane.cluster.capacity import (
+from valkeyctl.dataplane.cluster.conditions import Report, report
+from valkeyctl.dataplane.cluster.observe import observe
+from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
+from valkeyctl.dataplane.cluster.slots.capacity import (
     CapacityCheck,
     ShardSettings,
     capacity_blocked,
     capacity_warning,
     overfull_shards,
 )
-from valkeyctl.dataplane.cluster.conditions import Report, report
-from valkeyctl.dataplane.cluster.migrate import measure_slots, outgoing_slots
-from valkeyctl.dataplane.cluster.observe import observe
-from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
-from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
-from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, describe_layout, union
+from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, pluralize
-from valkeyctl.dataplane.plan import Done, PlanLine, Steps
-from valkeyctl.dataplane.pool import ConnectionPool
-from valkeyctl.dataplane.progress import Progress, SlotSizes
-from valkeyctl.dataplane.slots import EMPTY, SlotSet, describe_layout, union
-from valkeyctl.dataplane.steps import ClusterSwitchover, MigrateKeys, MigrateSlots
+from valkeyctl.dataplane.reconcile.plan import Done, PlanLine, Steps
+from valkeyctl.dataplane.reconcile.progress import Progress, SlotSizes
+from valkeyctl.dataplane.reconcile.steps import ClusterSwitchover, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.client import Api, Object
-from valkeyctl.kube.discovery import mark_members_without_data
-from valkeyctl.kube.pod_diagnosis import pod_conditions
-from valkeyctl.kube.pods import PodState, read_pod_states
-from valkeyctl.kube.status import InstanceStatus
-from valkeyctl.kube.workloads import kind_of, name_of
+from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.pods.diagnosis import pod_conditions
+from valkeyctl.kube.pods.discovery import mark_members_without_data
+from valkeyctl.kube.pods.state import PodState, read_pod_states
+from valkeyctl.kube.pods.workloads import kind_of, name_of
+from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.memory.limits import settings_by_shard
+from valkeyctl.operations.output.progress import Engine, Health
 from valkeyctl.operations.pod_wait import check_overloaded, drained_workloads, scale_down_drained_shards
-from valkeyctl.operations.primary_placement import with_placed_primaries
-from valkeyctl.operations.progress import Engine, Health
+from valkeyctl.operations.primary.placement import with_placed_primaries
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef, endpoint_outputs
-from valkeyctl.operations.rollout import ClusterPlanner, ClusterRollout
-from valkeyctl.operations.rollout_plan import (
+from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout
+from valkeyctl.operations.rollout.plan import (
     ObservedCluster,
     RolloutOptions,
     default_parallel_shards,

@@ -7,26 +7,27 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.dataplane.info import candidate_disk_problem, minor_version_tuple
 from valkeyctl.dataplane.model import Member, pluralize, pod_name
-from valkeyctl.dataplane.plan import Plan, PlanLine, Steps, lines_of
-from valkeyctl.dataplane.pool import TIMEOUT_S
-from valkeyctl.dataplane.progress import Progress
+from valkeyctl.dataplane.reconcile.plan import Plan, PlanLine, Steps, lines_of
+from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import Action, Promote, plan
-from valkeyctl.dataplane.steps import CompletedStep
 from valkeyctl.dataplane.view import Phase
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, KubeError, SecretMissingError
 from valkeyctl.kube.endpointslices import DesiredEndpoints, ensure_endpoints, write_endpoints
-from valkeyctl.kube.errors import ApiConflictError, ApiNotFoundError, KubeError, SecretMissingError
-from valkeyctl.kube.pod_diagnosis import pod_conditions
-from valkeyctl.kube.pods import PodState, read_pod_states
-from valkeyctl.kube.primary_lease import cancel_switchover, delete_primary_lease, ensure_primary_lease
+from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
+from valkeyctl.kube.pods.diagnosis import pod_conditions
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import PodState, read_pod_states
+from valkeyctl.kube.records.status import InstanceStatus, recorded_primary, write_status
 from valkeyctl.kube.replication import (
     EndpointUpdater,
     ReplicationObservation,
@@ -35,22 +36,9 @@ from valkeyctl.kube.replication import (
     observe_replication_group,
     sentinel_access_of,
 )
-from valkeyctl.kube.status import InstanceStatus, recorded_primary, write_status
+from valkeyctl.operations.output.progress import Engine, Health
 from valkeyctl.operations.pod_wait import check_overloaded
-from valkeyctl.operations.progress import Engine, Health
-from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
-from valkeyctl.operations.rollout import GroupRollout
-from valkeyctl.operations.rollout_plan import (
-    ObservedGroup,
-    RolloutOptions,
-    group_switchover_candidate,
-    preview_rollout,
-    restart_warning,
-    rollout_pods,
-    serving_primary,
-)
-from valkeyctl.operations.session import ReplicationSession, kube_client, open_session
-from valkeyctl.operations.switchover import (
+from valkeyctl.operations.primary.switchover import (
     SWITCHOVER_TIMEOUT_S,
     GroupPlanner,
     SentinelStrategy,
@@ -61,6 +49,18 @@ from valkeyctl.operations.switchover import (
     vacate_stale_lease,
     vacate_unused_lease,
 )
+from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
+from valkeyctl.operations.rollout.execute import GroupRollout
+from valkeyctl.operations.rollout.plan import (
+    ObservedGroup,
+    RolloutOptions,
+    group_switchover_candidate,
+    preview_rollout,
+    restart_warning,
+    rollout_pods,
+    serving_primary,
+)
+from valkeyctl.operations.session import ReplicationSession, kube_client, open_session
 from valkeyctl.operations.teardown import (
     last_primary,
     leave_previous_sentinels,

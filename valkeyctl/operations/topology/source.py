@@ -15,25 +15,25 @@ from functools import partial
 
 from valkeyctl.agent.env import AGENT_PORT
 from valkeyctl.agent.source.report import PATH, SourceReport
-from valkeyctl.dataplane.client import open_tcp
+from valkeyctl.dataplane.connection.client import open_tcp
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize, pod_name
-from valkeyctl.dataplane.plan import Done, Plan, Steps
-from valkeyctl.dataplane.progress import format_bytes
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
+from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
 from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import Action
-from valkeyctl.dataplane.steps import CompletedStep, Wait
 from valkeyctl.dataplane.view import Role
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.desired_state import SourceConfig, read_desired_state
-from valkeyctl.kube.discovery import MemberDiscovery
-from valkeyctl.kube.errors import DesiredStateError, KubeError
-from valkeyctl.kube.portforward import DIRECT, SocketLike, open_tunnel
-from valkeyctl.kube.serialization import decode
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import DesiredStateError, KubeError
+from valkeyctl.kube.api.portforward import DIRECT, SocketLike, open_tunnel
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.records.desired_state import SourceConfig, read_desired_state
+from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.primary.switchover import GroupPlanner
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef
 from valkeyctl.operations.session import ReplicationSession, kube_client
-from valkeyctl.operations.switchover import GroupPlanner
 from valkeyctl.operations.topology.base import UpdateContext
 
 IDLE_S = 3.0

@@ -12,7 +12,7 @@ from tests.passwords import SYSTEM_PASSWORDS, mount_secret
 from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import render
 from valkeyctl.agent.env import Environment
-from valkeyctl.dataplane.acl import REPLICATION, SENTINEL
+from valkeyctl.dataplane.auth.acl import REPLICATION, SENTINEL
 from valkeyctl.dataplane.model import Address, ExternalAddress
 
 

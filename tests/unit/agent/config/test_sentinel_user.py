@@ -19,7 +19,7 @@ from valkeyctl.agent.config.acl import SentinelUserSync
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import Environment, Log
 from valkeyctl.agent.failover.sentinel import SentinelMode, SentinelModeDeps
-from valkeyctl.dataplane.acl import OPERATOR, SENTINEL
+from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 
 
 class FakeServer:

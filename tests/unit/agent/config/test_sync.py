@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.agent.fakes import OTHER, make_environment
 from valkeyctl.agent.config import passwords, render, sync
-from valkeyctl.kube.errors import ApiForbiddenError, ApiUnreachableError
+from valkeyctl.kube.api.errors import ApiForbiddenError, ApiUnreachableError
 
 EXISTING_POD = {
     "metadata": {

@@ -8,8 +8,8 @@ from enum import Enum
 
 from tests.unit.agent.failover.startup_world import Copy, Pod, World
 from valkeyctl.agent.member_status import ProcessState
-from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import DataKind, DataState
 
 WRITES = 100  # writes that the primary acknowledged
 IN_SYNC = 97  # writes that reached an in-sync replica; the rest were in flight

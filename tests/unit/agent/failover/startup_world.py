@@ -15,9 +15,9 @@ from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide, is_rep
 from valkeyctl.agent.failover.cluster_takeover import FailoverOption, PromoteNow, decide_takeover
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.agent.startup_gate import GUARANTEE_S
-from valkeyctl.dataplane.candidates import DataKind, DataState
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, equal_layout
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import EMPTY, equal_layout
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
 NODE_TIMEOUT_S = 5.0

@@ -25,8 +25,8 @@ from tests.unit.agent.member_statuses import (
 )
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Hold, Start, Timeouts, decide
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
-from valkeyctl.dataplane.candidates import DataState
-from valkeyctl.dataplane.slots import EMPTY, SlotSet
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
+from valkeyctl.dataplane.ranking import DataState
 
 NOTHING = DataState()
 OTHERS = (primary(live(), P1, server=ProcessState.UP), primary(live(), P2, server=ProcessState.UP))

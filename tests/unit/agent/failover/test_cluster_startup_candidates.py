@@ -28,8 +28,8 @@ from tests.unit.agent.member_statuses import (
 )
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Hold, Start, decide
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
-from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import DataKind, DataState
 
 LOCAL = rdb(400)
 SUCCESSOR = promoted(replica(rdb(900)))

@@ -27,8 +27,8 @@ from valkeyctl.agent.failover.cluster_startup import Timeouts
 from valkeyctl.agent.failover.cluster_takeover import TakeoverLoop
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.agent.monitor import ServerPhase
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.slots import SlotSet
 
 BROKEN = b"role:slave\r\nmaster_link_status:down\r\n"
 LINKED = b"role:slave\r\nmaster_link_status:up\r\n"

@@ -26,8 +26,8 @@ from tests.unit.agent.member_statuses import (
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
 from valkeyctl.agent.failover.cluster_takeover import FailoverOption, PromoteNow, Stay, decide_takeover
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
-from valkeyctl.dataplane.candidates import DataKind, DataState
-from valkeyctl.dataplane.slots import EMPTY, SlotSet
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
 NOTHING = DataState()

@@ -9,8 +9,8 @@ import pytest
 from tests.desired_states import group_state
 from tests.unit.agent.replication_statuses import AOF, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
 from valkeyctl.agent.failover.base import PEER_WAIT_S, DelayStart, PeerStatuses, StartAs, start_as
-from valkeyctl.dataplane.candidates import DataState
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import DataState
 
 TWO = group_state("o", "sessions", "replica", 2, formed=True)
 ALONE = group_state("o", "sessions", "replica", 0, formed=True)

@@ -15,8 +15,8 @@ from valkeyctl.agent.failover.sentinel import SentinelMode
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase
-from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
 if TYPE_CHECKING:

@@ -33,8 +33,8 @@ from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelRep
 from valkeyctl.agent.failover.sentinel_rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.startup_gate import ReplicationStartPolicy
-from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
 ALL = (ME, SECOND, THIRD)

@@ -14,7 +14,7 @@ from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_takeover import UpstreamVerifier
 from valkeyctl.agent.monitor import ServerPhase, ServerState
-from valkeyctl.dataplane.acl import REPLICATION
+from valkeyctl.dataplane.auth.acl import REPLICATION
 
 ME, PRIMARY, OTHER = "a" * 40, "b" * 40, "c" * 40
 AS_REPLICA = f"""\

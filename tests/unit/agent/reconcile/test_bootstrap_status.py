@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from valkeyctl.agent.reconcile import heal
-from valkeyctl.kube.status import BootstrapRecord, BootstrapState, InstanceStatus
+from valkeyctl.kube.records.status import BootstrapRecord, BootstrapState, InstanceStatus
 
 
 @pytest.mark.parametrize(

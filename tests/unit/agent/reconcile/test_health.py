@@ -18,8 +18,8 @@ from valkeyctl.agent.reconcile.health import (
     check_cluster,
     cluster_problems,
 )
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member, member_of_host
-from valkeyctl.dataplane.slots import SlotSet
 from valkeyctl.dataplane.view import ReplicaLink, Role, View
 
 UP = ReplicaLink(up=True, syncing=False, was_up=True)

@@ -11,7 +11,7 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase
 from valkeyctl.agent.reconcile.routing import KEYS_REPORT_RETRY_S, KeyPresenceReporter
-from valkeyctl.kube.client import connect
+from valkeyctl.kube.api.client import connect
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
 

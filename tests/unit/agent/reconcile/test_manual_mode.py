@@ -9,7 +9,7 @@ import pytest
 from tests.unit.dataplane.replication.test_plan_rules import DOWN, SPEC, A, B, C, change, formed, gone, unreachable
 from valkeyctl.agent.reconcile.replication import block_unfenced_promotion
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.plan import Promote, plan
 

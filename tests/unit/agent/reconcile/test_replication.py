@@ -10,7 +10,7 @@ import pytest
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, gone, name, promote_manually
 from valkeyctl.agent.reconcile.replication import ReplicationHealer
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Plan, Steps
+from valkeyctl.dataplane.reconcile.plan import Plan, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.plan import Action, Demote, Promote
 from valkeyctl.dataplane.view import Role

@@ -14,7 +14,7 @@ from valkeyctl.agent.env import Log
 from valkeyctl.agent.reconcile.routing import LABEL_CHECK_S, LABEL_DELAY_S, RoleLabels
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
-from valkeyctl.kube.client import connect
+from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.labels import ROLE_LABEL
 
 PODS = "/api/v1/namespaces/valkey/pods/sessions-s0-"

@@ -24,7 +24,7 @@ from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase
 from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S, MAX_REPLICA_LAG_S, ClientRouter
 from valkeyctl.agent.runtime import DesiredStateCache
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
-from valkeyctl.kube.client import Api, connect
+from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, pods_in, slice_path, write_endpoints
 
 ME, OTHER = Member(0, 0), Member(0, 1)

@@ -9,7 +9,7 @@ from components.args.defaults import INSTANCE_MODELS
 from components.args.modules import bundle_warning
 from components.config.render import start_input
 from tests.unit.components.manifests.test_customize import config_problems, program, template
-from valkeyctl.operations.preview import describe_config_changes
+from valkeyctl.operations.output.preview import describe_config_changes
 
 JSON, SEARCH = "/usr/lib/valkey/libjson.so", "/opt/modules/libsearch.so"
 

@@ -12,8 +12,8 @@ from components.args.instance import name_problems
 from components.args.users import user_specs
 from components.args.validation import format_errors
 from components.manifests.rbac import user_rules
-from valkeyctl.dataplane.acl import DEFAULT_RULES, SENTINEL_CHANNEL_GUARD
-from valkeyctl.dataplane.users import UserSpec
+from valkeyctl.dataplane.auth.acl import DEFAULT_RULES, SENTINEL_CHANNEL_GUARD
+from valkeyctl.dataplane.auth.users import UserSpec
 
 AOF_ON_8 = {"version": "8.1", "persistence": {"size": "1Gi"}}
 

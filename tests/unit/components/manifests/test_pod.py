@@ -7,8 +7,8 @@ import pytest
 from components import ClusterArgs, Persistence, SecretKey
 from components.args.instance import Agent
 from components.manifests.metadata import Identity
-from components.manifests.pod import PodAgent, ServerPod, pod_template
-from components.manifests.statefulset import statefulset_spec
+from components.manifests.pod.template import PodAgent, ServerPod, pod_template
+from components.manifests.workloads.statefulset import statefulset_spec
 from components.names import Names
 from tests.unit.components.test_cluster import program
 

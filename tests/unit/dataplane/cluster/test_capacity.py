@@ -9,19 +9,19 @@ import pytest
 
 from tests.unit.dataplane.cluster.test_properties import finish
 from tests.unit.dataplane.cluster.views import absent, change, formed
-from valkeyctl.dataplane.cluster.capacity import (
+from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots.capacity import (
     OverfullShard,
     capacity_blocked,
     capacity_warning,
     fits_without_counting,
     overfull_shards,
 )
-from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.info import Memory, parse_memory
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done
-from valkeyctl.dataplane.slots import Layout, SlotSet, planned_layout
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done
 from valkeyctl.dataplane.view import View
 
 MB = 1_000_000

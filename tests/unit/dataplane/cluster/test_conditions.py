@@ -10,9 +10,9 @@ from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S01, S10, SPEC, change, formed
 from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Done
-from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import Phase, Status
 
 

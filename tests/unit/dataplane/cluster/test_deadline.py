@@ -14,15 +14,19 @@ from tests.unit.dataplane.cluster.test_rebalance import formed, target
 from tests.unit.dataplane.cluster.views import absent, change, endpoint
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane import deadline as deadline_module
-from valkeyctl.dataplane import errors, pool, progress, reconcile
-from valkeyctl.dataplane.cluster import rebalance, shards
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.cluster import shards
+from valkeyctl.dataplane.cluster.slots import rebalance
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, planned_layout
+from valkeyctl.dataplane.connection import pool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.reconcile import loop as reconcile
+from valkeyctl.dataplane.reconcile import progress
+from valkeyctl.dataplane.reconcile.plan import Steps
+from valkeyctl.dataplane.reconcile.steps import Action, ClusterSwitchover, MigrateSlots, Wait
 from valkeyctl.dataplane.replication import apply as group_apply
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.slots import EMPTY, SlotSet, planned_layout
-from valkeyctl.dataplane.steps import Action, ClusterSwitchover, MigrateSlots, Wait
 from valkeyctl.dataplane.view import ReplicaLink, Unreachable, View
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)

@@ -10,10 +10,16 @@ from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S01, S11, S20, S21, SPEC, change, formed
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Steps
-from valkeyctl.dataplane.slots import SlotSet, planned_layout
-from valkeyctl.dataplane.steps import AssignSlots, ClusterReplicate, ClusterSwitchover, Forget, LeaveForeignCluster
+from valkeyctl.dataplane.reconcile.plan import Steps
+from valkeyctl.dataplane.reconcile.steps import (
+    AssignSlots,
+    ClusterReplicate,
+    ClusterSwitchover,
+    Forget,
+    LeaveForeignCluster,
+)
 from valkeyctl.dataplane.view import Job, JobState, Role, View
 
 EMPTY_PEER = views.foreign_peer(2, slots=SlotSet())

@@ -7,9 +7,9 @@ import pytest
 from tests.unit.dataplane.cluster.test_properties import finish
 from tests.unit.dataplane.cluster.test_rebalance import formed
 from tests.unit.dataplane.cluster.world import World
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Spec
-from valkeyctl.dataplane.plan import Blocked, Done
-from valkeyctl.dataplane.slots import planned_layout
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
 

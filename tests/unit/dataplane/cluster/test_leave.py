@@ -14,11 +14,11 @@ from tests.unit.dataplane.cluster.views import actions, add_peer, change, change
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.membership import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, planned_layout
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done, Steps
-from valkeyctl.dataplane.slots import EMPTY, planned_layout
-from valkeyctl.dataplane.steps import Detach, Forget, Leave, MigrateSlots
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.reconcile.steps import Detach, Forget, Leave, MigrateSlots
 from valkeyctl.dataplane.view import Role, Unreachable, UnreachableReason, View
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)

@@ -9,7 +9,7 @@ from valkeyctl.dataplane.cluster import shards as module
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Done, Steps
+from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import View
 
 PING_CYCLE_S = ping_cycle_s(SPEC)

@@ -11,10 +11,10 @@ from tests.unit.dataplane.cluster.test_rebalance import formed, target
 from tests.unit.dataplane.cluster.views import change
 from tests.unit.dataplane.cluster.world import PHASES, World
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.plan import Blocked, Done, Steps
-from valkeyctl.dataplane.slots import SlotSet, planned_layout
-from valkeyctl.dataplane.steps import (
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.reconcile.steps import (
     Action,
     AssignSlots,
     DropSlots,

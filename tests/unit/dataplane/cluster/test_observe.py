@@ -11,10 +11,10 @@ import pytest
 from tests.unit.dataplane.cluster.test_parse import CLUSTER, PRIMARY, A, B
 from tests.unit.dataplane.cluster.views import S00, endpoint
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.client import Client, Command, Reply
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.observe import _check_identity, _query_node
-from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.connection.client import Client, Command, Reply
 from valkeyctl.dataplane.view import JobState, NodeView
 
 MIGRATED = SlotSet.parse("0-99")

@@ -10,7 +10,7 @@ import pytest
 from tests.unit.dataplane.cluster.views import S00, endpoint
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.parse import StillLoadingError, is_empty_primary, is_replica, node_table, node_view
-from valkeyctl.dataplane.slots import SlotSet
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.view import NodeView, Role
 
 A, B, C, D = ("a" * 40, "b" * 40, "c" * 40, "d" * 40)

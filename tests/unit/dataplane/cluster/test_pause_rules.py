@@ -22,10 +22,10 @@ from tests.unit.dataplane.cluster.views import (
 )
 from valkeyctl.dataplane.cluster.pause import in_sync_with_primary, plan_pause, serving_primaries
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.info import aof_problem, disk_problem, persistence_problem
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Done, Steps
-from valkeyctl.dataplane.slots import SlotSet, planned_layout
+from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import Peer, View
 
 ALL = frozenset(SPEC.members)

@@ -16,13 +16,13 @@ from hypothesis import strategies as st
 from tests.unit.dataplane.cluster.test_properties import advance, finish, layouts, random_subset
 from tests.unit.dataplane.cluster.views import actions, change
 from tests.unit.dataplane.cluster.world import PHASES, World
-from valkeyctl.dataplane.cluster import rebalance
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots import rebalance
+from valkeyctl.dataplane.cluster.slots.layout import Layout, describe_layout, planned_layout, slots_moved, union
 from valkeyctl.dataplane.model import Member, Migration, Spec
-from valkeyctl.dataplane.plan import Done, Steps
-from valkeyctl.dataplane.slots import Layout, describe_layout, planned_layout, slots_moved, union
-from valkeyctl.dataplane.steps import Action, MigrateKeys, MigrateSlots
+from valkeyctl.dataplane.reconcile.plan import Done, Steps
+from valkeyctl.dataplane.reconcile.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import Job, JobState, Phase, Role, View
 
 

@@ -10,9 +10,9 @@ from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import DOWN, S00, S01, S20, S21, SPEC, change, formed
 from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.plan import Done
-from valkeyctl.dataplane.slots import SlotSet, parse_layout
-from valkeyctl.dataplane.steps import ClusterReplicate, Detach
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, parse_layout
+from valkeyctl.dataplane.reconcile.plan import Done
+from valkeyctl.dataplane.reconcile.steps import ClusterReplicate, Detach
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
 

@@ -8,13 +8,13 @@ import pytest
 
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S01, S10, S11, S20, SPEC, absent, change, formed
-from valkeyctl.dataplane.cluster import rebalance
 from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.slots import rebalance
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, parse_layout
 from valkeyctl.dataplane.model import Member, Migration
-from valkeyctl.dataplane.plan import Done
-from valkeyctl.dataplane.slots import SlotSet, parse_layout
-from valkeyctl.dataplane.steps import AssignSlots, CloseSlot, DropSlots, Meet, MigrateKeys, MigrateSlots
+from valkeyctl.dataplane.reconcile.plan import Done
+from valkeyctl.dataplane.reconcile.steps import AssignSlots, CloseSlot, DropSlots, Meet, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import Role
 
 FORMED = replace(SPEC, formed=True)

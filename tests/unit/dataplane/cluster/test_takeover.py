@@ -22,7 +22,7 @@ from tests.unit.dataplane.cluster.views import (
     formed,
 )
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.steps import AssignSlots, ForceFailover, TakeOver
+from valkeyctl.dataplane.reconcile.steps import AssignSlots, ForceFailover, TakeOver
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, UnreachableReason, View
 
 # --- Majority lost ---------------------------------------------------------------------------------------------------

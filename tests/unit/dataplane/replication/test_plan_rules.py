@@ -8,7 +8,7 @@ import pytest
 
 from tests.unit.dataplane.replication.world import PORT, World
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.election import MAX_LAG_BYTES, ReplicationState, settled_primary
 from valkeyctl.dataplane.replication.model import (

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from tests.budget import examples
 from tests.unit.dataplane.replication.world import World
-from valkeyctl.dataplane.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.plan import Action, Promote, plan

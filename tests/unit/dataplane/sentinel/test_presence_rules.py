@@ -8,9 +8,9 @@ import pytest
 
 from tests.unit.dataplane.sentinel.views import with_sentinel
 from tests.unit.dataplane.sentinel.world import formed, id_of, spec_of
-from valkeyctl.dataplane.client import Credentials, DirectDialer
-from valkeyctl.dataplane.plan import Blocked, Done, Steps
-from valkeyctl.dataplane.pool import ConnectionPool
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
+from valkeyctl.dataplane.connection.pool import ConnectionPool
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
 from valkeyctl.dataplane.sentinel.model import SentinelView
 from valkeyctl.dataplane.sentinel.plan import plan

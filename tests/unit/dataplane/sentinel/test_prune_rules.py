@@ -18,7 +18,7 @@ from tests.unit.dataplane.sentinel.views import (
     without_server,
 )
 from tests.unit.dataplane.sentinel.world import NAME, World, formed, id_of, spec_of
-from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.model import SentinelsView, SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan

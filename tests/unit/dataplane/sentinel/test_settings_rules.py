@@ -8,8 +8,8 @@ import pytest
 
 from tests.unit.dataplane.sentinel.views import SPEC, actions, monitoring, with_cached_replica, with_server
 from tests.unit.dataplane.sentinel.world import NAME, formed, spec_of
-from valkeyctl.dataplane.client import Credentials
-from valkeyctl.dataplane.plan import Done, Steps
+from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.replication.conditions import report_sentinels
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.apply import commands_of

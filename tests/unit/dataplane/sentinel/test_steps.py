@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.dataplane.sentinel.world import NAME, address, member
-from valkeyctl.dataplane.acl import MONITORING_COMMANDS, SENTINEL_COMMANDS
-from valkeyctl.dataplane.client import Credentials
+from valkeyctl.dataplane.auth.acl import MONITORING_COMMANDS, SENTINEL_COMMANDS
+from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.apply import commands_of
 from valkeyctl.dataplane.sentinel.model import Parameters, Sentinel, sentinel

@@ -19,7 +19,7 @@ from tests.unit.dataplane.sentinel.views import (
 )
 from tests.unit.dataplane.sentinel.world import address, formed, spec_of
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView, SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from tests.unit.dataplane.sentinel.world import World, address, member, spec_of
 from valkeyctl.dataplane.model import Address, Endpoint
-from valkeyctl.dataplane.plan import Steps
+from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.model import MonitoredServerView, SentinelsView, SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan

@@ -13,8 +13,8 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.backup.fake_jobs import JOBS, PODS, FakeJobs, cron_job
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.errors import ApiForbiddenError
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.operations.backup import runner
 from valkeyctl.operations.backup.diagnosis import JobFailedError, JobStalledError, JobStartError
 from valkeyctl.operations.backup.jobs import job_from, main_container

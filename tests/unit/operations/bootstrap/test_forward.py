@@ -11,8 +11,8 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Address
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.portforward import TunnelError
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.api.portforward import TunnelError
 from valkeyctl.operations.bootstrap import forward
 from valkeyctl.operations.bootstrap.forward import Forwarder, ServiceName, service_names
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import pod, store, with_memory_limit
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, fit_to_limit
-from valkeyctl.kube.client import connect
-from valkeyctl.kube.discovery import MemberDiscovery
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.operations.memory.limits import PodLimits, limits_of, settings_by_shard
 
 SETTINGS = MemoryBudget(256 * MIB).directives()

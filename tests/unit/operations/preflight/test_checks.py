@@ -6,8 +6,8 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.providers.test_providers import OBJECTS, props
-from valkeyctl.kube.client import Api
-from valkeyctl.kube.errors import ApiUnreachableError
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiUnreachableError
 from valkeyctl.operations.preflight.checks import (
     KubernetesTooOldError,
     check_kubernetes_version,

@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.kube.fake_api import DISCOVERY, FakeApi
 from tests.unit.operations.preflight.test_storage import storage_inputs
-from valkeyctl.kube.client import Api
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.ownership import ObjectRef, delete_owned
 from valkeyctl.providers.preflight import PreflightProvider
 

@@ -7,8 +7,8 @@ import pytest
 from pulumi.runtime import rpc
 
 from valkeyctl.dataplane.errors import InvalidSlotsError
-from valkeyctl.kube.desired_state import DesiredState
-from valkeyctl.kube.status import InstanceStatus
+from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.preflight.immutable import (
     ChangeRefusedError,
     owners,

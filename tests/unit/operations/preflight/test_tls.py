@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
-from valkeyctl.dataplane.tls import Certificates
+from valkeyctl.dataplane.connection.tls import Certificates
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.preflight.tls import PodGroup, refuse_tls_toggle, refuse_untrusted_ca
 

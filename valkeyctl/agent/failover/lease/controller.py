@@ -37,13 +37,13 @@ from valkeyctl.agent.failover.lease.state import (
 from valkeyctl.agent.member_status import LeaseSection
 from valkeyctl.agent.monitor import ReplicaOffsets, ServerPhase, ServerState, replication_state
 from valkeyctl.agent.peers import RecentStatusCache
-from valkeyctl.dataplane.candidates import AOF_KINDS, DataKind, DataState
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState
 from valkeyctl.dataplane.replication.election import MAX_LAG_BYTES
 from valkeyctl.dataplane.replication.model import INFO, ReplicationSpec
-from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease, with_holder, with_unreachable_report
+from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease, with_holder, with_unreachable_report
 
 POLL_TIMEOUT_S = 0.3
 """Seconds to wait for a fresh poll of the local server before falling back to the previous one."""

@@ -14,7 +14,7 @@ from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.fencing import Clock
 from valkeyctl.agent.failover.lease.state import ObservedLease, Timing
 from valkeyctl.kube.labels import primary_lease_name
-from valkeyctl.kube.primary_lease import (
+from valkeyctl.kube.leases.primary import (
     HolderIdentity,
     PrimaryLease,
     new_primary_lease,
@@ -23,8 +23,8 @@ from valkeyctl.kube.primary_lease import (
 )
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.client import Api, Object
-    from valkeyctl.kube.errors import KubeError
+    from valkeyctl.kube.api.client import Api, Object
+    from valkeyctl.kube.api.errors import KubeError
 
 
 API_TIMEOUT_S = 2.0
@@ -166,7 +166,7 @@ class LeaseClient:
 
     def follow(self, stopping: threading.Event) -> None:
         """Watch the Lease until `stopping` is set. Raises RuntimeError if the watch thread dies."""
-        from valkeyctl.kube.client import ObjectWatch  # noqa: PLC0415 - deferred so that the server starts first
+        from valkeyctl.kube.api.client import ObjectWatch  # noqa: PLC0415 - deferred so that the server starts first
 
         while (api := self._connected()) is None:
             if stopping.wait(POLL_S):
@@ -199,7 +199,7 @@ class LeaseClient:
         return max(self._polled_at + pause_s, quiet_until)
 
     def _poll(self) -> None:
-        from valkeyctl.kube.errors import KubeError  # noqa: PLC0415
+        from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
 
         api, before = self._connected(), self.observed
         self._polled_at = self._now()
@@ -218,7 +218,7 @@ class LeaseClient:
 
     def _handle_missing(self, api: Api) -> None:
         """Handle a missing Lease: prepare a replacement, unless automatic failover is no longer configured."""
-        from valkeyctl.kube.desired_state import read_desired_state  # noqa: PLC0415
+        from valkeyctl.kube.records.desired_state import read_desired_state  # noqa: PLC0415
 
         self._record_response()
         ref = self._ref
@@ -233,7 +233,7 @@ class LeaseClient:
 
     def _write(self, write: LeaseWrite) -> None:
         from valkeyctl.agent.metrics import counters  # noqa: PLC0415
-        from valkeyctl.kube.errors import ApiConflictError, ApiInvalidError, KubeError  # noqa: PLC0415
+        from valkeyctl.kube.api.errors import ApiConflictError, ApiInvalidError, KubeError  # noqa: PLC0415
 
         api = self._connected()
         if api is None:
@@ -282,7 +282,7 @@ class LeaseClient:
         self._on_change()
 
     def _connected(self) -> Api | None:
-        from valkeyctl.kube.errors import KubeError  # noqa: PLC0415
+        from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
 
         if self._api is None:
             try:

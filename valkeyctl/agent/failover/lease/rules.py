@@ -31,10 +31,10 @@ from valkeyctl.agent.failover.lease.state import (
 )
 from valkeyctl.agent.member_status import PING_S, LeaseSection
 from valkeyctl.agent.monitor import ServerPhase
-from valkeyctl.dataplane.candidates import Candidate, best_first
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import Candidate, best_first
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease
+from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Network partition: the holder reaches the API server but none of its replicas (ADR 0015).

@@ -19,13 +19,13 @@ from valkeyctl.agent.failover.lease.state import EndpointOf, Timing
 from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.peers import InvalidMessageError, PeerApi, Peers, tls_handshake
-from valkeyctl.dataplane.candidates import DataState
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.kube.primary_lease import HolderIdentity
+from valkeyctl.kube.leases.primary import HolderIdentity
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.client import Api
+    from valkeyctl.kube.api.client import Api
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Peer discovery by Pod DNS name, which works even when the API server is unreachable or has not been queried yet.

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
 from valkeyctl.dataplane.replication.model import Outcome, ReplicationSpec, ReplicationView, ServerView, server_view
 from valkeyctl.dataplane.view import ReplicaLink, Unreachable, UnreachableReason
-from valkeyctl.kube.primary_lease import HolderIdentity, PrimaryLease
+from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Timing. The package docstring shows the resulting timeline.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.unit.agent.failover.lease.world import World
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.primary_lease import SWITCHOVER_REQUEST_ANNOTATION
+from valkeyctl.kube.leases.primary import SWITCHOVER_REQUEST_ANNOTATION
 
 
 def request_switchover(world: World, member: Member) -> None:

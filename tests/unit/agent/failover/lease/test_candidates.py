@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.agent.failover.lease.annotations import annotate
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
-from valkeyctl.kube.primary_lease import DATA_LOSS_ANNOTATION, HolderIdentity, parse_primary_lease, with_holder
+from valkeyctl.kube.leases.primary import DATA_LOSS_ANNOTATION, HolderIdentity, parse_primary_lease, with_holder
 
 
 def test_primary_is_not_fenced_while_failover_is_being_disabled(world: World) -> None:

@@ -10,7 +10,7 @@ import pytest
 from tests.unit.agent.failover.lease.annotations import request_switchover
 from tests.unit.agent.failover.lease.world import ONE, TWO, ZERO, World
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.desired_state import ReplicationSection
+from valkeyctl.kube.records.desired_state import ReplicationSection
 
 
 def test_primary_recreates_deleted_lease(world: World) -> None:

@@ -6,7 +6,7 @@ from contextlib import closing
 
 from tests.unit.agent.failover.lease.annotations import annotate
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
-from valkeyctl.kube.primary_lease import DATA_LOSS_ANNOTATION
+from valkeyctl.kube.leases.primary import DATA_LOSS_ANNOTATION
 
 
 def test_restarted_primary_with_aof_wins_over_lagging_replica() -> None:

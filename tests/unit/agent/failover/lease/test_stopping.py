@@ -17,8 +17,8 @@ from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, boot_time
 from valkeyctl.agent.failover.lease.runner import LeaseFailover
 from valkeyctl.agent.monitor import ServerPhase
-from valkeyctl.dataplane.candidates import DataState
 from valkeyctl.dataplane.model import Endpoint
+from valkeyctl.dataplane.ranking import DataState
 
 BUSY_S = 2.0
 

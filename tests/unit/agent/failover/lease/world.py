@@ -28,13 +28,13 @@ from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseRef
 from valkeyctl.agent.failover.lease.state import Timing
 from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase, ServerState
-from valkeyctl.dataplane.candidates import DataKind, DataState
 from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.kube.desired_state import KEY, render_desired_state
-from valkeyctl.kube.errors import ApiConflictError, ApiUnreachableError
-from valkeyctl.kube.primary_lease import HolderIdentity
+from valkeyctl.kube.api.errors import ApiConflictError, ApiUnreachableError
+from valkeyctl.kube.leases.primary import HolderIdentity
+from valkeyctl.kube.records.desired_state import KEY, render_desired_state
 
 TICK_S = 0.2
 POLL_TIMEOUT_S = 0.5

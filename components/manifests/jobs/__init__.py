@@ -1,0 +1,1 @@
+"""The Jobs that back up, restore and bootstrap an instance."""

@@ -1,0 +1,362 @@
+"""The Pods, Jobs and CronJobs that run `valkeyctl.backup`. All results are in API format (camelCase).
+
+The Pods meet the `restricted` Pod Security Standard, with read-only root file systems.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import PurePosixPath
+from typing import TYPE_CHECKING, Any, cast
+
+from valkeyctl.backup import scratch
+from valkeyctl.backup.report import EXIT_PERMANENT
+from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, S3_SCHEME, URL_VARIABLE
+from valkeyctl.dataplane.auth.acl import BACKUP
+from valkeyctl.dataplane.connection.tls import CA_FILE
+from valkeyctl.kube.labels import (
+    COMPONENT_LABEL,
+    JOB_COMPONENT,
+    JOB_CONTAINER,
+    NO_MESH_ANNOTATIONS,
+    NO_MESH_LABELS,
+    SCRATCH_CONTAINER,
+    SERVER_CONTAINER,
+    SYSTEM_VOLUME,
+    job_selector,
+)
+from valkeyctl.operations.bootstrap.spec import NAMESPACE_REFERENCE
+from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE
+
+from ...args.backup import S3, Backup, Destination, JobSettings, Pvc
+from ...args.instance import InstanceSettings
+from ...args.pod import PodSettings
+from ...names import Names
+from ..metadata import Identity
+from ..network import tls
+from ..pod.customize import added_container, customize, restricted_security_context
+from ..pod.scheduling import job_scheduling
+from ..pod.template import PYTHON, SYSTEM_DIR, TOKEN_DIR, base_pod_spec, from_field, resource_requirements, token_volume
+
+if TYPE_CHECKING:
+    from pulumi_kubernetes.core.v1 import PodTemplateSpecArgsDict
+
+Object = dict[str, Any]
+
+_CODE_DIR, _RCLONE_DIR, _CA_DIR, _PVC_DIR = "/opt/backup", "/opt/rclone", "/etc/storage-ca", "/backups"
+_TMP_DIR = "/tmp"  # noqa: S108 - a volume of the Pod
+_RCLONE_IN_IMAGE = "/usr/local/bin/rclone"
+#: Seconds in which a terminating Job deletes its unfinished files.
+_GRACE_S = 30
+#: A CronJob needs a schedule even if it is suspended.
+_UNUSED_SCHEDULE = "@yearly"
+
+
+@dataclass(frozen=True, kw_only=True)
+class JobPod:
+    """The inputs of the Pod template of a Job.
+
+    Attributes:
+        spec: The instance's spec, for the images, the placement, the security context and TLS.
+        args: The subcommand and its arguments.
+        storage: The location that the Job uses, if any.
+        read_only: Whether a PVC is mounted read-only.
+        user: The system user whose password is mounted, or None if the Job does not connect to the servers.
+        scratch: Whether the Pod has a scratch server, which loads RDB files.
+        env: Additional environment variables of the Job's container, as are `mounts`.
+        volumes: Additional volumes.
+    """
+
+    identity: Identity
+    spec: InstanceSettings = field(hash=False)
+    settings: JobSettings = field(hash=False)
+    args: Sequence[str]
+    storage: Destination | None = None
+    read_only: bool = False
+    user: str | None = BACKUP
+    scratch: bool = False
+    env: Sequence[Mapping[str, Any]] = ()
+    volumes: Sequence[Mapping[str, Any]] = ()
+    mounts: Sequence[Mapping[str, Any]] = ()
+
+    @property
+    def names(self) -> Names:
+        """The names of the instance's objects."""
+        return Names(self.identity.instance)
+
+
+def job_labels(identity: Identity) -> dict[str, str]:
+    """Return the labels of the Jobs and their Pods. No Service, budget or NetworkPolicy of the servers selects them."""
+    return identity.labels() | job_selector(identity.instance) | {COMPONENT_LABEL: JOB_COMPONENT}
+
+
+def backup_cron_job_spec(identity: Identity, spec: InstanceSettings, backup: Backup) -> Object:
+    """Return the spec of the CronJob that takes backups. It is suspended without a schedule, and during a pause."""
+    limits = {
+        "keep": backup.retention.count,
+        "max-age-days": backup.retention.max_age_days,
+        "timeout": backup.timeout_s,
+    }
+    args = ["create", *(f"--{flag}={value}" for flag, value in limits.items() if value is not None)]
+    pod = JobPod(identity=identity, spec=spec, settings=backup, args=args, storage=backup.destination)
+    return cron_job_spec(pod, timeout_s=backup.timeout_s) | {
+        "schedule": backup.schedule or _UNUSED_SCHEDULE,
+        "timeZone": backup.time_zone,
+        "suspend": backup.schedule is None or spec.paused,
+    }
+
+
+def verify_cron_job_spec(identity: Identity, spec: InstanceSettings, backup: Backup) -> Object:
+    """Return the spec of the suspended CronJob whose Jobs verify the newest backup."""
+    pod = JobPod(
+        identity=identity,
+        spec=spec,
+        settings=backup,
+        args=["verify"],
+        storage=backup.destination,
+        read_only=True,
+        user=None,
+        scratch=True,
+    )
+    return cron_job_spec(pod, timeout_s=backup.timeout_s)
+
+
+def cron_job_spec(pod: JobPod, *, timeout_s: int | None = None, retries: int = 2) -> Object:
+    """Return the spec of a suspended CronJob, which serves as a template for Jobs. See `job_spec`."""
+    return {
+        "schedule": _UNUSED_SCHEDULE,
+        "suspend": True,
+        "concurrencyPolicy": "Forbid",
+        "successfulJobsHistoryLimit": 1,
+        "failedJobsHistoryLimit": 1,
+        "jobTemplate": {
+            "metadata": {"labels": job_labels(pod.identity)},
+            "spec": job_spec(pod, timeout_s=timeout_s, retries=retries),
+        },
+    }
+
+
+def job_spec(pod: JobPod, *, timeout_s: int | None = None, retries: int = 2) -> Object:
+    """Return the spec of a Job that starts up to `retries` further Pods, all within `timeout_s` seconds."""
+    permanent = {"containerName": JOB_CONTAINER, "operator": "In", "values": [EXIT_PERMANENT]}
+    return {
+        "backoffLimit": retries,
+        **({"activeDeadlineSeconds": timeout_s} if timeout_s else {}),
+        "podFailurePolicy": {"rules": [{"action": "FailJob", "onExitCodes": permanent}]},
+        "template": job_pod_template(pod),
+    }
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The Pod template. Volume names start with `job-`, because the user's volumes may join them.
+
+
+@dataclass(frozen=True)
+class _Part:
+    """The additions of one feature to the Job's container (`env` and `mounts`) and to the Pod."""
+
+    env: Sequence[Mapping[str, Any]] = ()
+    mounts: Sequence[Mapping[str, Any]] = ()
+    volumes: Sequence[Mapping[str, Any]] = ()
+    init_containers: Sequence[Mapping[str, Any]] = ()
+
+
+def job_pod_template(pod: JobPod) -> Object:
+    """Return the Pod template of a Job.
+
+    The Pod may run on the same Kubernetes nodes as the servers, and has their labels, annotations, security context and
+    pull Secrets. It has no priority class, so that it preempts nothing.
+    """
+    spec, storage = pod.spec, pod.storage
+    parts = [
+        _base_part(pod),
+        *([_servers_part(pod, pod.user)] if pod.user else []),
+        *([_s3_part(pod, storage.s3)] if storage and storage.s3 else []),
+        *([_pvc_part(pod, storage.pvc)] if storage and storage.pvc else []),
+        *([_scratch_part(pod)] if pod.scratch else []),
+        _Part(pod.env, pod.mounts, pod.volumes),
+    ]
+    container = {
+        **_container(JOB_CONTAINER, spec.agent.image, [*PYTHON, f"{_CODE_DIR}/{JOB_BUNDLE_FILE}"]),
+        "args": list(pod.args),
+        "env": [variable for part in parts for variable in part.env],
+        "resources": resource_requirements(pod.settings.resources),
+        "volumeMounts": [mount for part in parts for mount in part.mounts],
+    }
+    init_containers = [item for part in parts for item in part.init_containers]
+    template = {
+        # A mesh proxy would keep the Pod from completing.
+        "metadata": {"labels": job_labels(pod.identity) | NO_MESH_LABELS, "annotations": NO_MESH_ANNOTATIONS},
+        "spec": {
+            **base_pod_spec([cast("Any", container)], grace_s=_GRACE_S),
+            **job_scheduling(spec.scheduling),
+            **({"initContainers": init_containers} if init_containers else {}),
+            "serviceAccountName": pod.names.backup,
+            "restartPolicy": "Never",
+            "volumes": [volume for part in parts for volume in part.volumes],
+        },
+    }
+    inherited = PodSettings(
+        image_pull_secrets=spec.image_pull_secrets,
+        pod_labels=spec.pod_labels,
+        pod_annotations=spec.pod_annotations,
+        pod_security_context=spec.pod_security_context,
+    )
+    return dict(customize(cast("PodTemplateSpecArgsDict", template), inherited, instance=pod.identity.instance))
+
+
+def _container(name: str, image: str, command: Sequence[str]) -> Object:
+    return {
+        "name": name,
+        "image": image,
+        "imagePullPolicy": "IfNotPresent",
+        "command": list(command),
+        "securityContext": restricted_security_context(),
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+    }
+
+
+def _variables(values: Mapping[str, str | None]) -> list[Object]:
+    return [{"name": name, "value": value} for name, value in values.items() if value]
+
+
+def _read_only(name: str, path: str) -> Object:
+    return {"name": name, "mountPath": path, "readOnly": True}
+
+
+def _secret_volume(name: str, secret: str, key: str, file: str) -> Object:
+    items = [{"key": key, "path": file}]
+    return {"name": name, "secret": {"secretName": secret, "items": items, "defaultMode": 0o440}}
+
+
+def _base_part(pod: JobPod) -> _Part:
+    identity = {
+        "INSTANCE": pod.identity.instance,
+        "INSTANCE_OWNER": pod.identity.owner,
+        "VALKEY_ARCHITECTURE": pod.identity.architecture,
+        "VALKEY_WORKLOAD": pod.spec.workload_type,
+    }
+    return _Part(
+        env=[from_field("POD_NAMESPACE", "metadata.namespace"), *_variables(identity)],
+        mounts=[
+            _read_only("job-code", _CODE_DIR),
+            _read_only("job-api", TOKEN_DIR),
+            {"name": "job-tmp", "mountPath": _TMP_DIR},
+        ],
+        volumes=[
+            {"name": "job-code", "configMap": {"name": pod.names.backup}},
+            token_volume("job-api"),
+            {"name": "job-tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}},
+        ],
+    )
+
+
+def _servers_part(pod: JobPod, user: str) -> _Part:
+    """Return the credentials for the servers: the password of `user` and no other, and the certificates."""
+    certificates = pod.spec.tls.secret_of(pod.identity.instance) if pod.spec.tls else None
+    login = {"VALKEY_USER": user, "VALKEY_SYSTEM_SECRET": SYSTEM_DIR}
+    return _Part(
+        env=_variables(login | (tls.ENVIRONMENT if certificates else {})),
+        mounts=[_read_only(SYSTEM_VOLUME, SYSTEM_DIR), *([tls.MOUNT] if certificates else [])],
+        volumes=[
+            _secret_volume(SYSTEM_VOLUME, pod.names.system_secret, user, user),
+            *([tls.volume(certificates)] if certificates else []),
+        ],
+    )
+
+
+def storage_path(root: str, path: str | None, instance: str) -> str:
+    """Return the location of `path` below `root`. None selects the default path."""
+    return f"{root}/{f'{NAMESPACE_REFERENCE}/{instance}' if path is None else path}".rstrip("/")
+
+
+def s3_variables(s3: S3) -> dict[str, str]:
+    """Return the environment variables that select the S3 server for rclone."""
+    values = {
+        "RCLONE_S3_PROVIDER": s3.provider or ("Other" if s3.endpoint else "AWS"),
+        "RCLONE_S3_ENDPOINT": s3.endpoint,
+        "RCLONE_S3_REGION": s3.region,
+    }
+    return {name: value for name, value in values.items() if value}
+
+
+def s3_credentials(s3: S3) -> dict[str, dict[str, str]]:
+    """Return the `secretKeyRef` of each environment variable with a part of the access key."""
+    if (secret := s3.credentials_secret) is None:
+        return {}
+    keys = {"AWS_ACCESS_KEY_ID": secret.access_key_id_key, "AWS_SECRET_ACCESS_KEY": secret.secret_access_key_key}
+    return {name: {"name": secret.name, "key": key} for name, key in keys.items()}
+
+
+def _s3_part(pod: JobPod, s3: S3) -> _Part:
+    """Return rclone's settings, and an init container that copies rclone out of its image."""
+    settings = {
+        URL_VARIABLE: storage_path(f"{S3_SCHEME}{s3.bucket}", s3.path, pod.identity.instance),
+        RCLONE_VARIABLE: f"{_RCLONE_DIR}/rclone",
+        CA_FILE_VARIABLE: f"{_CA_DIR}/{CA_FILE}" if s3.ca_secret else None,
+        **s3_variables(s3),
+    }
+    env, mounts = _variables(settings), [_read_only("job-rclone", _RCLONE_DIR)]
+    volumes: list[Object] = [{"name": "job-rclone", "emptyDir": {}}]
+    env += [{"name": name, "valueFrom": {"secretKeyRef": key}} for name, key in s3_credentials(s3).items()]
+    if ca := s3.ca_secret:
+        mounts.append(_read_only("job-storage-ca", _CA_DIR))
+        volumes.append(_secret_volume("job-storage-ca", ca.name, ca.key, CA_FILE))
+    install = {
+        **_container("rclone", pod.settings.rclone_image, ["cp", _RCLONE_IN_IMAGE, _RCLONE_DIR]),
+        # It ends before the Job's container starts, so this adds nothing to the Pod's requests.
+        "resources": resource_requirements(pod.settings.resources),
+        "volumeMounts": [{"name": "job-rclone", "mountPath": _RCLONE_DIR}],
+    }
+    return _Part(env, mounts, volumes, [install])
+
+
+def _pvc_part(pod: JobPod, pvc: Pvc) -> _Part:
+    access = {"readOnly": True} if pod.read_only else {}
+    return _Part(
+        env=_variables({URL_VARIABLE: storage_path(_PVC_DIR, pvc.path, pod.identity.instance)}),
+        mounts=[{"name": "job-storage", "mountPath": _PVC_DIR, **access}],
+        volumes=[{"name": "job-storage", "persistentVolumeClaim": {"claimName": pvc.claim_name, **access}}],
+    )
+
+
+def _scratch_part(pod: JobPod) -> _Part:
+    """Return the scratch server as a native sidecar, with the image, resources and modules of the servers."""
+    spec, mount = pod.spec, {"name": "job-scratch", "mountPath": scratch.DIRECTORY}
+    config = {name: str(value) for name, value in spec.config.items()}
+    modules = [(module.path, *(module.args or ())) for module in spec.modules or ()]
+    sources, arguments = _module_sources(spec), scratch.server_arguments(config, modules)
+    server = {
+        **_container(SCRATCH_CONTAINER, spec.server_image, ["valkey-server", *arguments]),
+        "restartPolicy": "Always",
+        "resources": resource_requirements(spec.resources),
+        "volumeMounts": [mount, *sources.mounts],
+    }
+    return _Part(
+        mounts=[mount],
+        volumes=[{"name": "job-scratch", "emptyDir": {}}, *sources.volumes],
+        init_containers=[*sources.init_containers, server],
+    )
+
+
+def _module_sources(spec: InstanceSettings) -> _Part:
+    """Return the user's volumes with modules, their mounts in a server, and the init containers that fill them."""
+    volumes = {volume["name"]: volume for volume in spec.volumes or ()}
+    patches = (*(spec.containers or ()), *(spec.init_containers or ()))
+    mounts = [
+        mount
+        for patch in patches
+        if patch["name"] == SERVER_CONTAINER
+        for mount in patch.get("volumeMounts") or ()
+        if mount.get("name") in volumes
+        and any(PurePosixPath(module.path).is_relative_to(str(mount.get("mountPath"))) for module in spec.modules or ())
+    ]
+    needed = {mount["name"] for mount in mounts}
+    installers: list[Object] = []
+    for container in spec.init_containers or ():
+        used = {mount.get("name") for mount in container.get("volumeMounts") or ()}
+        if "image" in container and "restartPolicy" not in container and used & needed and used <= volumes.keys():
+            installers.append(added_container(container))
+            needed |= used
+    return _Part(mounts=mounts, volumes=[volumes[name] for name in sorted(needed)], init_containers=installers)

@@ -1,0 +1,139 @@
+"""The template of the Job that fills a new instance, and the description of its origin for `pulumi up`."""
+
+from __future__ import annotations
+
+from valkeyctl.backup.manifest import LATEST
+from valkeyctl.backup.storage import S3_SCHEME, URL_VARIABLE
+from valkeyctl.dataplane.auth.acl import RESTORE
+from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
+from valkeyctl.kube.labels import PASSWORD_KEY, SOURCE_SECRETS_DIR
+from valkeyctl.kube.records.desired_state import SourceConfig
+from valkeyctl.operations.bootstrap.spec import BootstrapSpec, BucketAccess, SecretKeyRef
+
+from ...args.backup import S3, CaSecret, Destination
+from ...args.bootstrap import Bootstrap, Source, SourceTls
+from ...args.instance import InstanceSettings
+from ...args.validation import SecretKey
+from ..metadata import Identity
+from .backup import JobPod, Object, cron_job_spec, s3_credentials, s3_variables, storage_path
+
+_SOURCE_VOLUME = "job-source"
+
+
+def bootstrap_cron_job_spec(identity: Identity, spec: InstanceSettings, bootstrap: Bootstrap) -> Object:
+    """Return the spec of the suspended CronJob from which `pulumi up` creates the Job.
+
+    The Job has no deadline, because its duration depends on the data. `pulumi up` stops it if it stalls.
+    """
+    bootstrap = bootstrap.with_default_storage(spec.backup)
+    origin = _origin(bootstrap, identity.instance)
+    secrets = _source_secrets(bootstrap.source) if bootstrap.source else []
+    volume = {"name": _SOURCE_VOLUME, "projected": {"sources": secrets, "defaultMode": 0o440}}
+    mount = {"name": _SOURCE_VOLUME, "mountPath": SOURCE_SECRETS_DIR, "readOnly": True}
+    pod = JobPod(
+        identity=identity,
+        spec=spec.model_copy(update={"resources": bootstrap.scratch_resources or spec.resources}),
+        settings=bootstrap,
+        args=["bootstrap", f"--origin={origin}", *_origin_flags(bootstrap)],
+        storage=bootstrap.storage,
+        read_only=True,
+        user=RESTORE,
+        scratch=bootstrap.source is None,
+        volumes=[volume] if secrets else [],
+        mounts=[mount] if secrets else [],
+    )
+    return cron_job_spec(pod)
+
+
+def bootstrap_input(instance: str, spec: InstanceSettings) -> BootstrapSpec | None:
+    """Return the `bootstrap` input of `SlotAssignment` and `PrimaryAssignment`, or None if there is no Job to run."""
+    if spec.bootstrap_job is None:
+        return None
+    bootstrap = spec.bootstrap_job.with_default_storage(spec.backup)
+    storage = bootstrap.storage
+    return BootstrapSpec(
+        origin=_origin(bootstrap, instance),
+        backup=bootstrap.backup.name if bootstrap.backup else "",
+        rdb=bootstrap.rdb.file if bootstrap.rdb else "",
+        source=source_config(bootstrap.source) if bootstrap.source else None,
+        bucket=_bucket_access(storage.s3, _location(storage, instance)) if storage and storage.s3 else None,
+    )
+
+
+def _origin(bootstrap: Bootstrap, instance: str) -> str:
+    """Return `BootstrapSpec.origin`. It omits credentials and endpoints, so that correcting them resumes an attempt."""
+    if bootstrap.source is not None:
+        return f"the source {bootstrap.source.host}:{bootstrap.source.port}"
+    location = _location(bootstrap.storage, instance)
+    if bootstrap.rdb is not None:
+        return f"{location}/{bootstrap.rdb.file}"
+    name = bootstrap.backup.name if bootstrap.backup else LATEST
+    return f"{'the latest backup' if name == LATEST else f'backup {name}'} in {location}"
+
+
+def _location(storage: Destination | None, instance: str) -> str:
+    if storage is not None and storage.s3 is not None:
+        return storage_path(f"{S3_SCHEME}{storage.s3.bucket}", storage.s3.path, instance)
+    if storage is not None and storage.pvc is not None:
+        return storage_path(f"pvc://{storage.pvc.claim_name}", storage.pvc.path, instance)
+    raise ValueError("the bootstrap has no storage; use `with_default_storage`")
+
+
+def _origin_flags(bootstrap: Bootstrap) -> list[str]:
+    backup, rdb, source = bootstrap.backup, bootstrap.rdb, bootstrap.source
+    tls = source.tls if source else None
+    values = {
+        "backup": backup and backup.name,
+        "rdb": rdb and rdb.file,
+        "sha256": rdb and rdb.sha256,
+        "source": source and source.host,
+        "source-port": source and source.port,
+        "source-user": source and source.username,
+        "source-server-name": tls and tls.server_name,
+    }
+    return [*(f"--{flag}={value}" for flag, value in values.items() if value), *(["--source-tls"] if tls else [])]
+
+
+def _source_secrets(source: Source) -> list[Object]:
+    """Return the sources of a projected volume with the password and the TLS files."""
+    tls = source.tls or SourceTls()
+    files = {
+        PASSWORD_KEY: _reference(source.password_secret),
+        CA_FILE: _reference(tls.ca_secret),
+        **{key: SecretKeyRef(tls.certificate_secret, key) for key in (CERT_FILE, KEY_FILE) if tls.certificate_secret},
+    }
+    return [
+        {"secret": {"name": reference.name, "items": [{"key": reference.key, "path": file}]}}
+        for file, reference in files.items()
+        if reference is not None
+    ]
+
+
+def source_config(source: Source) -> SourceConfig:
+    """Return the address of a source and the references to its Secrets, for the agents and for the preview."""
+    tls = source.tls or SourceTls()
+    password, ca = (
+        secret and {"secretName": secret.name, "key": secret.key} for secret in (source.password_secret, tls.ca_secret)
+    )
+    return SourceConfig(
+        host=source.host,
+        port=source.port,
+        username=source.username,
+        password=password,
+        tls=source.tls is not None,
+        ca=ca,
+        certificate_secret=tls.certificate_secret,
+        server_name=tls.server_name,
+    )
+
+
+def _bucket_access(s3: S3, url: str) -> BucketAccess:
+    return BucketAccess(
+        variables={URL_VARIABLE: url, **s3_variables(s3)},
+        secret_variables={name: SecretKeyRef(**reference) for name, reference in s3_credentials(s3).items()},
+        ca_bundle=_reference(s3.ca_secret),
+    )
+
+
+def _reference(secret: SecretKey | CaSecret | None) -> SecretKeyRef | None:
+    return None if secret is None else SecretKeyRef(secret.name, secret.key)

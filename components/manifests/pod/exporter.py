@@ -1,0 +1,115 @@
+"""The `metrics-exporter` sidecar of server Pods and Sentinel Pods.
+
+It has no probes, and is not a native sidecar, so the server starts and restarts regardless of it. Its settings are
+environment variables, which the user's `args` override.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from valkeyctl.agent.env import EXPORTER_PASSWORD_VARIABLE, EXPORTER_PORT
+from valkeyctl.agent.metrics.exporter import server_uri
+from valkeyctl.dataplane.auth.acl import EXPORTER
+from valkeyctl.dataplane.connection.tls import CERT_FILE, KEY_FILE
+from valkeyctl.dataplane.model import CLIENT_PORT
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
+from valkeyctl.kube.labels import EXPORTER_CONTAINER, system_secret_name
+
+from ...args.instance import Exporter
+from ..network.tls import MOUNT as TLS_MOUNT
+from ..network.tls import TLS_DIR
+from .customize import patched_security_context
+from .template import ServerPod, resource_requirements
+
+if TYPE_CHECKING:
+    from pulumi_kubernetes.core.v1 import (
+        ContainerArgsDict,
+        VolumeArgsDict,
+        VolumeMountArgsDict,
+    )
+
+PORT_NAME = "metrics"
+_VOLUME, _DIRECTORY = "exporter", "/run/exporter"
+_PASSWORD_FILE = f"{_DIRECTORY}/passwords.json"
+
+_ENVIRONMENT = {
+    "REDIS_USER": EXPORTER,
+    # `_exporter` may not run CONFIG GET, which returns the replication password.
+    "REDIS_EXPORTER_CONFIG_COMMAND": "-",
+    # That endpoint sends the password to any address that a request names.
+    "REDIS_EXPORTER_DISABLE_SCRAPE_ENDPOINT": "true",
+    # Below Prometheus' default scrape timeout, so that a hung server is reported as `redis_up 0`.
+    "REDIS_EXPORTER_CONNECTION_TIMEOUT": "4s",
+}
+_TLS_ENVIRONMENT = {
+    # The connection stays within the Pod, and certificates do not cover the loopback address.
+    "REDIS_EXPORTER_SKIP_TLS_VERIFICATION": "true",
+    # Set regardless of `clientAuth`, which can change without replacing the server Pods.
+    "REDIS_EXPORTER_TLS_CLIENT_CERT_FILE": f"{TLS_DIR}/{CERT_FILE}",
+    "REDIS_EXPORTER_TLS_CLIENT_KEY_FILE": f"{TLS_DIR}/{KEY_FILE}",
+}
+
+
+def with_exporter(pod: ServerPod, settings: Exporter, *, tls: bool) -> ServerPod:
+    """Add the exporter to a server Pod, with the volume through which the agent passes it a rotated password."""
+    mount: VolumeMountArgsDict = {"name": _VOLUME, "mount_path": _DIRECTORY}
+    container = _container(
+        settings,
+        {"REDIS_PASSWORD_FILE": _PASSWORD_FILE},
+        [{**mount, "read_only": True}],
+        port=CLIENT_PORT,
+        secret=system_secret_name(pod.names.instance),
+        tls=tls,
+    )
+    agent = replace(
+        pod.agent,
+        environment={**pod.agent.environment, EXPORTER_PASSWORD_VARIABLE: _PASSWORD_FILE},
+        mounts=[*pod.agent.mounts, mount],
+    )
+    volume: VolumeArgsDict = {"name": _VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}}
+    return replace(pod, agent=agent, sidecars=[*pod.sidecars, container], volumes=[*pod.volumes, volume])
+
+
+def sentinel_exporter(settings: Exporter, set_name: str, *, tls: bool) -> ContainerArgsDict:
+    """Return the exporter container of a Sentinel Pod."""
+    # Sentinels have no LATENCY command.
+    environment = {"REDIS_EXPORTER_EXCLUDE_LATENCY_HISTOGRAM_METRICS": "true"}
+    return _container(settings, environment, [], port=SENTINEL_PORT, secret=system_secret_name(set_name), tls=tls)
+
+
+def _container(
+    settings: Exporter,
+    environment: Mapping[str, str],
+    mounts: Sequence[VolumeMountArgsDict],
+    *,
+    port: int,
+    secret: str,
+    tls: bool,
+) -> ContainerArgsDict:
+    variables = {
+        "REDIS_ADDR": server_uri(port, tls=tls),
+        **_ENVIRONMENT,
+        **(_TLS_ENVIRONMENT if tls else {}),
+        **environment,
+    }
+    container: ContainerArgsDict = {
+        "name": EXPORTER_CONTAINER,
+        "image": settings.image,
+        "image_pull_policy": "IfNotPresent",
+        "env": [
+            *({"name": name, "value": value} for name, value in variables.items()),
+            {"name": "REDIS_PASSWORD", "value_from": {"secret_key_ref": {"name": secret, "key": EXPORTER}}},
+        ],
+        "ports": [{"name": PORT_NAME, "container_port": EXPORTER_PORT, "protocol": "TCP"}],
+        "resources": resource_requirements(settings.resources),
+        "security_context": patched_security_context(settings.security_context),
+        "termination_message_policy": "FallbackToLogsOnError",
+    }
+    if settings.args:
+        container["args"] = list(settings.args)
+    if all_mounts := [*mounts, *([TLS_MOUNT] if tls else [])]:
+        container["volume_mounts"] = all_mounts
+    return container

@@ -1,0 +1,407 @@
+"""The Pod template: the server container and the agent sidecar."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from valkeyctl.agent.env import AGENT_PORT, METRICS_PORT
+from valkeyctl.dataplane.model import CLIENT_PORT, Member, pod_name
+from valkeyctl.kube.labels import (
+    AGENT_CONTAINER,
+    CLUSTER_DOMAIN_VARIABLE,
+    DATA_VOLUME,
+    MEMORY_LIMIT_VARIABLE,
+    NO_MESH_ANNOTATIONS,
+    NO_MESH_LABELS,
+    PASSWORD_VOLUME,
+    REVISION_ANNOTATION,
+    SERVER_CONTAINER,
+    SYSTEM_VOLUME,
+    pod_host,
+)
+from valkeyctl.providers.agent_bundle import BUNDLE_FILE
+
+from ...args.instance import Agent
+from ...args.pod import PodSettings
+from ...args.resources import Amounts, Resources
+from ...args.validation import SecretKey, size_bytes
+from ...config.render import DATA_DIR
+from ...names import Names
+from ..metadata import AGENT_ANNOTATION, CONFIG_ANNOTATION, RESTART_ANNOTATION, Identity, selector
+from .customize import customize, restricted_security_context
+from .scheduling import PodGroups, scheduling_fields
+
+if TYPE_CHECKING:
+    from pulumi_kubernetes.core.v1 import (
+        ContainerArgsDict,
+        EnvVarArgsDict,
+        HTTPGetActionArgsDict,
+        LifecycleArgsDict,
+        PodSpecArgsDict,
+        PodTemplateSpecArgsDict,
+        ProbeArgsDict,
+        ResourceRequirementsArgsDict,
+        VolumeArgsDict,
+        VolumeMountArgsDict,
+    )
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Building blocks that server Pods and Sentinel Pods share.
+
+#: Mount paths, which are the same in every container.
+CONFIG_DIR = "/etc/valkey"
+SECRET_DIR = "/etc/valkey-secret"  # noqa: S105 - a directory, not a secret
+SYSTEM_DIR = "/etc/valkey-system"
+RUN_DIR = "/run/valkey"
+#: The agent derives this path from `RUN_DIR`.
+SAVED_CONFIG_DIR = f"{RUN_DIR}-kept"
+SAVED_CONFIG_VOLUME = "kept"
+
+
+#: UID and GID of the server in the official Valkey images.
+VALKEY_UID = 999
+
+
+def base_pod_spec(containers: Sequence[ContainerArgsDict], *, grace_s: int) -> PodSpecArgsDict:
+    """Return the Pod spec fields that all Pods share. `grace_s` is the termination grace period in seconds."""
+    return {
+        "containers": list(containers),
+        # A container that needs the API server mounts its own token.
+        "automount_service_account_token": False,
+        "enable_service_links": False,
+        "termination_grace_period_seconds": grace_s,
+        "security_context": {
+            "run_as_non_root": True,
+            "run_as_user": VALKEY_UID,
+            "run_as_group": VALKEY_UID,
+            # The kubelet makes the volumes writable for this group at every mount, so the UIDs can differ and change.
+            "fs_group": VALKEY_UID,
+            "seccomp_profile": {"type": "RuntimeDefault"},
+        },
+    }
+
+
+def resource_requirements(resources: Resources) -> ResourceRequirementsArgsDict:
+    """Return the resource requirements of a container, omitting unset values."""
+    return {"requests": _amounts(resources.requests), "limits": _amounts(resources.limits)}
+
+
+def pod_environment(names: Names, extra: Mapping[str, str] | None = None, hostname: str = "") -> list[EnvVarArgsDict]:
+    """Return the variables that identify the Pod, followed by `extra`, which can reference them as in `$(POD_NAME)`.
+
+    `hostname` is the Pod's host name, if that differs from its name.
+    """
+    cluster_domain = (extra or {}).get(CLUSTER_DOMAIN_VARIABLE)
+    host = pod_host(names.instance, "$(POD_NAMESPACE)", hostname or "$(POD_NAME)", cluster_domain)
+    return [
+        from_field("POD_NAME", "metadata.name"),
+        from_field("POD_NAMESPACE", "metadata.namespace"),
+        from_field("POD_IP", "status.podIP"),
+        # The host name that peers and clients use, and verify the TLS certificate against.
+        {"name": "POD_HOST", "value": host},
+        *({"name": name, "value": value} for name, value in (extra or {}).items()),
+    ]
+
+
+def from_field(name: str, path: str) -> EnvVarArgsDict:
+    """Return an environment variable whose value is the Pod field at `path`, through the downward API."""
+    return {"name": name, "value_from": {"field_ref": {"api_version": "v1", "field_path": path}}}
+
+
+def _amounts(amounts: Amounts) -> dict[str, str]:
+    pairs = (("cpu", amounts.cpu), ("memory", amounts.memory))
+    return {name: amount for name, amount in pairs if amount is not None}
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The agent sidecar: a stock Python image that runs the agent bundle from a ConfigMap.
+
+AGENT_METRICS_PORT_NAME = "agent-metrics"
+BUNDLE_DIR = "/opt/agent"
+#: Unbuffered output, isolated from PYTHON* variables, and no site-packages, which would only slow the start.
+PYTHON = ("python", "-u", "-I", "-S")
+#: The standard path at which Kubernetes clients find the ServiceAccount credentials.
+TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a directory, not a secret
+#: The token lifetime that Kubernetes uses by default. The kubelet renews the token well before it expires.
+TOKEN_LIFETIME_S = 3607
+#: Mount path of the desired state. It only shows the agent that one exists; the agent reads it from the API server.
+DESIRED_STATE_DIR = "/etc/valkey-declared"
+_CODE, _DESIRED_STATE, _TOKEN = "agent", "declared", "agent-api"
+
+
+@dataclass(frozen=True)
+class PodAgent:
+    """The inputs of the agent container.
+
+    `digest` identifies the agent bundle, and a new one marks the Pods as outdated. `environment` and `mounts` are the
+    additions for the topology and TLS. `announces_node_ports` is whether the server is able to announce a node port to
+    clients, whether or not it is exposed, so that exposing it replaces no Pod. `memory_limit` is the server's.
+    """
+
+    names: Names
+    settings: Agent
+    password: SecretKey
+    digest: str
+    environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
+    mounts: Sequence[VolumeMountArgsDict] = ()
+    announces_node_ports: bool = False
+    memory_limit: str | None = None
+
+
+def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
+    """Return the agent as a native sidecar: an init container that keeps running (Kubernetes 1.29 or later).
+
+    The kubelet starts it before the server, restarts it whenever it exits, and stops it after the server. It has no
+    startup probe, which would delay the server container by a second; the start script waits for the agent anyway. It
+    is the only container with credentials for the API server. `hostname` is as for `pod_environment`.
+    """
+    return {
+        "name": AGENT_CONTAINER,
+        "image": agent.settings.image,
+        "image_pull_policy": "IfNotPresent",
+        "restart_policy": "Always",
+        "command": [*PYTHON, f"{BUNDLE_DIR}/{BUNDLE_FILE}"],
+        "env": [
+            *pod_environment(agent.names, agent.environment, hostname),
+            *([from_field("NODE_IP", "status.hostIP")] if agent.announces_node_ports else []),
+            {"name": "INSTANCE", "value": agent.names.instance},
+            {"name": "AGENT_LOG", "value": agent.settings.log},
+            # A reference instead of the value, so that the agent reads a new password from the API within seconds.
+            {"name": "PASSWORD_SECRET", "value": agent.password.name},
+            {"name": "PASSWORD_KEY", "value": agent.password.key},
+            # A literal, so that the agent can tell when admission has changed the container's limit.
+            {"name": MEMORY_LIMIT_VARIABLE, "value": str(size_bytes(limit)) if (limit := agent.memory_limit) else ""},
+        ],
+        "ports": [
+            {"name": "agent", "container_port": AGENT_PORT, "protocol": "TCP"},
+            {"name": AGENT_METRICS_PORT_NAME, "container_port": METRICS_PORT, "protocol": "TCP"},
+        ],
+        "resources": resource_requirements(agent.settings.resources),
+        "security_context": restricted_security_context(),
+        "termination_message_policy": "FallbackToLogsOnError",
+        "liveness_probe": {
+            "http_get": agent_http_get("/alive"),
+            "period_seconds": 10,
+            "timeout_seconds": 5,
+            "failure_threshold": 6,
+        },
+        "volume_mounts": [
+            {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
+            {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},
+            {"name": SYSTEM_VOLUME, "mount_path": SYSTEM_DIR, "read_only": True},
+            {"name": "run", "mount_path": RUN_DIR},
+            {"name": SAVED_CONFIG_VOLUME, "mount_path": SAVED_CONFIG_DIR},
+            # The agent reads the replication offset from the files of a stopped server.
+            {"name": DATA_VOLUME, "mount_path": DATA_DIR, "read_only": True},
+            {"name": _CODE, "mount_path": BUNDLE_DIR, "read_only": True},
+            {"name": _DESIRED_STATE, "mount_path": DESIRED_STATE_DIR, "read_only": True},
+            {"name": _TOKEN, "mount_path": TOKEN_DIR, "read_only": True},
+            *agent.mounts,
+        ],
+    }
+
+
+def agent_http_get(path: str) -> HTTPGetActionArgsDict:
+    """Return an HTTP GET of `path` on the Pod's agent, for a probe or hook of any container."""
+    return {"path": path, "port": AGENT_PORT, "scheme": "HTTP"}
+
+
+def agent_volumes(names: Names) -> list[VolumeArgsDict]:
+    """Return the volumes of the agent: its bundle, the desired state, and the ServiceAccount token.
+
+    The token is projected explicitly, because automounting would expose it to every container. The desired state is
+    optional, because it may be created after the first Pods.
+    """
+    return [
+        {"name": _CODE, "config_map": {"name": names.agent}},
+        {"name": _DESIRED_STATE, "config_map": {"name": names.desired_state, "optional": True}},
+        token_volume(_TOKEN),
+    ]
+
+
+def token_volume(name: str) -> VolumeArgsDict:
+    """Return a volume with the ServiceAccount's credentials, to be mounted at `TOKEN_DIR`."""
+    return {
+        "name": name,
+        "projected": {
+            "default_mode": 0o440,
+            "sources": [
+                {"service_account_token": {"path": "token", "expiration_seconds": TOKEN_LIFETIME_S}},
+                {"config_map": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+                {
+                    "downward_api": {
+                        "items": [
+                            {
+                                "path": "namespace",
+                                "field_ref": {"api_version": "v1", "field_path": "metadata.namespace"},
+                            }
+                        ]
+                    }
+                },
+            ],
+        },
+    }
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The server Pod template. It meets the `restricted` Pod Security Standard, with read-only root file systems.
+
+
+@dataclass(frozen=True)
+class ServerPod:
+    """The inputs of the Pod template of one shard.
+
+    Attributes:
+        config_hash: Hash of the files that require a server restart.
+        persistent: Whether the `data` volume is a PVC instead of an emptyDir.
+        grace_s: Termination grace period in seconds.
+        restart: Arbitrary string. A new value replaces the Pods.
+        sidecars: Containers that follow the server container.
+        volumes: Additional volumes.
+        mounts: Additional volume mounts of the server container.
+        cluster: Whether the server runs in cluster mode.
+        script: Name of the script that the server container runs.
+        revision: Hash of the template, recorded in an annotation to identify outdated Pods.
+        environment: Additional environment variables of the server container.
+        member: The one member that the template is for, under a Deployment. None under a StatefulSet.
+    """
+
+    names: Names
+    identity: Identity
+    shard: int
+    image: str
+    resources: Resources
+    password: SecretKey
+    agent: PodAgent
+    config_hash: str
+    persistent: bool
+    grace_s: int
+    settings: PodSettings = field(default=PodSettings(), hash=False)
+    restart: str | None = None
+    sidecars: Sequence[ContainerArgsDict] = ()
+    volumes: Sequence[VolumeArgsDict] = ()
+    mounts: Sequence[VolumeMountArgsDict] = ()
+    cluster: bool = True
+    script: str = "start.sh"
+    revision: str = ""
+    environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
+    member: Member | None = None
+
+    @property
+    def hostname(self) -> str:
+        """The Pod's host name, or "" if the StatefulSet controller assigns it."""
+        return "" if self.member is None else pod_name(self.names.instance, self.member)
+
+
+def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
+    """Return the Pod template of a shard, in API format. Raises pulumi.RunError for an unsafe customization.
+
+    It must be deterministic, because any change marks the Pods as outdated.
+    """
+    groups = PodGroups(selector(pod.names.instance), selector(pod.names.instance, pod.shard), cluster=pod.cluster)
+    spec: PodSpecArgsDict = {
+        "service_account_name": pod.names.agent,
+        **base_pod_spec([_server_container(pod), *pod.sidecars], grace_s=pod.grace_s),
+        **scheduling_fields(pod.settings.scheduling, groups),
+        "init_containers": [agent_container(pod.agent, pod.hostname)],
+        "volumes": _volumes(pod),
+    }
+    template: PodTemplateSpecArgsDict = {
+        "metadata": {
+            "labels": pod.identity.pod_labels(pod.shard) | NO_MESH_LABELS,
+            "annotations": {
+                **NO_MESH_ANNOTATIONS,
+                CONFIG_ANNOTATION: pod.config_hash,
+                AGENT_ANNOTATION: pod.agent.digest,
+                # Otherwise this emptyDir, which holds only a copy of the settings, blocks the autoscaler's scale-down.
+                "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes": SAVED_CONFIG_VOLUME,
+                **({RESTART_ANNOTATION: pod.restart} if pod.restart else {}),
+                **({REVISION_ANNOTATION: pod.revision} if pod.revision else {}),
+            },
+        },
+        "spec": spec,
+    }
+    return customize(template, pod.settings, instance=pod.names.instance)
+
+
+def _server_container(pod: ServerPod) -> ContainerArgsDict:
+    return {
+        "name": SERVER_CONTAINER,
+        "image": pod.image,
+        "image_pull_policy": "IfNotPresent",
+        "command": ["sh", f"{CONFIG_DIR}/{pod.script}"],
+        "env": pod_environment(pod.names, pod.environment, pod.hostname),
+        "ports": [{"name": "valkey", "container_port": CLIENT_PORT, "protocol": "TCP"}],
+        "resources": resource_requirements(pod.resources),
+        "security_context": restricted_security_context(),
+        # If the server fails to start, its last log lines then appear in the Pod status.
+        "termination_message_policy": "FallbackToLogsOnError",
+        # Allow an hour, because the startup gate may wait for a failover, and a large dataset loads slowly. Probe every
+        # second, so that a small one is not delayed.
+        "startup_probe": _agent_probe("/started", period_s=1, failures=3600),
+        "readiness_probe": _agent_probe("/ready", period_s=2, failures=2),
+        # Probe the server directly, so that an agent failure does not restart a healthy server. An exec probe costs
+        # more than everything else in an idle Pod, so it runs rarely. A hung server is restarted after a minute.
+        "liveness_probe": _exec_probe("live", period_s=20, failures=3),
+        "lifecycle": _lifecycle(),
+        "volume_mounts": [
+            {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
+            {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},
+            {"name": "run", "mount_path": RUN_DIR},
+            {"name": DATA_VOLUME, "mount_path": DATA_DIR},
+            *pod.mounts,
+        ],
+    }
+
+
+def _lifecycle() -> LifecycleArgsDict:
+    """Return the preStop hook, in which the agent waits for a syncing replica if necessary, and then switches over.
+
+    A script requests that from inside the container, because the agent's HTTP port is not restricted to the kubelet.
+    """
+    return {"pre_stop": {"exec_": {"command": ["sh", f"{CONFIG_DIR}/prestop.sh"]}}}
+
+
+def _agent_probe(path: str, *, period_s: int, failures: int) -> ProbeArgsDict:
+    """Return a probe that queries the agent for the server's state. Unlike an exec probe, it starts no process."""
+    return {
+        "http_get": agent_http_get(path),
+        "period_seconds": period_s,
+        "timeout_seconds": 5,
+        "failure_threshold": failures,
+    }
+
+
+def _exec_probe(probe: str, *, period_s: int, failures: int) -> ProbeArgsDict:
+    """Return a probe that checks the server directly, by running `probe.sh` in its container."""
+    return {
+        "exec_": {"command": ["sh", f"{CONFIG_DIR}/probe.sh", probe]},
+        "period_seconds": period_s,
+        "timeout_seconds": 5,
+        "failure_threshold": failures,
+    }
+
+
+def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
+    volumes: list[VolumeArgsDict] = [
+        {"name": "config", "config_map": {"name": pod.names.config_map}},
+        {
+            "name": PASSWORD_VOLUME,
+            "secret": {
+                "secret_name": pod.password.name,
+                "items": [{"key": pod.password.key, "path": "password"}],
+                "default_mode": 0o440,
+            },
+        },
+        {"name": SYSTEM_VOLUME, "secret": {"secret_name": pod.names.system_secret, "default_mode": 0o440}},
+        # In memory, because it holds the passwords.
+        {"name": "run", "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}},
+        # On disk, to keep the Pod's last settings across a reboot of its Kubernetes node. By then the ConfigMap may
+        # hold settings for a newer server version.
+        {"name": SAVED_CONFIG_VOLUME, "empty_dir": {}},
+    ]
+    if not pod.persistent:
+        volumes.append({"name": DATA_VOLUME, "empty_dir": {}})
+    return [*volumes, *agent_volumes(pod.names), *pod.volumes]

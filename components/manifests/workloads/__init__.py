@@ -1,0 +1,1 @@
+"""The StatefulSets and Deployments that run the servers."""

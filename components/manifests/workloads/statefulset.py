@@ -1,0 +1,138 @@
+"""The StatefulSet of a shard, its PersistentVolumeClaims and the PodDisruptionBudget."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import pulumi_kubernetes as kubernetes
+from pulumi import Input, ResourceOptions
+
+from valkeyctl.kube.labels import DATA_VOLUME, RECLAIM_ANNOTATION
+from valkeyctl.providers import Preflight
+
+from ...args.deferred import Derive
+from ...args.instance import Persistence
+from ...args.validation import size_bytes
+from ...names import Names
+from ..metadata import NO_WAIT, selector
+
+if TYPE_CHECKING:
+    from pulumi_kubernetes.apps.v1 import StatefulSetSpecArgsDict
+    from pulumi_kubernetes.core.v1 import PersistentVolumeClaimSpecArgsDict, PodTemplateSpecArgsDict
+    from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
+    from pulumi_kubernetes.policy.v1 import PodDisruptionBudgetSpecArgsDict
+
+# ----------------------------------------------------------------------------------------------------------------------
+# PVCs. Pulumi creates one for each Pod, under the name that the StatefulSet controller expects.
+
+IGNORED_CLAIM_CHANGES = [
+    # Immutable fields. On a change, Pulumi would replace the PVC and lose its data.
+    *("spec.accessModes", "spec.selector", "spec.storageClassName", "spec.volumeName"),
+    # `Preflight` resizes the PVCs, because Pulumi would try to shrink one that an autoscaler has expanded.
+    "spec.resources.requests.storage",
+]
+
+
+def claim_annotations(persistence: Persistence) -> dict[str, str]:
+    """Return the additional annotations of a PVC.
+
+    The reclaim policy would otherwise exist only as a Pulumi resource option. The policy pack and the preview messages
+    read it from this annotation.
+    """
+    return {**NO_WAIT, RECLAIM_ANNOTATION: persistence.reclaim_policy}
+
+
+def claim(
+    name: str,
+    metadata: ObjectMetaArgsDict,
+    persistence: Persistence,
+    derive: Derive,
+    *,
+    preflight: Preflight,
+    opts: ResourceOptions,
+) -> kubernetes.core.v1.PersistentVolumeClaim:
+    """Create a PVC. With the `Retain` policy, a destroy removes it from Pulumi's state but not from Kubernetes."""
+    # None instead of False, so that the PVC inherits `retain_on_delete` from the component.
+    retained = True if persistence.reclaim_policy == "Retain" else None
+    claim_opts = ResourceOptions(ignore_changes=IGNORED_CLAIM_CHANGES, retain_on_delete=retained)
+    spec = claim_spec(persistence, derive)
+    spec["resources"] = {"requests": {"storage": preflight.claim_size(name, derive(lambda: persistence.size))}}
+    return kubernetes.core.v1.PersistentVolumeClaim(
+        name, metadata=metadata, spec=spec, opts=ResourceOptions.merge(opts, claim_opts)
+    )
+
+
+def claim_spec(persistence: Persistence, derive: Derive) -> PersistentVolumeClaimSpecArgsDict:
+    """Return the PVC spec. Only the size can change later, and it can only grow."""
+    spec: PersistentVolumeClaimSpecArgsDict = {
+        "access_modes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": derive(lambda: persistence.size)}},
+    }
+    if (storage_class := derive(lambda: persistence.storage_class_name)) is not None:
+        spec["storage_class_name"] = storage_class
+    return spec
+
+
+def storage_of(persistence: Persistence | None) -> dict[str, Any] | None:
+    """Return the `storage` input of `Preflight`, which rejects unsupported changes to it. None without persistence."""
+    if persistence is None:
+        return None
+    size = persistence.size
+    return {"size": size, "bytes": size_bytes(size), "storageClassName": persistence.storage_class_name}
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# StatefulSet.
+
+#: A change to these fields would make Pulumi replace the StatefulSet and all its Pods at once. The claim template
+#: changes when volumes grow, although only the PVCs need to. The history limit may have been edited with kubectl.
+IGNORED_CHANGES = ["spec.volumeClaimTemplates", "spec.revisionHistoryLimit"]
+
+
+def statefulset_spec(
+    names: Names,
+    shard: int,
+    template: Input[PodTemplateSpecArgsDict],
+    *,
+    replicas: int,
+    claim: PersistentVolumeClaimSpecArgsDict | None,
+    paused: bool = False,
+) -> StatefulSetSpecArgsDict:
+    """Return the StatefulSet spec of a shard: a primary and `replicas` replicas, or no Pods if `paused`.
+
+    A change to an immutable field would make Pulumi replace the StatefulSet and all its Pods at once. Each such field
+    is therefore constant for a given instance and shard, or is listed in `IGNORED_CHANGES`.
+    """
+    spec: StatefulSetSpecArgsDict = {
+        "service_name": names.headless,
+        "replicas": 0 if paused else 1 + replicas,
+        "selector": {"match_labels": selector(names.instance, shard)},
+        # No member needs to wait for another one to be ready.
+        "pod_management_policy": "Parallel",
+        # `pulumi up` replaces the Pods itself, because the order depends on which one is the primary.
+        "update_strategy": {"type": "OnDelete"},
+        "revision_history_limit": 10,
+        "template": template,
+    }
+    if claim is not None:
+        spec["volume_claim_templates"] = [{"metadata": {"name": DATA_VOLUME}, "spec": claim}]
+    return spec
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# PodDisruptionBudget.
+
+
+def budget_spec(labels: Mapping[str, str]) -> PodDisruptionBudgetSpecArgsDict:
+    """Return a PodDisruptionBudget that allows one eviction at a time among the Pods with `labels`.
+
+    A second eviction could remove a shard's last copy, or the majority of primaries or Sentinels. An unready Pod can
+    always be evicted, so that a broken member does not block a drain. A replica that has just lost its primary is still
+    ready, and therefore protected (ADR 0020).
+    """
+    return {
+        "max_unavailable": 1,
+        "unhealthy_pod_eviction_policy": "AlwaysAllow",
+        "selector": {"match_labels": dict(labels)},
+    }

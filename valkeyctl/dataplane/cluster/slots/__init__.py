@@ -1,0 +1,1 @@
+"""Hash slots: their layout, and the planning, checking and execution of their migration."""

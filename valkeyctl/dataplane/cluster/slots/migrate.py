@@ -1,0 +1,481 @@
+"""Slot migration by `CLUSTER MIGRATESLOTS` or `MIGRATE`, and estimates of its size."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import TypeVar, cast
+
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.cluster import parse
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
+from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.connection.client import Client, Command, Reply
+from valkeyctl.dataplane.connection.pool import ConnectionPool, fan_out
+from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
+from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
+from valkeyctl.dataplane.reconcile.steps import MigrateKeys, MigrateSlots
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Execution of slot migrations, either atomic or key by key.
+#
+# A key-by-key migration has three phases. Each runs on all members in parallel and may be interrupted at any point:
+#
+# 1. The target sets the slots to IMPORTING, then the source sets them to MIGRATING. From then on, the source redirects
+#    requests for keys that it does not have to the target. A new slot of which the target already holds keys is not
+#    opened.
+# 2. The source sends its keys with MIGRATE, which deletes a key only after the target has it. REPLACE is needed because
+#    an interrupted attempt may have left a copy on the target. It is safe because the source serves a key for as long
+#    as it has it, so its copy is never the older one.
+# 3. Slots that are empty on the source are assigned with SETSLOT NODE: first on the target, whose new epoch overrides
+#    the source's claim, then on the source. The target announces the change to the other nodes.
+
+Move = MigrateSlots | MigrateKeys
+AnyMove = TypeVar("AnyMove", bound="MigrateSlots | MigrateKeys")
+Failed = dict[Move, errors.ValkeyctlError]
+
+SEND_DURATION_S = 1.0
+"""How long keys are sent before the cluster is observed again."""
+SEND_TIMEOUT_S = 60.0
+"""The timeout of a `MIGRATE` that sends a large key."""
+SLOW_COMMAND_TIMEOUT_S = 2 * SEND_TIMEOUT_S
+FAST_BATCH_S, SLOW_BATCH_S = 0.05, 0.2
+"""Batches double if `MIGRATE` blocks the server for less than `FAST_BATCH_S`, and halve above `SLOW_BATCH_S`."""
+INITIAL_BATCH_SIZE = 1
+"""The initial batch size. It is small because a batch blocks the server until it is done."""
+SLOTS_PER_QUERY = 64
+LANES = 8
+"""The number of parallel connections per member for `CLUSTER SETSLOT`."""
+_MEASURE_KEY = """#!lua flags=no-writes,allow-cross-slot-keys
+local function measure(key)
+  return tonumber(server.pcall('MEMORY', 'USAGE', key, 'SAMPLES', '1000')) or 0
+end"""
+"""The start of a script that measures keys. A key of an open slot that has just expired yields an error, and size 0."""
+_LIST_KEYS = (
+    _MEASURE_KEY
+    + """
+local keys, largest = server.call('CLUSTER', 'GETKEYSINSLOT', ARGV[1], ARGV[2]), 0
+for _, key in ipairs(keys) do largest = math.max(largest, measure(key)) end
+return {keys, largest}
+"""
+)
+
+
+def apply_migrations(pool: ConnectionPool, moves: Sequence[Move], endpoints: Mapping[Member, Endpoint]) -> Failed:
+    """Run the slot migrations on all members in parallel and return the failed ones with their errors."""
+    work = _MigrationPass(pool.slow_pool(SLOW_COMMAND_TIMEOUT_S), endpoints, pool)
+    work.copy_functions([move for move in moves if move.first])
+    moves = [move for move in moves if move.slots]
+    work.start([move for move in moves if isinstance(move, MigrateSlots)])
+    by_keys = [move for move in moves if isinstance(move, MigrateKeys)]
+    if by_keys:
+        work.open(by_keys)
+        work.send(by_keys)
+        work.assign(by_keys)
+    return work.failed
+
+
+@dataclass
+class _MigrationPass:
+    """The slot migrations of one pass. A migration that fails in one phase is skipped in the later phases."""
+
+    slow_pool: ConnectionPool
+    endpoints: Mapping[Member, Endpoint]
+    pool: ConnectionPool
+    failed: Failed = field(default_factory=dict[Move, errors.ValkeyctlError])
+    emptied: dict[MigrateKeys, SlotSet] = field(default_factory=dict[MigrateKeys, SlotSet])
+
+    def copy_functions(self, moves: Sequence[Move]) -> None:
+        """Copy function libraries from a source to each target that has none, since FCALL runs where its keys are.
+
+        An `untouched` target's libraries are replaced. They may have been loaded from a PVC that predates a scale-in,
+        and would run old code or conflict with the next `FUNCTION LOAD`.
+
+        If the copy fails, all migrations to that target fail, because functions are not checked again once it owns
+        slots.
+        """
+        libraries = self._execute(self.pool, {move.to: move for move in moves}, lambda _: [("FUNCTION", "LIST")])
+        lacking = [move for move in moves if move.to in libraries and (move.untouched or libraries[move.to] == [[]])]
+        dumps = self._execute(
+            self.pool,
+            {move.member: move for move in lacking},
+            lambda _: [("FUNCTION", "LIST"), ("FUNCTION", "DUMP")],
+        )
+        source_errors = {move.member: self.failed[move] for move in lacking if move in self.failed}
+        uncertain_targets = {move.to for move in lacking if move.member in source_errors}
+        wanted: dict[Member, tuple[Move, bytes]] = {}
+        # Prefer sources that have functions: restoring an empty dump clears the target.
+        for move in sorted(lacking, key=lambda move: dumps.get(move.member, [[]])[0] == []):
+            dump = dumps.get(move.member)
+            if (
+                dump
+                and isinstance(dump[1], bytes)
+                and (dump[0] or (libraries[move.to] != [[]] and move.to not in uncertain_targets))
+            ):
+                wanted.setdefault(move.to, (move, dump[1]))
+        restored = self._execute(
+            self.pool,
+            {to: move for to, (move, _) in wanted.items()},
+            lambda to: [("FUNCTION", "RESTORE", wanted[to][1], "FLUSH")],
+        )
+        target_errors = {move.to: error for move, error in self.failed.items() if move.to not in restored}
+        for move in lacking:
+            if move.to not in wanted and move.member in source_errors:
+                target_errors.setdefault(move.to, source_errors[move.member])
+        self.failed.update({move: target_errors[move.to] for move in moves if move.to in target_errors})
+
+    def start(self, moves: Sequence[MigrateSlots]) -> None:
+        """Start atomic migrations with `CLUSTER MIGRATESLOTS` on the sources."""
+        self._each(
+            self.pool,
+            self._group_by(moves, lambda move: move.member),
+            lambda move: [("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *move.slots.bounds, "NODE", move.to_id)],
+        )
+
+    def open(self, moves: Sequence[MigrateKeys]) -> None:
+        """Set the slots to IMPORTING on the target, then to MIGRATING on the source.
+
+        A migration fails if a slot that is not open yet already has keys on the target.
+        """
+        counts = self._each(
+            self.pool,
+            self._group_by(moves, lambda move: move.to),
+            lambda move: [parse.count_keys(slot) for slot in move.slots - move.begun],
+        )
+        for move, slot_counts in counts.items():
+            occupied = [slot for slot, count in zip(move.slots - move.begun, slot_counts, strict=True) if count]
+            if occupied:
+                self.failed[move] = errors.ReplyError(
+                    f"the target holds keys of {len(occupied)} slots that it does not own, starting at {occupied[0]}",
+                    where=describe_endpoint(self.endpoints[move.to]),
+                    remedy="Back up the keys if you need them, and then delete them (CLUSTER GETKEYSINSLOT, DEL).",
+                )
+        self._set_slots(
+            self._group_by(moves, lambda move: move.to),
+            lambda move: move.slots,
+            lambda move: ("IMPORTING", move.member_id),
+        )
+        self._set_slots(
+            self._group_by(moves, lambda move: move.member),
+            lambda move: move.slots,
+            lambda move: ("MIGRATING", move.to_id),
+        )
+
+    def send(self, moves: Sequence[MigrateKeys]) -> None:
+        """Run `MIGRATE` on every source for about `SEND_DURATION_S` seconds, and record the slots that become empty."""
+        credentials = self.slow_pool.credentials
+        by_source = self._group_by(moves, lambda move: move.member)
+
+        def query(session: Client) -> Mapping[MigrateKeys, SlotSet | errors.ValkeyctlError]:
+            until = time.monotonic() + SEND_DURATION_S / len(by_source[session.endpoint.member])
+            emptied: dict[MigrateKeys, SlotSet | errors.ValkeyctlError] = {}
+            for move in by_source[session.endpoint.member]:
+                to = self.endpoints[move.to]
+                auth: tuple[str, ...] = ()
+                if credentials.password is not None:
+                    auth = ("AUTH", credentials.password)
+                    if credentials.user is not None:
+                        auth = ("AUTH2", credentials.user, credentials.password)
+                head: Command = ("MIGRATE", to.address, to.port, "", 0, int(move.timeout_s * 1000), "REPLACE", *auth)
+                try:
+                    emptied[move] = _Sender(session, head, move).send(until)
+                except errors.ReplyError as error:
+                    emptied[move] = error
+                until += SEND_DURATION_S / len(by_source[session.endpoint.member])
+            return emptied
+
+        endpoints = {member: self.endpoints[member] for member in by_source}
+        for member, result in self.slow_pool.each(endpoints, query).items():
+            for move in by_source[member]:
+                outcome = result if isinstance(result, errors.ValkeyctlError) else result[move]
+                if isinstance(outcome, errors.ValkeyctlError):
+                    self.failed[move] = outcome
+                else:
+                    self.emptied[move] = outcome
+
+    def assign(self, moves: Sequence[MigrateKeys]) -> None:
+        """Assign the emptied slots to the target with `CLUSTER SETSLOT NODE`, on the target first."""
+        emptied = [move for move in moves if self.emptied.get(move)]
+        for by_member in (
+            self._group_by(emptied, lambda move: move.to),
+            self._group_by(emptied, lambda move: move.member),
+        ):
+            remaining = {
+                member: [move for move in member_moves if move not in self.failed]
+                for member, member_moves in by_member.items()
+            }
+            self._set_slots(remaining, lambda move: self.emptied[move], lambda move: ("NODE", move.to_id))
+
+    def _set_slots(
+        self,
+        by_member: Mapping[Member, Sequence[MigrateKeys]],
+        slots: Callable[[MigrateKeys], SlotSet],
+        arguments: Callable[[MigrateKeys], Command],
+    ) -> None:
+        """Run `CLUSTER SETSLOT` over `LANES` connections per member.
+
+        The server blocks a connection until its replicas have acknowledged each SETSLOT.
+        """
+
+        def one(lane: int) -> None:
+            self._each(
+                self.pool.slow_pool(SLOW_COMMAND_TIMEOUT_S, lane),
+                by_member,
+                lambda move: [
+                    ("CLUSTER", "SETSLOT", slot, *arguments(move)) for slot in list(slots(move))[lane::LANES]
+                ],
+            )
+
+        fan_out(range(LANES), one, max_parallel=LANES, timeout_s=SLOW_COMMAND_TIMEOUT_S, on_timeout=lambda _: None)
+
+    def _group_by(self, moves: Iterable[AnyMove], member: Callable[[AnyMove], Member]) -> dict[Member, list[AnyMove]]:
+        """Group the migrations that have not failed by the member that `member` selects."""
+        grouped: dict[Member, list[AnyMove]] = defaultdict(list)
+        for move in moves:
+            if move not in self.failed:
+                grouped[member(move)].append(move)
+        return grouped
+
+    def _each(
+        self,
+        pool: ConnectionPool,
+        by_member: Mapping[Member, Sequence[AnyMove]],
+        commands: Callable[[AnyMove], Sequence[Command]],
+    ) -> dict[AnyMove, list[Reply]]:
+        """Send each migration's commands, in one pipeline per member. Record failures and return the other replies."""
+
+        def query(session: Client) -> dict[AnyMove, list[Reply]]:
+            batches = [(move, list(commands(move))) for move in by_member[session.endpoint.member]]
+            replies = iter(session.execute([command for _, batch in batches for command in batch]))
+            return {move: [next(replies) for _ in batch] for move, batch in batches}
+
+        done: dict[AnyMove, list[Reply]] = {}
+        for member, result in pool.each({member: self.endpoints[member] for member in by_member}, query).items():
+            for move in by_member[member]:
+                replies: list[Reply] = [result] if isinstance(result, errors.ValkeyctlError) else result[move]
+                error = next((reply for reply in replies if isinstance(reply, errors.ValkeyctlError)), None)
+                if error is not None:
+                    self.failed[move] = error
+                else:
+                    done[move] = replies
+        return done
+
+    def _execute(
+        self,
+        pool: ConnectionPool,
+        members: Mapping[Member, Move],
+        commands: Callable[[Member], Sequence[Command]],
+    ) -> dict[Member, list[Reply]]:
+        """Send commands to each member for one migration. Record failures and return the other replies by member."""
+        by_member = {member: [move] for member, move in members.items() if move not in self.failed}
+        member_of = {move: member for member, move in members.items()}
+        results = self._each(pool, by_member, lambda move: commands(member_of[move]))
+        return {member_of[move]: replies for move, replies in results.items()}
+
+
+class _Sender:
+    """A sender of `MIGRATE` commands for one source and target, whose batches are bounded in time and in bytes."""
+
+    def __init__(self, session: Client, head: Command, move: MigrateKeys) -> None:
+        self._session = session
+        self._command_prefix = head
+        self._move = move
+        self._batch_size = INITIAL_BATCH_SIZE
+        self._round_trip_s = float("inf")
+
+    def send(self, until: float) -> SlotSet:
+        """Migrate keys until none is left or the monotonic time `until` has passed. Return the emptied slots.
+
+        Raises `errors.ReplyError` for an error reply or a key above `max_key_bytes`, and `errors.UnreachableError` if
+        the connection fails.
+        """
+        empty: list[int] = []
+        left = deque(self._move.slots)
+        while left:
+            chunk = [left.popleft() for _ in range(min(SLOTS_PER_QUERY, len(left)))]
+            empty += self._send_some(chunk, until)
+            if time.monotonic() >= until:
+                break
+        return SlotSet.of(empty)
+
+    def _send_some(self, slots: Sequence[int], until: float) -> list[int]:
+        pending = list(slots)
+        while pending:
+            listed = self._execute([("EVAL_RO", _LIST_KEYS, 0, slot, self._move.pipeline) for slot in pending])
+            key_lists = cast("list[tuple[list[bytes], int]]", listed)
+            batches = deque(batch for keys, largest in key_lists for batch in self._split(keys, largest))
+            if not batches:
+                return list(slots)
+            self._send_batches(batches, until)
+            if time.monotonic() >= until:
+                counts = self._execute([parse.count_keys(slot) for slot in slots])
+                return [slot for slot, count in zip(slots, counts, strict=True) if count == 0]
+            pending = [slot for slot, (keys, _) in zip(pending, key_lists, strict=True) if keys]
+        return list(slots)
+
+    def _split(self, keys: list[bytes], largest_bytes: int) -> list[list[bytes]]:
+        """Split the keys of one slot into batches. The source holds a whole batch in one buffer."""
+        if largest_bytes > self._move.max_key_bytes:
+            raise errors.ReplyError(
+                f"a key has grown to {format_bytes(largest_bytes)} since its slot was measured",
+                where=describe_endpoint(self._session.endpoint),
+            )
+        count = max(1, self._move.batch_bytes // max(1, largest_bytes))
+        return [keys[start : start + count] for start in range(0, len(keys), count)]
+
+    def _send_batches(self, batches: deque[list[bytes]], until: float) -> None:
+        """Send single-slot batches, several per pipeline, and adapt the size to limit how long the server blocks."""
+        while batches:
+            keys = batches.popleft()
+            pipeline = [keys[: self._batch_size]]
+            if rest := keys[self._batch_size :]:
+                batches.appendleft(rest)
+            while self._move.pipelined and batches and sum(map(len, pipeline)) + len(batches[0]) <= self._batch_size:
+                pipeline.append(batches.popleft())
+            start = time.monotonic()
+            self._execute([(*self._command_prefix, "KEYS", *batch) for batch in pipeline])
+            took_s = time.monotonic() - start
+            # Network latency does not block the server.
+            busy_s = took_s - self._round_trip_s
+            if busy_s > SLOW_BATCH_S:
+                self._batch_size = max(1, self._batch_size // 2)
+            elif busy_s < FAST_BATCH_S:
+                self._batch_size = min(self._move.pipeline, self._batch_size * 2)
+            if time.monotonic() >= until:
+                return
+
+    def _execute(self, commands: Sequence[Command]) -> list[Reply]:
+        start = time.monotonic()
+        replies = self._session.execute(commands)
+        # The fastest pipeline approximates the network latency; the first one migrates no keys.
+        self._round_trip_s = min(self._round_trip_s, time.monotonic() - start)
+        for reply in replies:
+            if isinstance(reply, errors.ValkeyctlError):
+                raise reply
+        return replies
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Size estimates for the slots to migrate.
+#
+# A server counts keys per slot but reports memory only in total, so the estimate uses its average key size.
+
+
+def outgoing_slots(state: ClusterState) -> Mapping[Member, SlotSet]:
+    """Return the slots that each reachable primary must still migrate to other shards."""
+    outgoing = {member: owned - state.target[member.shard] for member, owned in state.owned.items()}
+    return {member: slots for member, slots in outgoing.items() if slots}
+
+
+def measure_slots(
+    pool: ConnectionPool, outgoing: Mapping[Member, SlotSet], endpoints: Mapping[Member, Endpoint]
+) -> SlotSizes:
+    """Measure the slots in `outgoing`, with one pipeline per member, in parallel. Read-only.
+
+    Does not raise: the slots of a member that times out or rejects the commands are reported as unknown.
+    """
+    keys: dict[int, int] = {}
+    sizes: dict[int, float] = {}
+
+    def query(session: Client) -> tuple[list[int], float]:
+        slots = list(outgoing[session.endpoint.member])
+        result, *counts = session.execute([parse.DATASET, *(parse.count_keys(slot) for slot in slots)])
+        for reply in (result, *counts):
+            if isinstance(reply, errors.ValkeyctlError):
+                raise reply
+        try:
+            return parse.numbers(counts), parse.bytes_per_key(result)
+        except (ValueError, LookupError) as e:
+            raise errors.InvalidReplyError(
+                "cannot parse the key counts", where=describe_endpoint(session.endpoint)
+            ) from e
+
+    sources = {member: endpoints[member] for member in outgoing if member in endpoints}
+    for member, result in pool.each(sources, query).items():
+        if isinstance(result, errors.ValkeyctlError):
+            continue
+        counts, per_key = result
+        keys.update(zip(outgoing[member], counts, strict=True))
+        sizes.update((slot, count * per_key) for slot, count in zip(outgoing[member], counts, strict=True))
+    return SlotSizes(keys, sizes, union(outgoing.values()) - SlotSet.of(sizes))
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The search for large keys. It runs on the source as a read-only script, because a round trip through Python for each
+# key would take longer than the migration.
+
+_SCANS_PER_PIPELINE = 16
+_SLOTS_PER_SCAN = 64
+# In a cluster, SCAN visits the slots in order, and the low 14 bits of its cursor are the slot.
+_SCAN_SLOTS = (
+    _MEASURE_KEY
+    + """
+local cursor, first, last, small = ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
+local lengths = {list = 'LLEN', hash = 'HLEN', set = 'SCARD', zset = 'ZCARD', stream = 'XLEN'}
+local total, large, seen, done = 0, {}, 0, false
+server.call('SELECT', ARGV[1])
+while not done and seen < 1000 do
+  local page = server.call('SCAN', cursor, 'COUNT', 100)
+  cursor, seen = page[1], seen + 100
+  done = cursor == '0' or tonumber(cursor) % 16384 > last
+  for _, key in ipairs(page[2]) do
+    local size = measure(key)
+    local slot = (done or size > small) and server.call('CLUSTER', 'KEYSLOT', key) or first
+    if slot <= last then
+      total = total + size
+      if size > small then
+        local length = lengths[server.call('TYPE', key).ok]
+        large[#large + 1] = {slot, size, size / math.max(1, (length and server.call(length, key) or 1) / 64)}
+      end
+    end
+  end
+end
+return {done and '' or cursor, total, large}
+"""
+)
+
+
+@dataclass(frozen=True)
+class LargeKey:
+    """The large keys of one slot. Sizes are in bytes.
+
+    Attributes:
+        size: The memory usage of the largest key.
+        command: The size of the largest command in an atomic migration, which sends 64 elements per command.
+        slot_size: The memory usage of all keys in the slot.
+    """
+
+    slot: int
+    size: int
+    command: int
+    slot_size: int
+
+
+def find_large_keys(session: Client, databases: Iterable[str], slots: SlotSet, small_bytes: int) -> dict[int, LargeKey]:
+    """Return each of `slots` that has a key above `small_bytes`. Read-only; raises the errors of the server.
+
+    `databases` are names such as "db0". `slot_size` is the size of all of `slots`.
+    """
+    scans = deque(
+        (database.removeprefix("db"), str(first), first, min(end, first + _SLOTS_PER_SCAN - 1))
+        for database in databases
+        for start, end in slots.ranges
+        for first in range(start, end + 1, _SLOTS_PER_SCAN)
+    )
+    total, found = 0, dict[int, tuple[int, int]]()
+    while scans:
+        batch = [scans.popleft() for _ in range(min(_SCANS_PER_PIPELINE, len(scans)))]
+        replies = session.execute([("EVAL_RO", _SCAN_SLOTS, 0, *scan, small_bytes) for scan in batch])
+        for (database, _, first, last), reply in zip(batch, replies, strict=True):
+            if isinstance(reply, errors.ValkeyctlError):
+                raise reply
+            cursor, scanned_bytes, large = cast("tuple[bytes, int, list[list[int]]]", reply)
+            total += scanned_bytes
+            for slot, size, command in large:
+                known_size, known_command = found.get(slot, (0, 0))
+                found[slot] = max(size, known_size), max(command, known_command)
+            if cursor:
+                scans.append((database, cursor.decode(), first, last))
+    return {slot: LargeKey(slot, size, command, total) for slot, (size, command) in found.items()}

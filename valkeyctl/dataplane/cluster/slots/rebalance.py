@@ -1,0 +1,432 @@
+"""Rules for assigning unowned slots and migrating slots between shards."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Mapping, Sequence, Set
+from dataclasses import dataclass, replace
+
+from valkeyctl.dataplane.cluster.membership import knows
+from valkeyctl.dataplane.cluster.replicas import gossip_allows_migration, in_sync
+from valkeyctl.dataplane.cluster.shards import ALLOW_DATA_LOSS_HINT, Shard, recovery_hint
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
+from valkeyctl.dataplane.cluster.slots.open_slots import (
+    MigrationRoles,
+    knows_its_slots,
+    other_databases_problem,
+    slots_in_transit,
+)
+from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
+from valkeyctl.dataplane.errors import WaitReason
+from valkeyctl.dataplane.info import minor_version
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.reconcile.plan import Blocked, PlanBuilder
+from valkeyctl.dataplane.reconcile.steps import (
+    Action,
+    AssignSlots,
+    DropSlots,
+    MigrateKeys,
+    MigrateSlots,
+    ResetNode,
+    SetEpoch,
+    Wait,
+    format_slots,
+)
+from valkeyctl.dataplane.view import NodeView
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Slot ownership: resolve conflicting claims and assign unowned slots. These rules move no keys.
+
+
+def resolve_slot_conflicts(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
+    """Resolve conflicting claims by dropping that of a node without keys. Block if both sides hold keys."""
+    for first, other, slots in state.conflicts:
+        if first.keys and other.keys:
+            builder.block(
+                f"{first.member} and {other.member} are not connected, both claim slots {slots}, and both hold keys",
+                "Inspect both nodes, and run FLUSHALL on the one whose keys you do not need.",
+                first.member,
+                other.member,
+            )
+        else:
+            loser = min(
+                first, other, key=lambda n: (n.keys, state.target[n.member.shard] & slots == slots, n.config_epoch)
+            )
+            builder.add(DropSlots(loser.member, slots))
+    for shard in shards:
+        for node in shard.nodes:
+            if shard.primary is None or node is shard.primary or node.member not in state.owned:
+                continue
+            # If the second owner holds keys, its slots are migrated to the primary instead.
+            if not node.keys and not node.running_jobs and not state.conflicts:
+                builder.add(DropSlots(node.member, state.owned[node.member]))
+
+
+def assignable(state: ClusterState, shards: Sequence[Shard], shard: Shard) -> SlotSet:
+    """Return the unowned slots that may be assigned to the shard's primary now."""
+    if _all_volumes_are_empty(state) or state.must_wait_for:
+        return EMPTY
+    return state.target[shard.index] & _unowned_slots(state, shards)
+
+
+def assign_slots(
+    state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action], *, excluded: Set[Member]
+) -> None:
+    """Plan the assignment of unowned slots to each shard's primary, except for the members in `excluded`.
+
+    Never assigns slots that a missing member may own or that a replica of a lost owner may take over. Slots whose data
+    may be permanently lost require `allowDataLoss`.
+    """
+    if _all_volumes_are_empty(state):
+        _block_on_empty_volumes(state, builder)
+        return
+    if state.forgotten:
+        _block_on_emptied_shards(state, builder)
+    unowned = _unowned_slots(state, shards)
+    epoch = state.newest_epoch
+    for shard in shards:
+        slots = state.target[shard.index] & unowned
+        if shard.waits_for:
+            builder.wait(state.spec.shard_members(shard.index)[0], shard.waits_for)
+        if shard.problem is not None:
+            builder.problems.append(shard.problem)
+        if not slots or shard.primary is None:
+            continue
+        if state.must_wait_for:
+            names = ", ".join(map(str, state.must_wait_for))
+            late = state.spec.formed and all(
+                state.missing_for(member, MISSING_MEMBER_TIMEOUT_S) for member in state.must_wait_for
+            )
+            hint = "; to continue without it, set `allowDataLoss: true`" if late else ""
+            builder.wait(shard.primary.member, f"{names} responds: it may own slots {slots}{hint}")
+            continue
+        primary = shard.primary
+        if primary.member in excluded:
+            continue
+        if not primary.peers and primary.config_epoch == 0:
+            epoch += 1
+            builder.add(SetEpoch(primary.member, epoch))
+            builder.add(AssignSlots(primary.member, slots, lost=state.spec.formed))
+        else:
+            lost = bool(slots & union(state.lost.values()))
+            _assign_in_a_cluster(primary, slots, state.view.member_of_id, builder, lost=lost)
+
+
+def _unowned_slots(state: ClusterState, shards: Sequence[Shard]) -> SlotSet:
+    if state.foreign_nodes:
+        return EMPTY  # A foreign node may own some: peers ignore its claim if they know an owner with a newer epoch.
+    given_up = frozenset[str]().union(*(shard.abandoned_ids for shard in shards))
+    return (state.free - state.forgotten) | union(state.lost[node_id] for node_id in given_up)
+
+
+def _all_volumes_are_empty(state: ClusterState) -> bool:
+    return state.spec.formed and state.spec.persistent and not state.spec.accept_data_loss and state.all_empty
+
+
+def _block_on_empty_volumes(state: ClusterState, builder: PlanBuilder[Action]) -> None:
+    """Block when all PVCs are empty. PVCs outlive Pods, so the user needs to know that something happened to them."""
+    if state.view.missing:
+        for member in state.view.missing:
+            builder.wait(member, "it responds: the volumes of all other members are empty")
+        return
+    builder.block(
+        "the instance was Ready before, but all its volumes are empty: its data is gone",
+        "Restore the volumes, or set `allowDataLoss: true` for the instance to recreate it empty.",
+    )
+
+
+def _block_on_emptied_shards(state: ClusterState, builder: PlanBuilder[Action]) -> None:
+    """Block when a shard came back empty and its former owner was removed with `CLUSTER FORGET`."""
+    names = " and ".join(f"shard {index}" for index in state.emptied)
+    builder.block(
+        f"slots {state.forgotten} have no owner, and {names} restarted without data: their keys are gone",
+        f"{recovery_hint(state)} {ALLOW_DATA_LOSS_HINT}",
+        *(member for index in state.emptied for member in state.spec.shard_members(index)),
+    )
+
+
+def _assign_in_a_cluster(
+    primary: NodeView, slots: SlotSet, owners: Container[str], builder: PlanBuilder[Action], *, lost: bool
+) -> None:
+    """Assign the slots that the primary considers free, and drop its outdated records of live owners."""
+    stale = {node_id: peer.slots & slots for node_id, peer in primary.peers.items() if peer.slots.bits & slots.bits}
+    outdated = union(believed for node_id, believed in stale.items() if node_id in owners)
+    if outdated:
+        builder.add(DropSlots(primary.member, outdated))
+    ready = slots - union(stale.values())
+    if ready:
+        builder.add(AssignSlots(primary.member, ready, raise_epoch=True, lost=lost))
+    if stale:
+        builder.symptom(primary.member, f"it forgets the former owner of slots {union(stale.values())}")
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Reset empty members whose node ID may be banned, before they get their first slots.
+#
+# CLUSTER FORGET bans an ID for a minute, and the ban spreads by gossip: each receiver drops the node and its slots. A
+# banned node looks like any other (see `shards.NewNodeTracker`), because it keeps sending MEET and is known until the
+# next ping. Slots assigned in that window would vanish from the other nodes' tables and go unserved. An empty node
+# loses nothing in a reset, so it gets a new ID whenever there is doubt.
+
+
+def reset_banned_nodes(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> Set[Member]:
+    """Plan a reset for members that are about to get their first slots under an ID that may be banned.
+
+    Returns those members. They must get no slots and no `CLUSTER MEET` before the reset.
+    """
+    primaries = ((shard, shard.primary) for shard in shards if shard.primary is not None)
+    to_reset = {
+        node.member for shard, node in primaries if _may_be_banned(state, node) and _takes_slots(state, shards, shard)
+    }
+    for member in sorted(to_reset):
+        builder.add(ResetNode(member))
+    return to_reset
+
+
+def _takes_slots(state: ClusterState, shards: Sequence[Shard], shard: Shard) -> bool:
+    """Return whether the shard is about to get slots, by assignment or migration."""
+    from_others = (
+        state.spec.allow_migration and not state.conflicts and state.target[shard.index] & union(state.owned.values())
+    )
+    return bool(from_others or assignable(state, shards, shard))
+
+
+def _may_be_banned(state: ClusterState, node: NodeView) -> bool:
+    """Return whether the node and its replicas are empty, and its ID was in the cluster before this run saw it."""
+    if node.fresh or not node.is_empty:
+        return False
+    if any(other.primary_id == node.node_id and other.keys for other in state.nodes.values()):
+        return False
+    entries = [peer for other in state.nodes.values() if (peer := other.peers.get(node.node_id)) is not None]
+    return bool(entries or node.peers) and not any(peer.slots for peer in entries)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Slot migration between live shards: as few slots as possible, directly to their target, from several sources at once.
+#
+# A target must be serving, be known to all nodes and, if replicas are configured, have one in sync. A new shard is
+# therefore completed before it gets slots, and a leaving shard is drained before it is removed. The replica is not
+# required if it cannot be scheduled until the leaving members are gone (`Spec.no_spare_capacity`).
+#
+# No node is a source and a target at the same time. A target raises its epoch, which overrides all older claims. If it
+# had just migrated slots away and not yet learned of their new owner, it would reclaim them without their keys.
+#
+# Shards that swap slots alternate in small parts, so that neither has to hold the data of both. In a key-by-key
+# migration, a shard without slots first gets a single slot, which limits the damage if it loses its primary.
+#
+# A running atomic migration is never canceled, even if it is no longer wanted; it finishes, and its slots migrate back.
+# A cancellation during the ownership change lets the source accept writes that are then lost.
+
+MAX_KEYS_PER_JOB = 500_000
+"""The approximate key limit of one atomic migration. A failed job restarts from zero, and progress shows per job."""
+MAX_BYTES_PER_JOB = 1 << 30
+"""The approximate byte limit of one atomic migration. Servers send large values at about 100 MB/s."""
+SWAP_DIVISOR = 8
+"""A shard that is both a target and a source receives 1/SWAPPED_PART of its slot count at a time, or what it lacks."""
+MAX_OPEN_SLOTS, MIN_OPEN_SLOTS = 1024, 8
+"""The bounds on the number of slots that one key-by-key migration opens at a time."""
+MAX_OPEN_KEYS = 20_000
+"""The approximate number of keys in those open slots, which keeps each slot open only briefly."""
+
+
+@dataclass(frozen=True)
+class Transfer:
+    """Slots to migrate from `source` to `target`. `begun` is the subset that is already open."""
+
+    source: NodeView
+    target: NodeView
+    slots: SlotSet
+    begun: SlotSet
+
+
+def migrate_slots(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
+    """Plan the migration of slots that are on the wrong live shard, and wait for running atomic migrations."""
+    if state.conflicts:
+        return
+    transfers = list(_transfers(state, shards))
+    builder.slots_to_migrate = union(transfer.slots for transfer in transfers)
+    for node in state.view.nodes.values():
+        for job in node.running_jobs:
+            builder.wait(
+                node.member,
+                f"{format_slots(job.slots)} finish migrating to {state.view.member_of_id.get(job.other_id, 'a node')}",
+            )
+    if not state.spec.allow_migration:
+        _block_on_misplaced_slots(transfers, builder)
+        return
+    roles = MigrationRoles.of(state, builder)
+    # Started migrations go first, then the sources with the most excess slots.
+    excess = {
+        transfer.source.member: len(transfer.source.slots) - len(state.target[transfer.source.member.shard])
+        for transfer in transfers
+    }
+    for transfer in sorted(transfers, key=lambda transfer: (not transfer.begun, -excess[transfer.source.member])):
+        wait = _target_not_ready(state, shards, transfer)
+        if wait is not None:
+            builder.symptoms.append(wait)
+            continue
+        if not gossip_allows_migration(state, transfer.source, transfer.target, transfer.slots, builder):
+            continue
+        if not roles.allow(transfer.source, transfer.target, state.spec.migration.max_parallel):
+            builder.symptom(
+                transfer.target.member,
+                f"{transfer.source.member} can start migrating {len(transfer.slots)} slots to it",
+            )
+            continue
+        step = _migration_step(
+            state, _limit_swap(transfer, excess) if transfer.target.member in excess else transfer, builder
+        )
+        if step is not None:
+            builder.add(step)
+
+
+def _transfers(state: ClusterState, shards: Sequence[Shard]) -> Iterator[Transfer]:
+    """Yield the required migrations. Skips slots whose target shard has no primary yet."""
+    targets = {shard.index: shard.primary for shard in shards if shard.primary is not None}
+    for member in sorted(state.owned):
+        source = state.nodes[member]
+        for shard, wanted in enumerate(state.target):
+            slots, target = state.owned[member] & wanted, targets.get(shard)
+            if slots and target is not None and target is not source:
+                yield Transfer(source, target, slots, slots_in_transit(state, source, target) & slots)
+
+
+def _block_on_misplaced_slots(transfers: Sequence[Transfer], builder: PlanBuilder[Action]) -> None:
+    if not transfers:
+        return
+    summary = ", ".join(f"{len(t.slots)} from {t.source.member} to {t.target.member}" for t in transfers[:4])
+    more = f" and {len(transfers) - 4} more" if len(transfers) > 4 else ""
+    builder.block(
+        f"{sum(len(t.slots) for t in transfers)} slots are not on their desired shard: {summary}{more}",
+        "Run `pulumi up` to migrate them.",
+        *dict.fromkeys(t.source.member for t in transfers),
+    )
+
+
+def _target_not_ready(state: ClusterState, shards: Sequence[Shard], transfer: Transfer) -> Wait | None:
+    """Return the condition to wait for before the target primary may receive slots, or None if there is none."""
+    target = transfer.target
+    if not all(knows(node, target) and knows(target, node) for node in state.nodes.values() if node is not target):
+        return Wait(target.member, "all nodes are connected to it, before it receives slots")
+    if target.is_empty and not target.fresh:
+        return Wait(target.member, "it has a node ID that cannot be banned, before it receives slots")
+    if not knows_its_slots(state, target):
+        return Wait(target.member, "it learns the new owners of its former slots")
+    if not target.state_ok:
+        return Wait(target.member, "it reports cluster_state:ok, before it receives slots")
+    shard = next(shard for shard in shards if shard.primary is target)
+    synced_replicas = [node for node in shard.nodes if node is not target and in_sync(node, target)]
+    if state.spec.replicas and not synced_replicas and not _frees_capacity(state, transfer):
+        return Wait(target.member, "it has a replica in sync, before it receives slots", WaitReason.REPLICA_SYNC)
+    return None
+
+
+def _frees_capacity(state: ClusterState, transfer: Transfer) -> bool:
+    """Return whether the source must leave before the target's replicas, which are all missing, can be scheduled."""
+    if not state.spec.no_spare_capacity or transfer.source.member.shard < state.spec.shards:
+        return False
+    members = state.spec.shard_members(transfer.target.member.shard)
+    return all(
+        state.missing_for(member, MISSING_MEMBER_TIMEOUT_S) for member in members if member != transfer.target.member
+    )
+
+
+def _limit_swap(transfer: Transfer, excess: Mapping[Member, int]) -> Transfer:
+    """Limit a transfer to a target that is also a source. `excess` is each source's number of excess slots."""
+    limit = max(1, len(transfer.target.slots) // SWAP_DIVISOR, -excess[transfer.target.member])
+    return replace(transfer, slots=transfer.begun or transfer.slots.lowest(limit))
+
+
+def _migration_step(state: ClusterState, transfer: Transfer, builder: PlanBuilder[Action]) -> Action | None:
+    atomic = transfer.source.supports_atomic_migration and transfer.target.supports_atomic_migration
+    method = state.spec.migration.method
+    if method == "atomic" and not atomic:
+        builder.block(
+            f"{transfer.source.member} and {transfer.target.member} cannot migrate slots atomically: that requires "
+            f"Valkey 9.0, but they run {transfer.source.version} and {transfer.target.version}",
+            "Set `migration: {method: auto}`, or upgrade first.",
+            transfer.source.member,
+            transfer.target.member,
+        )
+        return None
+    if not atomic or method == "keys" or transfer.begun:
+        if problem := other_databases_problem((transfer.source, transfer.target)) or _version_conflict(state, transfer):
+            builder.problems.append(problem)
+            return None
+        return _key_by_key_step(state, transfer, open_only=atomic and method != "keys")
+    return _atomic_step(transfer, builder)
+
+
+def _version_conflict(state: ClusterState, transfer: Transfer) -> Blocked | None:
+    """Return `Blocked` if the source runs Valkey 9 or later and the older target cannot read its keys, else None.
+
+    An upgrade migrates no slots until the rollout has finished (`Spec.keep_slots`), so this happens only if the spec
+    has the older version.
+    """
+    source, target = transfer.source, transfer.target
+    if not source.supports_atomic_migration or target.supports_atomic_migration:
+        return None
+    return Blocked(
+        f"{source.member} runs Valkey {source.version} and {target.member} runs {target.version}, which cannot "
+        "read the keys of a newer server",
+        f'Run `pulumi up` with `version: "{minor_version(source.version)}"` and `shards: {state.spec.shards}`. '
+        "It upgrades "
+        "all members first and then migrates the slots.",
+        (source.member, target.member),
+    )
+
+
+def _atomic_step(transfer: Transfer, builder: PlanBuilder[Action]) -> Action | None:
+    """Return the next atomic migration, or None if one to this target is running or none can start.
+
+    The server rejects a migration while it has open slots. It also rejects slots that are part of another running
+    migration, which may be to a node whose failure it has not detected yet.
+    """
+    source, target = transfer.source, transfer.target
+    if any(job.other_id == target.node_id for job in source.running_jobs):
+        return None
+    if source.migrating or target.importing or source.importing:
+        builder.symptom(source.member, "its open slots are closed, before it migrates others")
+        return None
+    free = transfer.slots - union(job.slots for job in source.running_jobs)
+    if not free:
+        return None
+    count = max(1, len(source.slots))
+    limit_by_keys = MAX_KEYS_PER_JOB * count // max(1, source.keys)
+    limit_by_bytes = MAX_BYTES_PER_JOB * count // max(1, source.dataset_bytes)
+    slots = free.lowest(max(1, _floor_power_of_two(min(limit_by_keys, limit_by_bytes))))
+    return MigrateSlots(
+        source.member, target.member, target.node_id, slots, first=not target.slots, untouched=_is_untouched(target)
+    )
+
+
+def _is_untouched(target: NodeView) -> bool:
+    """Return whether the node owns no slots and is not receiving any."""
+    return not (target.slots or target.importing or target.is_migrating_slots)
+
+
+def _floor_power_of_two(count: int) -> int:
+    """Round down to a power of two.
+
+    This keeps a step identical across passes while clients write, so that its failures can be counted.
+    """
+    return 1 << (count.bit_length() - 1) if count else 0
+
+
+def _key_by_key_step(state: ClusterState, transfer: Transfer, *, open_only: bool) -> Action:
+    """Return a `MigrateKeys` step for the open slots and, unless `open_only` is set, a limited number of new ones."""
+    source, target = transfer.source, transfer.target
+    limit_by_keys = _floor_power_of_two(MAX_OPEN_KEYS * max(1, len(source.slots)) // max(1, source.keys))
+    limit = min(MAX_OPEN_SLOTS, max(MIN_OPEN_SLOTS, limit_by_keys)) if target.slots else 1
+    more = 0 if open_only else max(0, limit - len(transfer.begun))
+    slots = transfer.begun | (transfer.slots - transfer.begun).lowest(more)
+    return MigrateKeys(
+        source.member,
+        source.node_id,
+        target.member,
+        target.node_id,
+        slots,
+        begun=transfer.begun,
+        first=not target.slots,
+        untouched=_is_untouched(target),
+        pipeline=state.spec.migration.pipeline,
+    )

@@ -1,0 +1,1 @@
+"""Connections to Valkey servers: the client, its pool and TLS."""

@@ -1,0 +1,354 @@
+"""Reusable connections to members, parallel requests, and tracking of how long a member has been missing."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from typing import Generic, Protocol, Self, TypeVar
+
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.connection.client import Client, Credentials, Dialer
+from valkeyctl.dataplane.info import DiskProblem, parse_config_get
+from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
+from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Parallel calls with a concurrency limit and a timeout.
+
+Key = TypeVar("Key")
+Result = TypeVar("Result")
+
+
+def fan_out(
+    keys: Iterable[Key],
+    work: Callable[[Key], Result],
+    *,
+    max_parallel: int,
+    timeout_s: float,
+    on_timeout: Callable[[Key], Result],
+) -> Mapping[Key, Result]:
+    """Call `work(key)` for every key, at most `max_parallel` at a time, and return the results in key order.
+
+    `work` must not raise. Each call has `timeout_s` from its own start. After that, its result is `late(key)` and its
+    daemon thread is abandoned, so one unresponsive server delays neither the other calls nor process exit. `on_timeout`
+    should unblock that thread, e.g. by closing its connection.
+    """
+    wanted = list(keys)
+    waiting, started, done = deque(wanted), dict[Key, float](), dict[Key, Result]()
+    lock = threading.Condition()
+
+    def worker() -> None:
+        while True:
+            with lock:
+                if not waiting:
+                    return
+                key = waiting.popleft()
+                started[key] = time.monotonic()
+            result = work(key)
+            with lock:
+                if key in done:  # timed out, and another worker has replaced this one
+                    return
+                done[key] = result
+                del started[key]
+                lock.notify()
+
+    def start() -> None:
+        threading.Thread(target=worker, daemon=True).start()
+
+    for _ in range(min(max_parallel, len(wanted))):
+        start()
+    with lock:
+        while len(done) < len(wanted):
+            now = time.monotonic()
+            for key in [key for key, start_time in started.items() if now - start_time >= timeout_s]:
+                done[key] = on_timeout(key)
+                del started[key]
+                if waiting:
+                    start()
+            if len(done) < len(wanted):
+                lock.wait(max(0.001, min(started.values(), default=now) + timeout_s - now))
+    return {key: done[key] for key in wanted}
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Connections that outlive an observation, so that a reconcile connects to each member only once.
+
+
+class ConnectionPool:
+    """A context manager with at most one connection per member, opened on first use and reopened after a failure."""
+
+    def __init__(self, dialer: Dialer, *, timeout_s: float, max_parallel: int) -> None:
+        """Create an empty pool. `timeout_s` limits connecting, each reply, and one member's whole part of `each`."""
+        self._dialer = dialer
+        self._timeout_s = timeout_s
+        self._max_parallel = max_parallel
+        self._idle: dict[Member, Client] = {}
+        self._busy: dict[Member, Client] = {}
+        self._lock = threading.Lock()
+        self._slow_pools: dict[int, ConnectionPool] = {}
+
+    @property
+    def credentials(self) -> Credentials:
+        """Return the dialer's credentials, which `MIGRATE` needs to authenticate to its target."""
+        return self._dialer.credentials
+
+    def slow_pool(self, timeout_s: float, lane: int = 0) -> ConnectionPool:
+        """Return a child pool for slow commands. It is created on first use and closed with this pool.
+
+        Each `lane` has its own connections, for commands that a server runs serially per connection. Only the first
+        call for a lane sets `timeout_s`.
+        """
+        with self._lock:
+            if lane not in self._slow_pools:
+                self._slow_pools[lane] = ConnectionPool(
+                    self._dialer, timeout_s=timeout_s, max_parallel=self._max_parallel
+                )
+            return self._slow_pools[lane]
+
+    def each(
+        self,
+        endpoints: Mapping[Member, Endpoint],
+        query: Callable[[Client], Result],
+    ) -> Mapping[Member, Result | errors.ValkeyctlError]:
+        """Call `query` for all members in parallel and return each member's result or the error that it raised.
+
+        A connection that failed is closed, and reopened by the next call.
+        """
+
+        def one(member: Member) -> Result | errors.ValkeyctlError:
+            try:
+                session = self._acquire(endpoints[member])
+            except errors.ValkeyctlError as e:
+                return e
+            try:
+                result = query(session)
+            except errors.ValkeyctlError as e:
+                self._discard(session)
+                return e
+            self._release(session)
+            return result
+
+        def late(member: Member) -> errors.ValkeyctlError:
+            self._abort(member)
+            return errors.ReplyTimeoutError(
+                f"no reply within {self._timeout_s:g} s", where=describe_endpoint(endpoints[member])
+            )
+
+        return fan_out(endpoints, one, max_parallel=self._max_parallel, timeout_s=self._timeout_s, on_timeout=late)
+
+    def close(self) -> None:
+        """Close all connections, including those of the child pools."""
+        with self._lock:
+            sessions = [*self._idle.values(), *self._busy.values()]
+            self._idle.clear()
+            self._busy.clear()
+            slow_pools, self._slow_pools = self._slow_pools, {}
+        for pool in slow_pools.values():
+            pool.close()
+        for session in sessions:
+            session.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _acquire(self, endpoint: Endpoint) -> Client:
+        with self._lock:
+            session = self._idle.pop(endpoint.member, None)
+        if session is not None and session.endpoint != endpoint:
+            session.close()
+            session = None
+        if session is None:
+            session = Client(endpoint, self._dialer, self._timeout_s)
+        with self._lock:
+            self._busy[endpoint.member] = session
+        return session
+
+    def _release(self, session: Client) -> None:
+        """Keep a session for reuse, or close it if it timed out: a newer session may have replaced it."""
+        with self._lock:
+            is_current = self._is_current(session)
+            if is_current:
+                self._idle[session.endpoint.member] = self._busy.pop(session.endpoint.member)
+        if not is_current:
+            session.close()
+
+    def _discard(self, session: Client) -> None:
+        """Close a failed session without removing a newer session that replaced it after a timeout."""
+        with self._lock:
+            if self._is_current(session):
+                del self._busy[session.endpoint.member]
+        session.close()
+
+    def _is_current(self, session: Client) -> bool:
+        return self._busy.get(session.endpoint.member) is session
+
+    def _abort(self, member: Member) -> None:
+        """Close the session of a member that timed out, which makes the thread that uses it fail."""
+        with self._lock:
+            session = self._busy.pop(member, None)
+        if session is not None:
+            session.close()
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# One observation in any topology: timeouts, and the outcome of a query that failed.
+
+TIMEOUT_S = 2.0
+#: A longer timeout for results that are shown to the user, so that a briefly busy server is not reported as down.
+STATUS_TIMEOUT_S = 4.0
+MAX_PARALLEL = 32
+_STOPS_WRITES = "stop-writes-on-bgsave-error"
+
+ObservedT = TypeVar("ObservedT")
+
+_REASONS: tuple[tuple[type[errors.ValkeyctlError], UnreachableReason], ...] = (
+    (errors.AuthFailedError, UnreachableReason.AUTH_FAILED),
+    (errors.NoPermissionError, UnreachableReason.NO_PERMISSION),
+    (errors.LoadingError, UnreachableReason.LOADING),
+    (errors.BusyError, UnreachableReason.BUSY),
+    (errors.TooManyClientsError, UnreachableReason.TOO_MANY_CLIENTS),
+    (errors.ReplyError, UnreachableReason.ERROR_REPLY),
+    (errors.InvalidReplyError, UnreachableReason.INVALID_REPLY),
+    (errors.ReplyTimeoutError, UnreachableReason.TIMEOUT),
+    (errors.NotListeningError, UnreachableReason.NOT_LISTENING),
+    (errors.ConnectFailedError, UnreachableReason.CONNECT_FAILED),
+)
+
+
+_TRANSIENT_REASONS = (UnreachableReason.TIMEOUT, UnreachableReason.CONNECT_FAILED, UnreachableReason.NOT_LISTENING)
+"""Failures that an immediate retry may resolve."""
+
+
+class _Observer(Protocol):
+    @property
+    def outcomes(self) -> Mapping[Member, object]: ...
+
+
+ViewT = TypeVar("ViewT", bound=_Observer)
+
+
+def observe_with_retry(once: Callable[[], ViewT]) -> ViewT:
+    """Call `once` to observe, and retry it once if any member timed out or could not be connected to."""
+    view = once()
+    transient = (
+        outcome
+        for outcome in view.outcomes.values()
+        if isinstance(outcome, Unreachable) and outcome.reason in _TRANSIENT_REASONS
+    )
+    return once() if any(transient) else view
+
+
+def confirm_disk_problem(session: Client, problem: str) -> str:
+    """Return the disk `problem` from INFO, or "" if it is a failed RDB save that does not block writes.
+
+    INFO does not include `save` or `stop-writes-on-bgsave-error`, so they are queried after a failed RDB save.
+    """
+    if problem != DiskProblem.RDB_SAVE_FAILED:
+        return problem
+    reply = session.execute([("CONFIG", "GET", "save", _STOPS_WRITES)])[0]
+    settings = parse_config_get(reply) if isinstance(reply, list) else {}
+    return "" if settings.get("save") == "" or settings.get(_STOPS_WRITES) == "no" else problem
+
+
+def outcome_of(
+    member: Member, queried: Mapping[Member, Endpoint], results: Mapping[Member, ObservedT | errors.ValkeyctlError]
+) -> ObservedT | Unreachable | Absent:
+    """Return a member's outcome in any topology, given the `queried` endpoints and their `results`."""
+    outcome = results.get(member)
+    if outcome is None:
+        return Absent(member)
+    if isinstance(outcome, errors.ValkeyctlError):
+        return unreachable(queried[member], outcome)
+    return outcome
+
+
+def unreachable(endpoint: Endpoint, error: errors.ValkeyctlError) -> Unreachable:
+    """Return the outcome for a member whose query failed with `error`."""
+    why = next((why for kind, why in _REASONS if isinstance(error, kind)), UnreachableReason.ERROR_REPLY)
+    return Unreachable(
+        endpoint, why, str(error), cause=error.message if error.where == describe_endpoint(endpoint) else ""
+    )
+
+
+def still_loading(endpoint: Endpoint) -> Unreachable:
+    """Return the outcome for a server whose INFO reports that it is still loading its AOF or RDB."""
+    return unreachable(
+        endpoint, errors.LoadingError("the server is still loading its dataset", where=describe_endpoint(endpoint))
+    )
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Repeated observation: cached discovery, backoff after timeouts, and the duration of outages.
+
+DISCOVERY_TTL_S, DISCOVERY_TTL_WHEN_MISSING_S = 0.5, 0.2
+"""How long discovery results are cached, so that fast passes do not query the API server 50 times a second."""
+TIMEOUT_BACKOFF_S = 2.0
+"""How long a member is skipped after a timeout, so that it does not slow down every pass."""
+
+NodeT = TypeVar("NodeT")
+
+
+class MemberTracker(Generic[NodeT]):
+    """An observer that tracks the members of any topology across passes. Not thread-safe."""
+
+    def __init__(
+        self,
+        discovery: EndpointSource,
+        query: Callable[[Mapping[Member, Endpoint]], Mapping[Member, NodeT | Unreachable | Absent]],
+        *,
+        missing_since: Mapping[Member, float] | None = None,
+    ) -> None:
+        """Create a tracker.
+
+        Args:
+            discovery: Discovers the endpoints.
+            query: Observes the given endpoints once and returns an outcome for every relevant member.
+            missing_since: The monotonic time since which the caller knows members to be continuously missing. Applies
+                to those that are still missing in the first observation.
+        """
+        self._discovery = discovery
+        self._query = query
+        self._missing_since = dict(missing_since or {})
+        self._timed_out: dict[Member, tuple[Unreachable, float]] = {}
+        self._loading: dict[Member, float] = {}
+        self._discovered_at = float("-inf")
+        self.endpoints: Mapping[Member, Endpoint] = {}
+
+    def observe(self) -> Mapping[Member, NodeT | Unreachable | Absent]:
+        """Observe all members once and set `for_s` on the missing ones. Raises what `directory` raises."""
+        now = time.monotonic()
+        if now - self._discovered_at >= (DISCOVERY_TTL_WHEN_MISSING_S if self._missing_since else DISCOVERY_TTL_S):
+            self.endpoints, self._discovered_at = self._discovery(), now
+        skipped = {
+            member: outcome
+            for member, (outcome, until) in self._timed_out.items()
+            if now < until and self.endpoints.get(member) == outcome.endpoint
+        }
+        observed = self._query(
+            {member: endpoint for member, endpoint in self.endpoints.items() if member not in skipped}
+        )
+        self._timed_out = {member: entry for member, entry in self._timed_out.items() if member in skipped}
+        for member, outcome in observed.items():
+            if isinstance(outcome, Unreachable) and outcome.reason is UnreachableReason.TIMEOUT:
+                self._timed_out[member] = (outcome, time.monotonic() + TIMEOUT_BACKOFF_S)
+        return {member: self._with_duration(member, outcome) for member, outcome in {**observed, **skipped}.items()}
+
+    def _with_duration(self, member: Member, outcome: NodeT | Unreachable | Absent) -> NodeT | Unreachable | Absent:
+        if not isinstance(outcome, Absent | Unreachable):
+            self._missing_since.pop(member, None)
+            return outcome
+        now = time.monotonic()
+        since = self._missing_since.setdefault(member, now)
+        if isinstance(outcome, Unreachable) and outcome.reason is UnreachableReason.LOADING:
+            self._loading[member] = now
+        else:
+            # A loading server is about to return. Counting that time as an outage could trigger a failover without its
+            # data.
+            since = max(since, self._loading.get(member, since))
+        return replace(outcome, for_s=now - since)

@@ -1,0 +1,170 @@
+"""The result types of all planners: done, blocked, or the steps of one pass."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import ClassVar, Generic, Protocol, TypeAlias, TypeVar
+
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
+from valkeyctl.dataplane.errors import WaitReason
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
+
+WAIT_FOR_REPLACEMENT = "a replica has its data and its Pod is replaced"
+"""The text of the wait for a member whose endpoint is `leaving`."""
+
+
+class PlanStep(Protocol):
+    """A plan step of any topology: an immutable record with a target member and a description.
+
+    See `steps.BaseStep` for `retry_after_s` and `confirm_after_s`.
+    """
+
+    retry_after_s: ClassVar[float]
+    confirm_after_s: ClassVar[float]
+
+    @property
+    def member(self) -> Member:
+        """Return the member that the step is applied to."""
+        ...
+
+    def describe(self) -> str:
+        """Return a one-line description, for display only."""
+        ...
+
+    def completed(self) -> CompletedStep:
+        """Return the record that reports this step as applied."""
+        ...
+
+    def __hash__(self) -> int: ...
+
+
+StepT = TypeVar("StepT", bound=PlanStep)
+
+
+@dataclass(frozen=True)
+class Done:
+    """The plan when every node is in the desired state."""
+
+
+@dataclass(frozen=True)
+class Blocked:
+    """The plan when no safe step is left and the user must act.
+
+    Attributes:
+        reason: Why the reconcile cannot continue.
+        remedy: What the user can do.
+        members: The affected members.
+        grace_s: Seconds within which another process may resolve the problem without the user.
+    """
+
+    reason: str
+    remedy: str
+    members: tuple[Member, ...] = ()
+    grace_s: float = 0.0
+
+
+@dataclass(frozen=True)
+class Steps(Generic[StepT]):
+    """The plan for one pass: steps to apply now and conditions to wait for. Applying any subset is safe.
+
+    Attributes:
+        blocked: The problem that will remain for the user after everything else is done.
+        slots_to_migrate: The slots that must still migrate between live shards. Always empty outside a cluster.
+    """
+
+    actions: tuple[StepT, ...]
+    waits: tuple[Wait, ...] = ()
+    blocked: Blocked | None = None
+    slots_to_migrate: SlotSet = EMPTY
+
+    @property
+    def steps(self) -> tuple[StepT | Wait, ...]:
+        """Return the actions followed by the waits."""
+        return (*self.actions, *self.waits)
+
+    def describe(self) -> tuple[str, ...]:
+        """Return one line per action and wait, for display only."""
+        return tuple(step.describe() for step in self.steps)
+
+
+Plan: TypeAlias = Done | Blocked | Steps[StepT]
+
+
+@dataclass(frozen=True)
+class PlanLine:
+    """One line of a plan in `status` or a preview. `text` is for display only; code uses the other fields.
+
+    `blocked` is set if the line reports why the plan cannot finish, and `wait_reason` if it reports a `Wait`.
+    """
+
+    text: str
+    blocked: Blocked | None = None
+    wait_reason: WaitReason | None = None
+
+
+def lines_of(planned: Plan[StepT]) -> tuple[PlanLine, ...]:
+    """Describe a plan's steps for display, followed by what blocks it, if anything. Empty if the plan is Done."""
+    if isinstance(planned, Blocked):
+        return (PlanLine(f"fail: {planned.reason}. {planned.remedy}".rstrip(". ") + ".", blocked=planned),)
+    if isinstance(planned, Steps):
+        steps = planned.steps
+        lines = (
+            PlanLine(step.describe(), wait_reason=step.reason if isinstance(step, Wait) else None) for step in steps
+        )
+        return (*lines, *(lines_of(planned.blocked) if planned.blocked else ()))
+    return ()
+
+
+@dataclass
+class PlanBuilder(Generic[StepT]):
+    """A collector for the results of a planner's rules.
+
+    Attributes:
+        actions: Steps that can be applied now.
+        waits: Conditions that will be reached without a command.
+        symptoms: Conditions that follow once everything else is fixed. Unlike waits, they do not delay `Blocked`.
+        problems: Problems that the user must resolve.
+        slots_to_migrate: The slots that must still migrate between live shards.
+    """
+
+    actions: list[StepT] = field(default_factory=list[StepT])
+    waits: list[Wait] = field(default_factory=list[Wait])
+    symptoms: list[Wait] = field(default_factory=list[Wait])
+    problems: list[Blocked] = field(default_factory=list[Blocked])
+    slots_to_migrate: SlotSet = EMPTY
+
+    def add(self, step: StepT) -> None:
+        """Add a step that can be applied now."""
+        self.actions.append(step)
+
+    def wait(self, member: Member, what: str, reason: WaitReason = WaitReason.OTHER) -> None:
+        """Add a condition that will be reached without a command."""
+        self.waits.append(Wait(member, what, reason))
+
+    def symptom(self, member: Member, what: str, reason: WaitReason = WaitReason.OTHER) -> None:
+        """Add a condition that follows once everything else is fixed."""
+        self.symptoms.append(Wait(member, what, reason))
+
+    def block(self, reason: str, remedy: str, *members: Member) -> None:
+        """Add a problem that the user must resolve."""
+        self.problems.append(Blocked(reason, remedy, members))
+
+    def plan(self) -> Plan[StepT]:
+        """Return the plan for the collected results. It is `Blocked` only if no action or wait is left."""
+        blocked = merge_blocked(self.problems) if self.problems else None
+        if self.actions or self.waits:
+            return Steps(tuple(self.actions), tuple(self.waits), blocked, self.slots_to_migrate)
+        if blocked:
+            return blocked
+        return Steps((), tuple(self.symptoms), slots_to_migrate=self.slots_to_migrate) if self.symptoms else Done()
+
+
+def merge_blocked(problems: Iterable[Blocked]) -> Blocked:
+    """Merge several problems into one, without duplicates."""
+    distinct = list(dict.fromkeys(problems))
+    members = sorted({member for problem in distinct for member in problem.members})
+    remedies = dict.fromkeys(problem.remedy for problem in distinct if problem.remedy)
+    grace_s = min((problem.grace_s for problem in distinct), default=0.0)
+    return Blocked("; ".join(problem.reason for problem in distinct), " ".join(remedies), tuple(members), grace_s)

@@ -1,0 +1,1 @@
+"""An instance's Pods and workloads as Kubernetes reports them."""

@@ -1,0 +1,476 @@
+"""Discovery of an instance's members and Sentinels, and of their addresses, from Pods."""
+
+from __future__ import annotations
+
+import sys
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from http import HTTPStatus
+from typing import Any, Generic, TypeVar
+
+from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, Spec, member_of_host, pod_name
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
+from valkeyctl.dataplane.view import View
+from valkeyctl.kube.api.client import Api, Object, age_s, path_of, terminating
+from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.labels import (
+    CLUSTER_DOMAIN_VARIABLE,
+    SENTINEL_CONTAINER,
+    SERVER_CONTAINER,
+    SHARD_LABEL,
+    STILL_SERVING_ANNOTATION,
+    WorkloadKind,
+    bus_port,
+    pod_host,
+    selector,
+    service_host,
+)
+from valkeyctl.kube.pods.workloads import (
+    identity_of,
+    is_deployment_pod,
+    list_workloads,
+    requested_members,
+    workload_path,
+)
+
+M = TypeVar("M", bound=Member)
+
+
+class PodDiscovery(ABC, Generic[M]):
+    """Discovery of the Pods of some workloads. Implements the data plane's `EndpointSource`.
+
+    A subclass determines how the objects are read and how the members are named. The methods raise KubeError if a
+    request fails. An unreachable API server never yields an empty result.
+    """
+
+    def __init__(self, api: Api, namespace: str, port: int) -> None:
+        self.api, self.namespace, self.port = api, namespace, port
+
+    def __call__(self) -> Mapping[Member, Endpoint]:
+        """Return the endpoints of the members that may be reachable."""
+        found = (self._endpoint(pod) for pod in self.pods())
+        return {endpoint.member: endpoint for endpoint in found if endpoint is not None}
+
+    def existing_members(self) -> tuple[M, ...]:
+        """Return the sorted members that a workload requests or that still have a Pod."""
+        requested = map(self._member_named, _requested_pods(self.workloads()))
+        existing = map(self.member_of, self.pods())
+        return tuple(sorted({member for member in (*requested, *existing) if member is not None}))
+
+    def member_of(self, pod: Object) -> M | None:
+        """Return the member that the Pod runs, or None. The member's own workload must control the Pod."""
+        identity = identity_of(pod)
+        if identity is None or (member := self._member_named(identity.member_name)) is None:
+            return None
+        return member if identity.workload == self.workload_of(member, identity.kind) else None
+
+    @abstractmethod
+    def pods(self) -> list[Object]:
+        """Read the members' Pods, in any state. The result has at most one Pod per member (see `current_pod`)."""
+
+    @abstractmethod
+    def workloads(self) -> list[Object]:
+        """Read the workloads that exist. They are all of one kind."""
+
+    @abstractmethod
+    def workload_of(self, member: M, kind: WorkloadKind) -> str:
+        """Return the name of the workload of this kind that runs the member."""
+
+    @abstractmethod
+    def _member_named(self, pod: str) -> M | None:
+        """Return the member that has this name, if any."""
+
+    @abstractmethod
+    def _endpoint(self, pod: Object) -> Endpoint | None:
+        """Return the Pod's endpoint, or None if no connection should be attempted."""
+
+    def _list_pods(self, label_selector: str) -> list[Object]:
+        pods = self.api.items(path_of("v1", "pods", self.namespace), {"labelSelector": label_selector})
+        by_member: dict[M, list[Object]] = {}
+        for pod in pods:
+            if (member := self.member_of(pod)) is not None:
+                by_member.setdefault(member, []).append(pod)
+        return [pod for pod in map(current_pod, by_member.values()) if pod is not None]
+
+
+def current_pod(pods: Iterable[Object]) -> Object | None:
+    """Return the one among a member's Pods that counts as the member, or None if none does.
+
+    A ReplicaSet creates a new Pod as soon as the old one is terminating, so both servers can run at once. The oldest
+    Pod whose server may still run is the member. Until it stops, nothing connects its successor to the cluster, which
+    gives a Deployment the at-most-one semantics of a StatefulSet (ADR 25).
+    """
+
+    def rank(pod: Object) -> tuple[bool, str, str]:
+        metadata = pod["metadata"]
+        has_stopped = terminating(pod) and not _runs_within_grace_period(pod)
+        return has_stopped, str(metadata.get("creationTimestamp") or ""), str(metadata["name"])
+
+    return min((pod for pod in pods if not _is_discarded(pod)), key=rank, default=None)
+
+
+def _is_discarded(pod: Object) -> bool:
+    """Return whether a ReplicaSet has given up on the Pod. It leaves such Pods behind, as after a kubelet eviction."""
+    return is_deployment_pod(pod) and (pod.get("status") or {}).get("phase") in ("Failed", "Succeeded")
+
+
+def _requested_pods(workloads: Iterable[Object]) -> set[str]:
+    """Return the names of the members that the workloads request."""
+    return {name for workload in workloads for name in requested_members(workload)}
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Discovery of an instance's members.
+
+
+class MemberDiscovery(PodDiscovery[Member]):
+    """Discovery of an instance's Pods by label, without caching. A Pod has an endpoint while its server is running."""
+
+    def __init__(self, api: Api, namespace: str, instance: str, port: int = CLIENT_PORT) -> None:
+        super().__init__(api, namespace, port)
+        self.instance = instance
+
+    def pods(self) -> list[Object]:
+        """List the members' Pods, in any state."""
+        return self._list_pods(selector(self.instance))
+
+    def workloads(self) -> list[Object]:
+        """List the instance's StatefulSets or, if it has none, its Deployments."""
+        by_kind = (list_workloads(self.api, kind, self.namespace, selector(self.instance)) for kind in WorkloadKind)
+        return next(filter(None, by_kind), [])
+
+    def workload_of(self, member: Member, kind: WorkloadKind) -> str:
+        """Return the name of the StatefulSet of the member's shard, or of the member's Deployment."""
+        return kind.workload_name(self.instance, member)
+
+    def members_from_shard(self, shards: int) -> tuple[Member, ...]:
+        """Return the existing members of shard number `shards` and higher, which a scale-in to `shards` removes."""
+        return tuple(member for member in self.existing_members() if member.shard >= shards)
+
+    def _member_named(self, pod: str) -> Member | None:
+        return _member_named(pod, self.instance)
+
+    def _endpoint(self, pod: Object) -> Endpoint | None:
+        found = endpoint_of(pod, self.namespace, self.instance, self.port)
+        return found if is_server_running(pod.get("status") or {}) else None
+
+
+def running_pods(discovery: MemberDiscovery) -> tuple[str, ...]:
+    """Return the sorted names of the Pods that exist in any state or that a workload requests."""
+    requested = _requested_pods(discovery.workloads())
+    return tuple(sorted({str(pod["metadata"]["name"]) for pod in discovery.pods()} | requested))
+
+
+def member_of(pod: Object, instance: str) -> Member | None:
+    """Return the member that the Pod runs, or None if it does not belong to the instance.
+
+    The member's own workload must control the Pod. This prevents connections to a foreign Pod that only carries the
+    instance's labels.
+    """
+    identity = identity_of(pod)
+    if identity is None or (member := _member_named(identity.member_name, instance)) is None:
+        return None
+    return member if identity.workload == identity.kind.workload_name(instance, member) else None
+
+
+def _member_named(pod: str, instance: str) -> Member | None:
+    member = member_of_host(instance, pod)
+    return member if member is not None and pod == pod_name(instance, member) else None
+
+
+def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoint | None:
+    """Return the Pod's endpoint, or None if it is not a member, has no IP address, or is terminating.
+
+    A terminating Pod with `STILL_SERVING_ANNOTATION` keeps its endpoint while its server runs, so that a replica can
+    still be attached to it. So does any terminating Pod of a Deployment, whose agent may not annotate it.
+    """
+    member, address = member_of(pod, instance), (pod.get("status") or {}).get("podIP")
+    leaving = terminating(pod)
+    if member is None or not address or (leaving and not _still_serving(pod)):
+        return None
+    return Endpoint(
+        member=member,
+        pod=str(pod["metadata"]["name"]),
+        host=pod_host(instance, namespace, pod_name(instance, member), cluster_domain_of(pod)),
+        address=str(address),
+        port=port,
+        bus_port=bus_port(instance, namespace),
+        terminating=leaving,
+        node_address=str(pod["status"].get("hostIP") or ""),
+    )
+
+
+def cluster_domain_of(pod: Object) -> str | None:
+    """Return the cluster domain in the host name that a server or Sentinel Pod announces, if it has one."""
+    containers: list[Object] = (pod.get("spec") or {}).get("containers") or []
+    own = (container for container in containers if container.get("name") in (SERVER_CONTAINER, SENTINEL_CONTAINER))
+    variables: list[Object] = [variable for container in own for variable in container.get("env") or []]
+    return next((variable.get("value") for variable in variables if variable["name"] == CLUSTER_DOMAIN_VARIABLE), None)
+
+
+def _still_serving(pod: Object) -> bool:
+    may_serve = STILL_SERVING_ANNOTATION in (pod["metadata"].get("annotations") or {}) or is_deployment_pod(pod)
+    return may_serve and _runs_within_grace_period(pod)
+
+
+def _runs_within_grace_period(pod: Object) -> bool:
+    """Return whether the server of a terminating Pod is running, and has time left to stop."""
+    # `deletionTimestamp` is the end of the grace period. A Pod that outlives it is presumably on a lost node.
+    return is_server_running(pod.get("status") or {}) and age_s(pod["metadata"]["deletionTimestamp"]) < 0
+
+
+def is_ready(pod: Object) -> bool:
+    """Return whether the Pod's `Ready` condition is true."""
+    conditions: list[Object] = (pod.get("status") or {}).get("conditions") or []
+    return any((condition.get("type"), condition.get("status")) == ("Ready", "True") for condition in conditions)
+
+
+def is_server_running(status: Object) -> bool:
+    """Return whether a Pod status shows the server or Sentinel container as running, even if it is unresponsive."""
+    servers = (
+        c for c in status.get("containerStatuses") or [] if c.get("name") in (SERVER_CONTAINER, SENTINEL_CONTAINER)
+    )
+    return any("running" in (c.get("state") or {}) for c in servers)
+
+
+def server_has_run(status: Object) -> bool:
+    """Return whether a Pod status shows that the server container has ever started."""
+    servers = (c for c in status.get("containerStatuses") or [] if c.get("name") == SERVER_CONTAINER)
+    return any(c.get("restartCount") or c.get("lastState") or set(c.get("state") or {}) - {"waiting"} for c in servers)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Discovery of given members, for agents. Their Role allows `get` on named Pods, and `list` only under Deployments.
+
+#: How long a Pod with an address is cached. The address changes only when the Pod is replaced.
+FOUND_TTL_S = 1.0
+#: How long the absence of a Pod or of its address is cached.
+MISSING_TTL_S = 0.25
+#: The rate limit in Pod reads per second, which extends the two intervals above for a large instance.
+MAX_READS_PER_S = 50
+_MAX_PARALLEL = 8
+
+
+class NamedMemberDiscovery(MemberDiscovery):
+    """A `MemberDiscovery` that gets the desired members' objects by name instead of listing them, and caches the Pods.
+
+    A Pod has an endpoint as soon as it has an address, even if Kubernetes does not yet report its server as running.
+    Connecting to the server settles that. If `kind` is Deployment, Pod names are unknown, so each shard's are listed.
+
+    With `skip_forbidden`, Pods that RBAC forbids reading are skipped, unless all of them are forbidden. During a
+    scale-in, `pulumi up` narrows the agents' Role before it updates the desired state, and may fail or be killed in
+    between.
+    """
+
+    def __init__(
+        self,
+        api: Api,
+        namespace: str,
+        instance: str,
+        members: Sequence[Member],
+        port: int = CLIENT_PORT,
+        *,
+        kind: WorkloadKind = WorkloadKind.STATEFULSET,
+        skip_forbidden: bool = False,
+        now: Callable[[], float] = time.monotonic,
+    ) -> None:
+        super().__init__(api, namespace, instance, port)
+        self.members, self._kind = members, kind
+        self._allow_partial, self._now = skip_forbidden, now
+        self._forbidden: dict[str, ApiForbiddenError] = {}
+        self._pods: dict[Member, Object | None] = {}
+        self._addressed: set[Member] = set()
+        self._read_at: dict[Member, float] = {}
+        self._first_of_kind: dict[object, Object] = {}
+
+    def pods(self) -> list[Object]:
+        """Read each Pod that is not cached or whose cache entry has expired, and return the Pods in any state."""
+        now, never = self._now(), float("-inf")
+        missing = len(self.members) - len(self._addressed)
+        found_ttl_s = max(FOUND_TTL_S, len(self._addressed) / MAX_READS_PER_S)
+        missing_ttl_s = max(MISSING_TTL_S, missing / MAX_READS_PER_S)
+        self._read(
+            [
+                member
+                for member in self.members
+                if now - self._read_at.get(member, never)
+                >= (found_ttl_s if member in self._addressed else missing_ttl_s)
+            ]
+        )
+        return [pod for pod in self._pods.values() if pod is not None and self.member_of(pod) is not None]
+
+    @property
+    def forbidden_members(self) -> tuple[Member, ...]:
+        """The members whose Pods RBAC forbids reading. It is unknown whether these Pods exist."""
+        return tuple(member for member in self.members if self._path(member) in self._forbidden)
+
+    def terminating_members(self) -> frozenset[Member]:
+        """Return the members whose Pod is terminating and whose server container is still reported as running.
+
+        On a lost node, such a server may keep running.
+        """
+        terminating_pods = (
+            pod for pod in self.pods() if terminating(pod) and is_server_running(pod.get("status") or {})
+        )
+        return frozenset(member for pod in terminating_pods if (member := self.member_of(pod)) is not None)
+
+    def workloads(self) -> list[Object]:
+        """Read the existing workloads of the members."""
+        names = dict.fromkeys(self.workload_of(member, self._kind) for member in sorted(self.members))
+        found = self._find_all([workload_path(self._kind, self.namespace, name) for name in names])
+        return [workload for workload in found if workload is not None]
+
+    def _endpoint(self, pod: Object) -> Endpoint | None:
+        return endpoint_of(pod, self.namespace, self.instance, self.port)
+
+    def _read(self, members: Collection[Member]) -> None:
+        if self._kind is WorkloadKind.DEPLOYMENT:
+            found = self._list_all(members)
+        else:
+            found = self._find_all([self._path(member) for member in members])
+        if self._forbidden and len(self.forbidden_members) == len(self.members):
+            raise next(iter(self._forbidden.values()))
+        for member, pod in zip(members, found, strict=True):
+            self._pods[member], self._read_at[member] = pod, self._now()
+            if pod is None or self._endpoint(pod) is None:
+                self._addressed.discard(member)
+            else:
+                self._addressed.add(member)
+
+    def _path(self, member: Member) -> str:
+        return path_of("v1", "pods", self.namespace, pod_name(self.instance, member))
+
+    def _list_all(self, members: Collection[Member]) -> list[Object | None]:
+        """List the Pods of the members' shards in parallel, and return each member's Pod, or None if it has none."""
+        selectors = {f"{selector(self.instance)},{SHARD_LABEL}={member.shard}" for member in members}
+        with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
+            by_shard = pool.map(self._list_pods, selectors)
+            pods = {self.member_of(pod): self._compact(pod) for listed in by_shard for pod in listed}
+        return [pods.get(member) for member in members]
+
+    def _find_all(self, paths: Sequence[str]) -> list[Object | None]:
+        """Read the objects at these paths in parallel, with None for each one that does not exist."""
+        if len(paths) <= 1:
+            return [self._find(path) for path in paths]
+        with ThreadPoolExecutor(max_workers=min(_MAX_PARALLEL, len(paths))) as pool:
+            return list(pool.map(self._find, paths))
+
+    def _find(self, path: str) -> Object | None:
+        try:
+            found = self.api.find(path)
+        except ApiForbiddenError as error:
+            # A 401 rejects the token itself, and so is not specific to this Pod.
+            if not self._allow_partial or error.status != HTTPStatus.FORBIDDEN:
+                raise
+            self._forbidden[path] = error
+            return None
+        self._forbidden.pop(path, None)
+        return None if found is None else self._compact(found)
+
+    def _compact(self, item: Object) -> Object:
+        """Return an equal object that shares memory with the first one of its kind. Callers must not modify it."""
+        return _sharing(item, self._first_of_kind.setdefault(item.get("kind"), item))
+
+
+def _sharing(value: Any, other: Any) -> Any:
+    """Return a copy of the JSON `value` in which every part that equals the same part of `other` is that part.
+
+    A parsed Pod takes about 100 KB, and the Pods of an instance differ in only a few fields.
+    """
+    if value == other:
+        return other
+    if isinstance(value, dict) and isinstance(other, dict):
+        return {sys.intern(key): _sharing(item, other.get(key)) for key, item in value.items()}
+    if isinstance(value, list) and isinstance(other, list):
+        return [*map(_sharing, value, other), *value[len(other) :]]
+    return value
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Discovery of Sentinels.
+
+
+class SentinelDiscovery(PodDiscovery[Sentinel]):
+    """Discovery of the Pods of the Sentinel StatefulSet `set_name`, without caching.
+
+    A Pod has an endpoint if it is running, has an address and is not terminating.
+    """
+
+    def __init__(self, api: Api, namespace: str, set_name: str, port: int = SENTINEL_PORT) -> None:
+        super().__init__(api, namespace, port)
+        self.set_name = set_name
+
+    def workload(self) -> Object | None:
+        """Read the StatefulSet. Returns None if it does not exist."""
+        return self.api.find(path_of("apps/v1", "statefulsets", self.namespace, self.set_name))
+
+    def workloads(self) -> list[Object]:
+        """Read the StatefulSet, as a list of at most one item."""
+        workload = self.workload()
+        return [] if workload is None else [workload]
+
+    def workload_of(self, member: Sentinel, kind: WorkloadKind) -> str:  # noqa: ARG002 - one StatefulSet has them all
+        """Return the name of the StatefulSet."""
+        return self.set_name
+
+    def pods(self) -> list[Object]:
+        """List the Pods that the StatefulSet controls, in any state."""
+        labels = ((self.workload() or {}).get("spec") or {}).get("selector", {}).get("matchLabels") or {}
+        label_selector = ",".join(f"{name}={value}" for name, value in sorted(labels.items()))
+        return self._list_pods(label_selector) if label_selector else []
+
+    def _member_named(self, pod: str) -> Sentinel | None:
+        ordinal = pod.removeprefix(f"{self.set_name}-")
+        return sentinel(int(ordinal)) if ordinal.isdecimal() else None
+
+    def _endpoint(self, pod: Object) -> Endpoint | None:
+        member, status = self.member_of(pod), pod.get("status") or {}
+        address = status.get("podIP")
+        if member is None or not address or not is_server_running(status) or terminating(pod):
+            return None
+        name = str(pod["metadata"]["name"])
+        host = f"{name}.{service_host(self.set_name, self.namespace, cluster_domain_of(pod))}"
+        return Endpoint(member=member, pod=name, host=host, address=str(address), port=self.port)
+
+
+@dataclass(frozen=True)
+class SentinelHosts:
+    """Sentinels that are known only by address. `hosts` has one `<host>:<port>` per ordinal."""
+
+    hosts: tuple[str, ...]
+
+    def __call__(self) -> Mapping[Member, Endpoint]:
+        """Return the endpoints of all Sentinels, whether or not they are running."""
+        return {sentinel(ordinal): _sentinel_endpoint(ordinal, address) for ordinal, address in enumerate(self.hosts)}
+
+
+def _sentinel_endpoint(ordinal: int, address: str) -> Endpoint:
+    host, _, port = address.rpartition(":")
+    return Endpoint(sentinel(ordinal), address, host, host.strip("[]"), int(port))
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Unresponsive members that cannot hold data. Without volumes, data is lost with the Pod.
+
+
+def mark_members_without_data(spec: Spec, view: View, discovery: MemberDiscovery) -> View:
+    """Return the view with `without_data` set to the unresponsive members that cannot hold data.
+
+    These are the members whose Pod is gone or has never started its server. A terminating Pod does not qualify: its
+    node may be partitioned and its server alive. Kubernetes removes a Pod only after the kubelet confirms that it
+    stopped, or the node is deleted.
+
+    The view is unchanged if the members have volumes or the planner waits for none of them. Raises KubeError if a
+    request fails.
+    """
+    if spec.persistent or not view.missing or not ClusterState(spec, view).must_wait_for:
+        return view
+    pods = discovery.pods()
+    may_have_data = {
+        discovery.member_of(pod) for pod in pods if terminating(pod) or server_has_run(pod.get("status") or {})
+    }
+    return replace(view, without_data=frozenset(view.missing.keys() - may_have_data))

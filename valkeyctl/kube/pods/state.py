@@ -1,0 +1,646 @@
+"""An instance's Pods according to Kubernetes: their state, their placement on nodes, and their eviction."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from http import HTTPStatus
+from typing import Any, NamedTuple
+
+from valkeyctl.dataplane.model import Member, one_line, pluralize
+from valkeyctl.kube.api.client import Api, Object, age_s, path_of, terminating
+from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiForbiddenError, ApiNotFoundError
+from valkeyctl.kube.labels import (
+    CORE_CONTAINERS,
+    INSTANCE_LABEL,
+    MAX_FAILED_STARTS,
+    NAME_LABEL,
+    SENTINEL_NAME,
+    SERVER_CONTAINER,
+    ZONE_LABEL,
+    WorkloadKind,
+)
+from valkeyctl.kube.pods.discovery import M, MemberDiscovery, PodDiscovery, is_server_running
+from valkeyctl.kube.pods.workloads import (
+    ChangedImage,
+    changed_images,
+    is_deployment_pod,
+    is_outdated,
+    kind_of,
+    name_of,
+    replica_failure,
+    replicas_of,
+    requested_members,
+    revision_of,
+    template_of,
+)
+
+NO_STATEFULSET, NO_DEPLOYMENT = "NoStatefulSet", "NoDeployment"
+#: The reasons for a member whose workload does not exist.
+NO_WORKLOAD_REASONS = (NO_STATEFULSET, NO_DEPLOYMENT)
+#: The workload was scaled below the desired number of Pods.
+SCALED_DOWN = "ScaledDown"
+#: The Pod exists, but its StatefulSet has released it because it lacks a selector label.
+NOT_SELECTED = "NotSelected"
+#: The server's log shows that it exited because its AOF or RDB file is damaged.
+DATA_DAMAGED = "DataDamaged"
+#: The server has exited repeatedly for another reason. Its container is running, but the agent holds the next start.
+START_HELD = "StartHeld"
+#: The reasons that can indicate insufficient node capacity or quota.
+NO_CAPACITY_REASONS = ("PodUnschedulable", "FailedCreate")
+#: The reasons that waiting does not resolve. A user must correct the image, the Secret or the configuration.
+STUCK_REASONS = frozenset(
+    {
+        *NO_WORKLOAD_REASONS,
+        SCALED_DOWN,
+        NOT_SELECTED,
+        DATA_DAMAGED,
+        START_HELD,
+        "ErrImagePull",
+        "ImagePullBackOff",
+        "ErrImageNeverPull",
+        "InvalidImageName",
+        "CreateContainerConfigError",
+        "CreateContainerError",
+        "CrashLoopBackOff",
+        "RunContainerError",
+        "FailedCreate",
+    }
+)
+
+#: The termination reason of a container that exceeded its memory limit or its node's memory.
+OUT_OF_MEMORY = "OOMKilled"
+TERMINATING = "Terminating"
+#: The Pod's node has stopped reporting, so the Pod's status is stale.
+NODE_LOST = "NodeNotReady"
+_MAX_MESSAGE_LENGTH = 300
+#: The prefix of a Valkey log line: PID, role, timestamp and level.
+_LOG_PREFIX = re.compile(r"^\d+:[A-Z] .*?\d\d:\d\d:\d\d\.\d+ [*#.-] ")
+#: The log lines of a server that cannot read its AOF or RDB file. It has no exit code for that.
+_LOAD_ERROR = re.compile(
+    "(Bad file format|Unexpected end of file|Unrecoverable error) reading the append only file|AOF MANIFEST FILE ERROR"
+    "|The AOF file .* doesn't exist|Error reading the RDB|Internal error in RDB reading|Wrong signature trying to load"
+)
+_OVERDUE_S = 60.0
+"""Seconds past its `deletionTimestamp` after which a terminating Pod counts as stuck. Allows for clock skew."""
+_RECENT_OOM_S = 3600.0
+"""Seconds for which an OOM kill is still reported after the container has restarted."""
+_RESTART_SETTLE_S = 10.0
+"""Seconds for which a restarted sidecar must run to count as ready. A crash-looping one is ready for a moment."""
+
+
+@dataclass(frozen=True)
+class PodState:
+    """The state of one member's Pod according to Kubernetes.
+
+    Attributes:
+        phase: The Pod's phase, or "Absent" if the member has no Pod.
+        zone: The zone of its node, if the Pod has the zone label.
+        started: All containers are running, and the server's start is not held after repeated failures.
+        outdated: The Pod was created from an older template than its workload's current one, or has `changed_images`.
+        changed_images: The images that were changed after the Pod was created from the current template.
+        reason: A CamelCase reason for the Pod's problem, or "" if there is none.
+        message: A one-line description of the problem.
+        uid: The UID, which distinguishes Pods of the same name.
+        server_running: The server or Sentinel container is running, and its start is not held after repeated failures.
+        container: The container that `reason` or `recent_oom_kill` refers to. `image` is its image.
+        revision: The Pod's revision annotation, or "".
+        template_revision: The revision annotation of the workload's template, or "".
+        missing_labels: The selector labels that the Pod lacks, each as `name=value`, if its StatefulSet has released
+            it.
+        stuck_terminating: The Pod is still terminating well after its grace period.
+        recent_oom_kill: The time and restart count of a recent OOM kill, if the container is running again.
+        created_at: The Pod's `creationTimestamp`.
+        orphaned: The Pod exists without its StatefulSet. See `mark_orphans`.
+        out_of_memory: The container that `reason` refers to last terminated with the reason OOMKilled.
+        workload_kind: The kind of the member's workload.
+        held_by: The Deployment that keeps the Pod on an old template until it is resumed, or "".
+        unready_sidecars: The names of the containers other than `CORE_CONTAINERS` that are not ready.
+        data_on: The Pod of another member that serves this member's data, or "" if unknown. See `mark_served_data`.
+    """
+
+    member: Member
+    pod: str
+    phase: str
+    node: str = ""
+    zone: str = ""
+    scheduled: bool = False
+    started: bool = False
+    ready: bool = False
+    outdated: bool = False
+    changed_images: tuple[ChangedImage, ...] = ()
+    terminating: bool = False
+    reason: str = ""
+    message: str = ""
+    uid: str = ""
+    server_running: bool = False
+    container: str = ""
+    image: str = ""
+    revision: str = ""
+    template_revision: str = ""
+    namespace: str = ""
+    missing_labels: tuple[str, ...] = ()
+    stuck_terminating: bool = False
+    recent_oom_kill: str = ""
+    created_at: str = ""
+    orphaned: bool = False
+    out_of_memory: bool = False
+    workload_kind: WorkloadKind = WorkloadKind.STATEFULSET
+    held_by: str = ""
+    unready_sidecars: tuple[str, ...] = ()
+    data_on: str = ""
+
+    @property
+    def stuck(self) -> bool:
+        """Whether the Pod has a problem that waiting does not resolve."""
+        return self.reason in STUCK_REASONS
+
+
+def read_pod_states(discovery: PodDiscovery[M], members: Iterable[M]) -> list[PodState]:
+    """Read the Pod state of each member or Sentinel, in the given order. Raises KubeError if a request fails."""
+    pods = {discovery.member_of(pod): pod for pod in discovery.pods()}
+    workloads = {name_of(workload): workload for workload in discovery.workloads()}
+    kind = next(map(kind_of, workloads.values()), WorkloadKind.STATEFULSET)
+    members = list(members)
+    missing = _MissingPods(discovery.api, discovery.namespace, members, kind)
+    states: list[PodState] = []
+    for member in members:
+        name = discovery.workload_of(member, kind)
+        workload, pod = workloads.get(name), pods.get(member)
+        states.append(missing.state_of(member, name, workload) if pod is None else pod_state_of(member, pod, workload))
+    return states
+
+
+def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodState:
+    """Derive the state of an existing Pod from the Pod and its workload. Sends no request."""
+    metadata, status = pod["metadata"], pod.get("status") or {}
+    conditions = {c.get("type"): c for c in status.get("conditions") or []}
+    containers = list(status.get("containerStatuses") or [])
+    every = [*(status.get("initContainerStatuses") or []), *containers]
+    sidecars = [container for container in every if container.get("name") not in CORE_CONTAINERS]
+    # A failing sidecar must not hide a problem of the server.
+    problem = _find_problem(status, conditions, [*(c for c in every if c not in sidecars), *sidecars])
+    node = str((pod.get("spec") or {}).get("nodeName") or "")
+    reason, message = problem.reason, problem.message
+    if terminating(pod):
+        reason = TERMINATING
+    if _is_on_lost_node(pod, conditions):
+        reason, message = NODE_LOST, f"node {node} is unreachable"
+    kind = WorkloadKind.DEPLOYMENT if is_deployment_pod(pod) else WorkloadKind.STATEFULSET
+    outdated = workload is not None and is_outdated(pod, workload)
+    changed = tuple(changed_images(pod, workload)) if workload and not outdated else ()
+    held = any(map(_is_start_held, containers))
+    return PodState(
+        member=member,
+        pod=str(metadata["name"]),
+        phase=str(status.get("phase") or "Unknown"),
+        node=node,
+        zone=str((metadata.get("labels") or {}).get(ZONE_LABEL) or ""),
+        scheduled=bool(node),
+        started=bool(containers) and all("running" in (c.get("state") or {}) for c in containers) and not held,
+        ready=(conditions.get("Ready") or {}).get("status") == "True",
+        outdated=outdated or bool(changed),
+        changed_images=changed,
+        terminating=terminating(pod),
+        reason=reason,
+        message=message,
+        uid=str(metadata.get("uid") or ""),
+        server_running=is_server_running(status) and not held,
+        container=problem.container,
+        image=_image_of(pod, problem.container),
+        revision=revision_of(pod),
+        template_revision=revision_of(template_of(workload or {})),
+        namespace=str(metadata.get("namespace") or ""),
+        # `deletionTimestamp` is the end of the grace period.
+        stuck_terminating=terminating(pod) and age_s(metadata["deletionTimestamp"]) > _OVERDUE_S,
+        recent_oom_kill="" if reason else problem.killed,
+        created_at=str(metadata.get("creationTimestamp") or ""),
+        out_of_memory=problem.out_of_memory,
+        workload_kind=kind,
+        held_by=name_of(workload) if workload and outdated and kind is WorkloadKind.DEPLOYMENT else "",
+        unready_sidecars=tuple(str(container.get("name")) for container in sidecars if not _is_settled(container)),
+    )
+
+
+def _is_start_held(container: Object) -> bool:
+    """Return whether this is a server container that has failed repeatedly, and has not passed its startup probe."""
+    last: Object = (container.get("lastState") or {}).get("terminated") or {}
+    return (
+        container.get("name") == SERVER_CONTAINER
+        and "running" in (container.get("state") or {})
+        and container.get("started") is False
+        and int(container.get("restartCount") or 0) >= MAX_FAILED_STARTS
+        and bool(last.get("exitCode"))
+    )
+
+
+def _is_settled(container: Object) -> bool:
+    running = (container.get("state") or {}).get("running")
+    just_restarted = running and container.get("restartCount") and age_s(running.get("startedAt")) < _RESTART_SETTLE_S
+    return bool(container.get("ready")) and not just_restarted
+
+
+class PodFailoverMode(NamedTuple):
+    """The failover mode that a Pod's agent is configured for. `architecture` is "" if the Pod does not specify it."""
+
+    architecture: str
+    uses_lease: bool
+
+    @property
+    def ignores_leases(self) -> bool:
+        """Whether the agent is known to neither renew nor acquire the primary Lease."""
+        return bool(self.architecture) and not self.uses_lease
+
+
+def read_failover_modes(discovery: MemberDiscovery) -> Mapping[Member, PodFailoverMode]:
+    """Read the failover mode of each Pod in a replication group from its environment variables.
+
+    The mode is part of the Pod template, so Pods differ during a change of architecture. Raises KubeError if the
+    request fails.
+    """
+    modes: dict[Member, PodFailoverMode] = {}
+    for pod in discovery.pods():
+        member = discovery.member_of(pod)
+        if member is not None:
+            containers = [
+                c for c in (pod.get("spec") or {}).get("containers") or [] if c.get("name") == SERVER_CONTAINER
+            ]
+            env = {variable.get("name"): variable.get("value") for c in containers for variable in c.get("env") or []}
+            uses_lease = bool(env.get("VALKEY_AUTOMATIC_FAILOVER"))
+            modes[member] = PodFailoverMode(str(env.get("VALKEY_ARCHITECTURE") or ""), uses_lease)
+    return modes
+
+
+def mark_lost_nodes(states: Iterable[PodState], nodes: Iterable[Object]) -> list[PodState]:
+    """Return the states with `NODE_LOST` and the node's own message for each Pod on a NotReady node."""
+    lost = dict(_lost_nodes(nodes))
+    return [
+        replace(state, reason=NODE_LOST, message=lost[state.node], container="", image="", recent_oom_kill="")
+        if state.node in lost
+        else state
+        for state in states
+    ]
+
+
+def _lost_nodes(nodes: Iterable[Object]) -> Iterable[tuple[str, str]]:
+    for node in nodes:
+        conditions = (node.get("status") or {}).get("conditions") or []
+        ready: Mapping[str, Any] = next((c for c in conditions if c.get("type") == "Ready"), {})
+        # A node without a Ready condition does not count as lost.
+        if ready and ready.get("status") != "True":
+            name, since = str(node["metadata"]["name"]), ready.get("lastTransitionTime")
+            message = _one_line(ready.get("message")).rstrip(".")
+            yield (
+                name,
+                f"node {name} is NotReady" + (f" since {since}" if since else "") + (f": {message}" if message else ""),
+            )
+
+
+def _is_on_lost_node(pod: Object, conditions: Mapping[Any, Any]) -> bool:
+    """Infer from the Pod alone whether its node has stopped reporting.
+
+    The node controller then sets the Pod's `Ready` condition to False and leaves the rest unchanged. A kubelet never
+    reports `ContainersReady` without `Ready`, unless the Pod has readiness gates.
+    """
+    if (pod.get("spec") or {}).get("readinessGates"):
+        return False
+    ready, containers = (conditions.get(kind) or {} for kind in ("Ready", "ContainersReady"))
+    return ready.get("status") == "False" and containers.get("status") == "True"
+
+
+def _scaled_down(workload: Object, member: Member, desired_members: Sequence[Member]) -> str:
+    kind, name = kind_of(workload), name_of(workload)
+    if "replicas" not in (workload.get("spec") or {}) or kind.member_name(name, member.ordinal) in requested_members(
+        workload
+    ):
+        return ""
+    desired = {kind.member_name(name, other.ordinal) for other in desired_members if other.shard == member.shard}
+    return f"{kind} {name} is scaled to {pluralize(replicas_of(workload), 'Pod')} instead of {len(desired)}"
+
+
+def _image_of(pod: Object, container: str) -> str:
+    spec = pod.get("spec") or {}
+    containers = [*(spec.get("initContainers") or []), *(spec.get("containers") or [])]
+    return next((str(entry.get("image") or "") for entry in containers if entry.get("name") == container), "")
+
+
+@dataclass
+class _MissingPods:
+    """Diagnosis of desired Pods that are missing. Reads each StatefulSet's Events at most once."""
+
+    api: Api
+    namespace: str
+    desired_members: Sequence[Member]
+    kind: WorkloadKind
+    _creation_errors: dict[str, str] = field(default_factory=dict[str, str])
+
+    def state_of(self, member: Member, name: str, workload: Object | None) -> PodState:
+        """Return the state of a missing Pod. `workload` is the workload `name`, or None if that does not exist."""
+        pod, is_deployment = self.kind.member_name(name, member.ordinal), self.kind is WorkloadKind.DEPLOYMENT
+        absent = PodState(member, pod, "Absent", namespace=self.namespace, workload_kind=self.kind)
+        if workload is None:
+            reason = NO_DEPLOYMENT if is_deployment else NO_STATEFULSET
+            return replace(absent, reason=reason, message=f"{self.kind} {name} does not exist")
+        if scaled_down := _scaled_down(workload, member, self.desired_members):
+            return replace(absent, reason=SCALED_DOWN, message=scaled_down)
+        if is_deployment:
+            error = _one_line(replica_failure(workload))
+            return replace(absent, reason="FailedCreate" if error else "", message=error)
+        if lacks := _missing_labels(self.api, self.namespace, pod, workload):
+            message = f"the Pod lacks its StatefulSet's selector labels {' '.join(lacks)}"
+            return replace(absent, reason=NOT_SELECTED, message=message, missing_labels=lacks)
+        if name not in self._creation_errors:
+            self._creation_errors[name] = _creation_error(self.api, self.namespace, name)
+        error = self._creation_errors[name]
+        return replace(absent, reason="FailedCreate" if error else "", message=error)
+
+
+def created_by(pod: Object, workload: str) -> bool:
+    """Return whether the named StatefulSet created the Pod, even if the Pod no longer has an owner reference."""
+    return bool(pod["metadata"].get("generateName") == f"{workload}-")
+
+
+def _missing_labels(api: Api, namespace: str, name: str, workload: Object) -> tuple[str, ...]:
+    """Return the StatefulSet's selector labels that the Pod `name` lacks, each as `name=value`.
+
+    The result is empty if the Pod is absent, terminating or forbidden to read. It is also empty if something else
+    created the Pod, which must not be mistaken for a member.
+    """
+    try:
+        pod = api.find(path_of("v1", "pods", namespace, name))
+    except ApiForbiddenError:
+        return ()
+    if pod is None or terminating(pod) or not created_by(pod, str(workload["metadata"]["name"])):
+        return ()
+    match_labels: Mapping[str, str] = (workload.get("spec") or {}).get("selector", {}).get("matchLabels") or {}
+    labels = pod["metadata"].get("labels") or {}
+    return tuple(f"{label}={value}" for label, value in match_labels.items() if labels.get(label) != value)
+
+
+def _creation_error(api: Api, namespace: str, workload: str) -> str:
+    """Return the message of the StatefulSet's latest FailedCreate Event, or "" if there is none.
+
+    Only Events show that a quota, Pod Security or a webhook rejects the Pods. Also returns "" to callers that may not
+    list Events, such as agents.
+    """
+    path = path_of("v1", "events", namespace)
+    query = {"fieldSelector": f"involvedObject.kind=StatefulSet,involvedObject.name={workload},reason=FailedCreate"}
+    try:
+        events = sorted(api.items(path, query), key=lambda e: str(e.get("lastTimestamp") or ""))
+    except ApiForbiddenError:
+        return ""
+    return _one_line(events[-1].get("message")) if events else ""
+
+
+@dataclass(frozen=True)
+class _PodProblem:
+    reason: str = ""
+    message: str = ""
+    container: str = ""
+    killed: str = ""
+    out_of_memory: bool = False
+
+
+def _find_problem(status: Object, conditions: Mapping[Any, Any], containers: Sequence[Object]) -> _PodProblem:
+    scheduled = conditions.get("PodScheduled") or {}
+    if scheduled.get("status") == "False":
+        reason = str(scheduled.get("reason") or "Unschedulable")
+        return _PodProblem(
+            "PodUnschedulable" if reason == "Unschedulable" else reason, _one_line(scheduled.get("message"))
+        )
+    for container in containers:
+        if problem := _failed_start(container) or _container_problem(container):
+            return problem
+    if status.get("phase") == "Failed":
+        return _PodProblem(str(status.get("reason") or "Failed"), _one_line(status.get("message")))
+    return next(
+        (_PodProblem(container=name, killed=description) for name, description in _recent_oom_kills(containers)),
+        _PodProblem(),
+    )
+
+
+def _container_problem(container: Object) -> _PodProblem | None:
+    """Return the kubelet's reason why a container is not running, unless it is only starting or has succeeded."""
+    state, name = container.get("state") or {}, str(container.get("name") or "")
+    last = (container.get("lastState") or {}).get("terminated")
+    waiting = state.get("waiting")
+    if waiting and waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
+        message = _one_line(waiting.get("message"))
+        if not last:
+            return _PodProblem(str(waiting["reason"]), message, name)
+        out_of_memory = last.get("reason") == OUT_OF_MEMORY
+        return _PodProblem(
+            str(waiting["reason"]), f"{message}; {_describe_exit(last)}", name, out_of_memory=out_of_memory
+        )
+    terminated = state.get("terminated")
+    if terminated and int(terminated.get("exitCode") or 0) != 0:
+        reason = str(terminated.get("reason") or "Error")
+        return _PodProblem(reason, _describe_exit(terminated), name, out_of_memory=reason == OUT_OF_MEMORY)
+    return None
+
+
+def _failed_start(container: Object) -> _PodProblem | None:
+    """Return the problem of a server container that is down because of damaged data, or whose start is held."""
+    state, held = container.get("state") or {}, _is_start_held(container)
+    last: Object = state.get("terminated") or (container.get("lastState") or {}).get("terminated") or {}
+    if container.get("name") != SERVER_CONTAINER or ("running" in state and not held):
+        return None
+    if error := next(filter(_LOAD_ERROR.search, str(last.get("message") or "").splitlines()), ""):
+        # The server's own advice is cut off, because `valkey-check-aof` 9.1 fails on the manifest.
+        message = _LOG_PREFIX.sub("", error).partition(": make a backup")[0]
+        return _PodProblem(DATA_DAMAGED, _one_line(message), SERVER_CONTAINER)
+    out_of_memory = last.get("reason") == OUT_OF_MEMORY
+    return (
+        _PodProblem(START_HELD, _describe_exit(last), SERVER_CONTAINER, out_of_memory=out_of_memory) if held else None
+    )
+
+
+def _recent_oom_kills(containers: Iterable[Object]) -> Iterator[tuple[str, str]]:
+    """Yield the name and a description of each container whose previous run recently ended in an OOM kill."""
+    for container in containers:
+        last: Object = (container.get("lastState") or {}).get("terminated") or {}
+        finished_at, restarts = last.get("finishedAt"), int(container.get("restartCount") or 0)
+        if last.get("reason") == OUT_OF_MEMORY and age_s(finished_at) < _RECENT_OOM_S:
+            restart_note = f", {restarts} restarts" if restarts > 1 else ""
+            yield str(container.get("name") or ""), f"{OUT_OF_MEMORY} at {finished_at}{restart_note}"
+
+
+def exit_message_of(log: str) -> str:
+    """Extract why a container exited from the tail of its log, as found in the Pod's termination message.
+
+    The cause is the last line; the earlier ones are normal startup output. For a configuration error, Valkey quotes the
+    offending line after `>>> ` and explains it below, so both are returned.
+    """
+    _, marker, error = log.rpartition(">>> ")
+    if marker:
+        return _one_line(error)
+    lines = [line for line in log.splitlines() if line.strip()]
+    return _one_line(_LOG_PREFIX.sub("", lines[-1])) if lines else ""
+
+
+def _describe_exit(terminated: Object) -> str:
+    message = exit_message_of(str(terminated.get("message") or ""))
+    exit_status = f"exited with {terminated.get('exitCode')} {terminated.get('reason', '')}".rstrip()
+    return f"{exit_status}: {message}" if message else exit_status
+
+
+def _one_line(text: object) -> str:
+    return one_line(str(text or ""), _MAX_MESSAGE_LENGTH)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Pod replacement: by eviction, which respects PodDisruptionBudgets, or by direct deletion.
+
+
+def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False) -> str:
+    """Evict the Pod if it still has this UID, or with `dry_run` only check that it could be evicted. Idempotent.
+
+    Returns "" if the eviction was accepted or the Pod is already gone. Otherwise returns the API server's reason for
+    refusing it for now. Raises ApiForbiddenError without `create` on `pods/eviction`, or another KubeError.
+    """
+    body: Object = {
+        "apiVersion": "policy/v1",
+        "kind": "Eviction",
+        "metadata": {"name": pod, "namespace": namespace},
+        "deleteOptions": {"preconditions": {"uid": uid}, **({"dryRun": ["All"]} if dry_run else {})},
+    }
+    try:
+        api.create(f"{path_of('v1', 'pods', namespace, pod)}/eviction", body)
+    except (ApiNotFoundError, ApiConflictError):
+        return ""  # The Pod is gone or has been replaced.
+    except ApiBusyError as error:
+        if error.status != HTTPStatus.TOO_MANY_REQUESTS:
+            raise
+        return error.server_message or error.problem
+    return ""
+
+
+def delete_pod(api: Api, namespace: str, pod: str, *, uid: str) -> None:
+    """Delete the Pod if it still has this UID, bypassing PodDisruptionBudgets. Idempotent.
+
+    Use this only if its server is not running, or a plan has established that the deletion is safe.
+    """
+    try:
+        api.delete(path_of("v1", "pods", namespace, pod), uid=uid)
+    except ApiConflictError:
+        return  # The Pod has been replaced.
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Orphaned Pods, left by `kubectl delete statefulset --cascade=orphan`.
+#
+# They keep running with their data. They are neither treated as members nor deleted until their StatefulSet is back.
+
+
+@dataclass(frozen=True, order=True)
+class Orphan:
+    """An orphaned Pod. `workload` is the name of the StatefulSet that created it."""
+
+    workload: str
+    ordinal: int
+    uid: str
+
+    @property
+    def pod(self) -> str:
+        """The Pod's name."""
+        return f"{self.workload}-{self.ordinal}"
+
+
+def find_orphans(api: Api, namespace: str, name: str, is_ours: Callable[[str], bool]) -> list[Orphan]:
+    """List the orphaned Pods of the instance or Sentinel set `name`, sorted. Read-only.
+
+    `is_ours` selects the relevant StatefulSets by name. Raises KubeError if a request fails.
+    """
+    pods = api.items(
+        path_of("v1", "pods", namespace), {"labelSelector": f"{INSTANCE_LABEL}={name}"}, metadata_only=True
+    )
+    unowned = [orphan for orphan in map(_as_orphan, pods) if orphan is not None and is_ours(orphan.workload)]
+    # If the StatefulSet exists, it has either released a Pod that lost a label or is about to adopt the Pod.
+    deleted = {
+        workload
+        for workload in {orphan.workload for orphan in unowned}
+        if api.find(path_of("apps/v1", "statefulsets", namespace, workload)) is None
+    }
+    return sorted(orphan for orphan in unowned if orphan.workload in deleted)
+
+
+def mark_orphans(api: Api, namespace: str, instance: str, states: Sequence[PodState]) -> list[PodState]:
+    """Return the states with `orphaned` set for Pods that outlived their StatefulSet. Raises KubeError on failure."""
+    deleted = {state.pod.rpartition("-")[0] for state in states if state.reason == NO_STATEFULSET}
+    orphaned = (
+        {orphan.pod for orphan in find_orphans(api, namespace, instance, deleted.__contains__)}
+        if deleted
+        else set[str]()
+    )
+    return [
+        replace(state, orphaned=True, message=f"{state.message}; the Pod is orphaned and is not queried")
+        if state.pod in orphaned
+        else state
+        for state in states
+    ]
+
+
+def _as_orphan(pod: Object) -> Orphan | None:
+    """Return an Orphan for a non-terminating server or Sentinel Pod that a StatefulSet created and nothing owns."""
+    metadata = pod["metadata"]
+    workload, _, ordinal = str(metadata["name"]).rpartition("-")
+    if metadata.get("ownerReferences") or terminating(pod) or not created_by(pod, workload):
+        return None
+    recognized = (metadata.get("labels") or {}).get(NAME_LABEL) in ("valkey", SENTINEL_NAME) and ordinal.isdecimal()
+    return Orphan(workload, int(ordinal), str(metadata.get("uid") or "")) if recognized else None
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The placement of an instance's Pods on Kubernetes nodes and in zones.
+
+_MAX_PARALLEL = 8
+
+
+@dataclass(frozen=True)
+class Placement:
+    """The Kubernetes nodes and zones of an instance's members.
+
+    Attributes:
+        nodes: The node of each scheduled member.
+        zones: The zone of each node whose zone is known.
+        can_read_nodes: False if a zone had to be read from a Node object and RBAC forbade that.
+    """
+
+    nodes: Mapping[Member, str] = field(default_factory=dict[Member, str])
+    zones: Mapping[str, str] = field(default_factory=dict[str, str])
+    can_read_nodes: bool = True
+
+
+def placement_of(api: Api, states: Sequence[PodState], *, with_zones: bool = True) -> Placement:
+    """Return the nodes of these Pods, and their zones unless `with_zones` is false.
+
+    Since Kubernetes 1.35, Pods carry their node's zone label. On older versions the zone is read from the Node, and
+    stays unknown if RBAC forbids that. Raises KubeError for other API failures.
+    """
+    nodes = {state.member: state.node for state in states if state.node}
+    if not with_zones:
+        return Placement(nodes)
+    zones = {state.node: state.zone for state in states if state.node and state.zone}
+    try:
+        zones |= zones_of(read_nodes(api, (name for name in nodes.values() if name not in zones)))
+    except ApiForbiddenError:
+        return Placement(nodes, zones, can_read_nodes=False)
+    return Placement(nodes, zones)
+
+
+def read_nodes(api: Api, names: Iterable[str]) -> list[Object]:
+    """Read the named Nodes that exist, in parallel.
+
+    Raises ApiForbiddenError without permission, or another KubeError.
+    """
+    with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
+        found = pool.map(api.find, [path_of("v1", "nodes", None, name) for name in sorted(set(names))])
+        return [node for node in found if node is not None]
+
+
+def zones_of(nodes: Iterable[Object]) -> dict[str, str]:
+    """Return the zone of each Node that has a zone label, by node name."""
+    pairs = ((str(node["metadata"]["name"]), (node["metadata"].get("labels") or {}).get(ZONE_LABEL)) for node in nodes)
+    return {name: str(zone) for name, zone in pairs if zone}

@@ -1,0 +1,1 @@
+"""The records that an instance stores in ConfigMaps, and their JSON form."""

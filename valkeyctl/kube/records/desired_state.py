@@ -1,0 +1,492 @@
+"""The desired state of an instance of any topology, and the ConfigMap `<instance>-declared` that stores it.
+
+Only `pulumi up` writes the ConfigMap, while holding the reconcile Lease and before changing Valkey. If `pulumi up` is
+killed, the agents therefore continue toward the same goal. The status ConfigMap has a copy for `valkeyctl status`.
+
+To add a spec key that agents use, add a field to the args model, pass it in the component, and add a field with a
+default here. Serialization, validation of types, the dynamic resource's inputs and its diff follow from that field.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field, fields
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, cast
+
+from valkeyctl.dataplane.cluster.slots.layout import Layout, parse_layout
+from valkeyctl.dataplane.errors import InvalidSlotsError
+from valkeyctl.dataplane.model import (
+    CLIENT_PORT,
+    MAX_REPLICAS,
+    MAX_SHARDS,
+    Address,
+    ExternalAddress,
+    Member,
+    Spec,
+    pod_name,
+)
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
+from valkeyctl.dataplane.view import Condition, Status
+from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, DesiredStateError
+from valkeyctl.kube.labels import (
+    CLUSTER,
+    FAILOVER,
+    OWNER_ANNOTATION,
+    REPLICA,
+    desired_state_name,
+    instance_labels,
+    pod_host,
+)
+from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
+
+if TYPE_CHECKING:
+    from valkeyctl.kube.api.client import Api, Object
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The record. It contains no secrets, and no consent that applies to a single run (`allowDataLoss`).
+
+#: A reference to credentials in a Secret: `{"user", "secretName", "key"}`, and "tls" with the name of the certificate
+#: Secret if TLS is enabled.
+SecretReference = Mapping[str, str | None]
+#: Field metadata: the provider computes the value, so it is not an input of the dynamic resource.
+COMPUTED: Mapping[str, bool] = {"computed": True}
+CONFIGURATION_WARNING = "ConfigurationWarning"
+
+
+@dataclass(frozen=True, kw_only=True)
+class SentinelConfig:
+    """The configuration of the Sentinels that monitor a replication group.
+
+    Attributes:
+        name: The master name under which they monitor the group.
+        set_name: Their StatefulSet in `namespace`, or None if they are known only by `hosts`.
+        hosts: One `<host>:<port>` per Sentinel, as the members connect to it.
+        down_after_ms: See `Parameters`, also for `failover_timeout_ms` and `parallel_syncs`.
+        ids: Their fixed Sentinel IDs, by ordinal.
+        credentials: The credentials for authenticating to the Sentinels.
+        monitor_as: The credentials with which they authenticate to the servers. None means the instance's.
+        any_quorum: A quorum below a majority is intentional.
+        own: The Sentinels belong to this instance.
+    """
+
+    name: str
+    set_name: str | None = field(default=None, metadata={JSON_KEY: "set"})
+    namespace: str = ""
+    hosts: tuple[str, ...] = ()
+    replicas: int
+    quorum: int
+    down_after_ms: int = Parameters.down_after_ms
+    failover_timeout_ms: int = Parameters.failover_timeout_ms
+    parallel_syncs: int = Parameters.parallel_syncs
+    port: int = SENTINEL_PORT
+    ids: Mapping[int, str] = field(default_factory=dict[int, str])
+    credentials: SecretReference | None = None
+    monitor_as: SecretReference | None = None
+    any_quorum: bool = False
+    own: bool = True
+
+    def __post_init__(self) -> None:
+        if not all(host.rpartition(":")[2].isdecimal() for host in self.hosts):
+            raise ValueError("each host must have the form <host>:<port>")
+
+    @property
+    def parameters(self) -> Parameters:
+        """The monitoring parameters."""
+        return Parameters(self.down_after_ms, self.failover_timeout_ms, self.parallel_syncs)
+
+    @property
+    def addresses(self) -> tuple[Address, ...]:
+        """The Sentinels' addresses, ordered by ordinal. The brackets of an IPv6 host are removed."""
+        parts = (host.rpartition(":") for host in self.hosts)
+        return tuple(Address(host.strip("[]"), int(port)) for host, _, port in parts)
+
+    def is_same_set(self, other: SentinelConfig | None) -> bool:
+        """Return whether `other` refers to the same Sentinels and the same master name."""
+        return other is not None and self.identity == other.identity
+
+    @property
+    def identity(self) -> tuple[object, ...]:
+        """The values that identify the set and the master name. They do not change when the set is scaled."""
+        return self.name, self.set_name, self.namespace, None if self.set_name else self.hosts
+
+
+@dataclass(frozen=True, kw_only=True)
+class ClusterSection:
+    """The part of the desired state that only a cluster has.
+
+    Attributes:
+        layout: The planned slots of each shard, such as `{"s0": "0-5460"}`.
+        slots: The layout that the user wrote, by shard number, or None if `layout` was computed.
+        node_timeout_ms: The servers' `cluster-node-timeout`. See `Spec`.
+        takeover_after_s: The delay of a takeover without an election, or None to disable takeovers. See `Spec`.
+    """
+
+    layout: Mapping[str, str] = field(metadata=COMPUTED)
+    slots: Mapping[str, str] | None = None
+    node_timeout_ms: int | None = None
+    takeover_after_s: float | None = None
+
+    def __post_init__(self) -> None:
+        _require_positive("node_timeout_ms", self.node_timeout_ms)
+        _require_positive("takeover_after_s", self.takeover_after_s)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SourceConfig:
+    """A server outside the instance that a `replica` instance replicates until the cutover. It names Secrets only.
+
+    Attributes:
+        password: `{"secretName", "key"}` of the password, or None if the source needs none.
+        ca: `{"secretName", "key"}` of the CA bundle, or None for the system's CAs.
+        certificate_secret: The Secret with a client certificate, if the source requires one.
+        server_name: The name in the source's certificate, if it differs from `host`.
+    """
+
+    host: str
+    port: int = CLIENT_PORT
+    username: str | None = None
+    password: SecretReference | None = None
+    tls: bool = False
+    ca: SecretReference | None = None
+    certificate_secret: str | None = None
+    server_name: str | None = None
+
+    @property
+    def address(self) -> Address:
+        """The source's host and port."""
+        return Address(self.host, self.port)
+
+    @property
+    def secret_names(self) -> list[str]:
+        """The names of the Secrets that a connection needs, in order."""
+        names = {self.certificate_secret, *((item or {}).get("secretName") for item in (self.password, self.ca))}
+        return sorted(filter(None, names))
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReplicationSection:
+    """The part of the desired state that only a replication group (`replica` or `failover`) has.
+
+    Attributes:
+        primary_ordinal: The ordinal of the desired primary, or None to keep the current one.
+        automatic_failover_s: The duration of the primary Lease, or None without Lease failover.
+        sentinel: The Sentinels, or None without Sentinel failover.
+        source: The server that the group replicates instead of having a primary, or None.
+    """
+
+    primary_ordinal: int | None = None
+    automatic_failover_s: int | None = None
+    sentinel: SentinelConfig | None = None
+    source: SourceConfig | None = None
+
+    def __post_init__(self) -> None:
+        _require_positive("automatic_failover_s", self.automatic_failover_s)
+
+
+@dataclass(frozen=True, kw_only=True)
+class DesiredState:
+    """The desired state of an instance, as `pulumi up` publishes it.
+
+    Attributes:
+        owner: The owner annotation of the instance's objects.
+        architecture: `cluster`, `replica` or `failover`.
+        shards: The number of shards. A replication group is one shard.
+        replicas: The number of replicas per primary.
+        cluster_domain: The last labels of the members' host names, or None if the names end in `.svc`.
+        credentials: The credentials for authenticating to the servers.
+        persistent: The members keep their data on volumes, so all volumes being empty is data loss.
+        heal: Agents may restore the desired state by themselves. If false, only `pulumi up` does.
+        paused: No member should run. Agents do not heal, even while the last Pods are still stopping.
+        warnings: The settings that are honored although they are unsafe, as a map from condition reason to message.
+        formed: The instance has been Ready before.
+        external: The addresses of the Services for outside clients, by the Service's name without the instance prefix,
+            such as `s0-1` or `rw`. A member that has an entry announces it. None without external access.
+    """
+
+    owner: str = ""
+    instance: str = ""
+    architecture: str = CLUSTER
+    shards: int = 1
+    replicas: int
+    port: int = CLIENT_PORT
+    cluster_domain: str | None = None
+    credentials: SecretReference | None = None
+    persistent: bool = False
+    heal: bool = True
+    paused: bool = False
+    warnings: Mapping[str, str] = field(default_factory=dict[str, str])
+    formed: bool = field(default=False, metadata=COMPUTED)
+    external: Mapping[str, ExternalAddress] | None = field(default=None, metadata=COMPUTED)
+    cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
+    replication: ReplicationSection | None = field(default=None, metadata=COMPUTED)
+
+    def __post_init__(self) -> None:
+        if not 1 <= self.shards <= MAX_SHARDS:
+            raise ValueError(f"shards must be 1 to {MAX_SHARDS}, got {self.shards}")
+        if not 0 <= self.replicas <= MAX_REPLICAS:
+            raise ValueError(f"replicas must be 0 to {MAX_REPLICAS}, got {self.replicas}")
+        if self.primary is not None and not 0 <= self.primary <= self.replicas:
+            raise ValueError(f"the primary {Member(0, self.primary)} is not a member")
+
+    def published(self, *, formed: bool) -> DesiredState:
+        """Return a copy with the given `formed`, and without the fields of a subclass, which must never be stored."""
+        values: dict[str, Any] = {field.name: getattr(self, field.name) for field in fields(DesiredState)}
+        values["formed"] = formed
+        return DesiredState(**values)
+
+    @property
+    def may_heal(self) -> bool:
+        """Whether agents may correct deviations from this state."""
+        return self.heal and not self.paused
+
+    @property
+    def conditions(self) -> tuple[Condition, ...]:
+        """The condition ConfigurationWarning, with the first of `warnings` as its reason, or () if there are none."""
+        if not self.warnings:
+            return ()
+        return (Condition(CONFIGURATION_WARNING, Status.TRUE, min(self.warnings), "; ".join(self.warnings.values())),)
+
+    @cached_property
+    def members(self) -> tuple[Member, ...]:
+        """The desired members, ordered by shard and ordinal."""
+        return tuple(Member(shard, ordinal) for shard in range(self.shards) for ordinal in range(self.replicas + 1))
+
+    @property
+    def external_members(self) -> Mapping[Member, ExternalAddress]:
+        """The external addresses of the members that have one."""
+        external = self.external or {}
+        return {member: external[str(member)] for member in self.members if str(member) in external}
+
+    @property
+    def announced(self) -> Mapping[Member, Address]:
+        """The addresses by which a replication group's members and Sentinels know a member, if not by its DNS name."""
+        return {member: Address(address.host, address.port) for member, address in self.external_members.items()}
+
+    @property
+    def layout(self) -> Layout:
+        """The planned slots of each shard, or () without a cluster section. Raises InvalidSlotsError."""
+        return () if self.cluster is None else layout_of(self.cluster.layout)
+
+    @cached_property
+    def spec(self) -> Spec:
+        """The input of the cluster planner, without consent to data loss.
+
+        Raises DesiredStateError or InvalidSlotsError.
+        """
+        if self.cluster is None:
+            raise _invalid(self.instance, f"expected a cluster, got the architecture {self.architecture}")
+        return Spec(
+            instance=self.instance,
+            shards=self.shards,
+            replicas=self.replicas,
+            layout=self.layout,
+            explicit=bool(self.cluster.slots),
+            formed=self.formed,
+            node_timeout_ms=self.cluster.node_timeout_ms,
+            persistent=self.persistent,
+            takeover_after_s=self.cluster.takeover_after_s,
+            external=self.external_members,
+        )
+
+    @property
+    def primary(self) -> int | None:
+        """The ordinal of a replication group's desired primary, if it has one."""
+        return None if self.replication is None else self.replication.primary_ordinal
+
+    @property
+    def automatic_failover_s(self) -> int | None:
+        """The duration of the primary Lease, or None if the instance does not use Lease failover."""
+        return None if self.replication is None else self.replication.automatic_failover_s
+
+    @property
+    def sentinel_config(self) -> SentinelConfig | None:
+        """The Sentinels, or None if the instance does not use Sentinel failover."""
+        return None if self.replication is None else self.replication.sentinel
+
+    @property
+    def source(self) -> SourceConfig | None:
+        """The server outside the instance that it replicates, or None."""
+        return None if self.replication is None else self.replication.source
+
+
+@dataclass(frozen=True)
+class GroupMembers:
+    """The members of a replication group, identified by their addresses in `external`, or else by their DNS names."""
+
+    namespace: str
+    instance: str
+    replicas: int
+    port: int
+    cluster_domain: str | None
+    external: Mapping[Member, Address] = field(default_factory=dict[Member, Address], hash=False)
+
+    @property
+    def addresses(self) -> Mapping[Member, Address]:
+        """The address that each member announces."""
+        members = [Member(0, ordinal) for ordinal in range(self.replicas + 1)]
+        names = {member: pod_name(self.instance, member) for member in members}
+        return {
+            member: self.external.get(member)
+            or Address(pod_host(self.instance, self.namespace, name, self.cluster_domain), self.port)
+            for member, name in names.items()
+        }
+
+
+def layout_of(named: Mapping[str, str]) -> Layout:
+    """Parse a layout of the form `{"0": "0-5460"}` or `{"s0": "0-5460"}`. Raises InvalidSlotsError."""
+    try:
+        numbered = {int(str(shard).removeprefix("s")): str(slots) for shard, slots in named.items()}
+    except ValueError as error:
+        raise InvalidSlotsError(
+            f"the keys of a layout must be shard numbers, got {', '.join(map(str, named))}"
+        ) from error
+    return parse_layout(numbered)
+
+
+def _require_positive(name: str, value: float | None) -> None:
+    if value is not None and value <= 0:
+        raise ValueError(f"{name} must be positive, got {value}")
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The JSON document.
+
+KEY = "declared.json"
+#: The format version. Increment it if an older reader would misinterpret the document.
+FORMAT = 2
+
+
+def render_desired_state(state: DesiredState) -> str:
+    """Serialize the desired state as the content of `declared.json`. Equal states produce identical text."""
+    return json.dumps({"format": FORMAT, **encode(state.published(formed=state.formed))}, indent=1, sort_keys=True)
+
+
+def parse_desired_state(config_map: Object, instance: str) -> DesiredState | None:
+    """Parse a desired-state ConfigMap, ignoring unknown keys. Returns None if it is empty.
+
+    The owner annotation takes precedence over the document, because `Preflight` updates it when a stack is renamed.
+    Raises DesiredStateError if the document is invalid or has another format version.
+    """
+    text = (config_map.get("data") or {}).get(KEY)
+    if not text:
+        return None
+    document = _document(config_map)
+    if document is None:
+        raise _invalid(instance, f"{KEY} is not a JSON object")
+    if document.get("format") != FORMAT:
+        raise _invalid(instance, f"{KEY} has format {document.get('format')}, and this version reads format {FORMAT}")
+    owner = ((config_map.get("metadata") or {}).get("annotations") or {}).get(OWNER_ANNOTATION)
+    try:
+        state = decode(DesiredState, {**document, "instance": instance, "owner": owner or document.get("owner")})
+        _check_sections(state)
+    except InvalidSlotsError as error:
+        raise _invalid(instance, error.problem) from error
+    except ValueError as error:
+        raise _invalid(instance, str(error)) from error
+    return state
+
+
+def _check_sections(state: DesiredState) -> None:
+    """Raise ValueError or InvalidSlotsError unless the state has a valid section for its architecture, and no other."""
+    if state.architecture == CLUSTER:
+        valid = state.replication is None and len(state.layout) == state.shards
+    else:
+        is_group = state.architecture in (REPLICA, FAILOVER) and state.shards == 1
+        valid = is_group and state.replication is not None and state.cluster is None
+    if not valid:
+        raise ValueError(f"the sections do not match architecture={state.architecture}, shards={state.shards}")
+
+
+def published_architecture(config_map: Object | None) -> str:
+    """Return the architecture in a desired-state ConfigMap of any format, or "" if it is missing or not JSON."""
+    document = _document(config_map)
+    return "" if document is None else str(document.get("architecture", CLUSTER))
+
+
+def published_formed(config_map: Object | None) -> bool:
+    """Return whether a desired-state ConfigMap of any format records that the instance has been Ready."""
+    return bool((_document(config_map) or {}).get("formed"))
+
+
+def _document(config_map: Object | None) -> Mapping[str, Any] | None:
+    try:
+        document = json.loads(((config_map or {}).get("data") or {})[KEY])
+    except (KeyError, ValueError, RecursionError):
+        return None
+    return cast("Mapping[str, Any]", document) if isinstance(document, dict) else None
+
+
+def _invalid(instance: str, cause: str) -> DesiredStateError:
+    return DesiredStateError(
+        f"ConfigMap {desired_state_name(instance)} is invalid", cause=cause, remedy="Run `pulumi up` to rewrite it."
+    )
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The ConfigMap. These functions raise KubeError if a request fails, and the writing ones are idempotent.
+
+
+def read_desired_state(api: Api, namespace: str, instance: str) -> DesiredState | None:
+    """Read the desired state. Returns None if the ConfigMap is missing or empty. Raises DesiredStateError."""
+    config_map = api.find(_path(namespace, desired_state_name(instance)))
+    return None if config_map is None else parse_desired_state(config_map, instance)
+
+
+def write_desired_state(api: Api, namespace: str, state: DesiredState) -> None:
+    """Write the desired state. The caller must hold the reconcile Lease."""
+    labels, data = instance_labels(state.instance, state.architecture), {KEY: render_desired_state(state)}
+    upsert_config_map(api, namespace, desired_state_name(state.instance), state.owner, labels=labels, data=data)
+
+
+def ensure_desired_state(api: Api, namespace: str, instance: str, owner: str, *, architecture: str = CLUSTER) -> None:
+    """Create the ConfigMap if it does not exist. It starts empty, which means no desired state yet."""
+    labels = instance_labels(instance, architecture)
+    upsert_config_map(api, namespace, desired_state_name(instance), owner, labels=labels, data={})
+
+
+def delete_desired_state(api: Api, namespace: str, instance: str, owner: str) -> None:
+    """Delete the ConfigMap, so that agents do not heal an instance during teardown. No-op if it has another owner."""
+    path = _path(namespace, desired_state_name(instance))
+    config_map = api.find(path)
+    if config_map is None:
+        return
+    metadata = config_map["metadata"]
+    if (metadata.get("annotations") or {}).get(OWNER_ANNOTATION) in (None, "", owner):
+        api.delete(path, uid=str(metadata["uid"]))
+
+
+def upsert_config_map(
+    api: Api,
+    namespace: str,
+    name: str,
+    owner: str,
+    *,
+    labels: Mapping[str, str],
+    data: Mapping[str, str | None],
+    initial: Mapping[str, str] | None = None,
+) -> None:
+    """Merge `data`, in which None removes a key, into a ConfigMap. Create a missing one from `initial` and `data`."""
+    metadata: Object = {"labels": dict(labels), "annotations": {OWNER_ANNOTATION: owner}}
+    patch: Object = {"metadata": metadata, **({"data": dict(data)} if data else {})}
+    try:
+        api.merge(_path(namespace, name), patch)
+    except ApiNotFoundError:
+        config_map: Object = {
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {**metadata, "name": name, "namespace": namespace},
+            "data": {**(initial or {}), **{key: value for key, value in data.items() if value is not None}},
+        }
+        try:
+            api.create(_path(namespace), config_map)
+        except ApiConflictError:
+            api.merge(_path(namespace, name), patch)
+
+
+def _path(namespace: str, name: str | None = None) -> str:
+    # Agents parse the mounted document before their server starts, and need no HTTP client for that.
+    from valkeyctl.kube.api.client import path_of  # noqa: PLC0415
+
+    return path_of("v1", "configmaps", namespace, name)

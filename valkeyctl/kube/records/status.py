@@ -1,0 +1,542 @@
+"""The status ConfigMap of an instance, and the Kubernetes Events on its workloads."""
+
+from __future__ import annotations
+
+import datetime
+import hashlib
+import json
+import time
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from typing import TypeVar
+
+from valkeyctl.dataplane.model import member_of_host
+from valkeyctl.dataplane.view import Condition, Status
+from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, KubeError
+from valkeyctl.kube.labels import (
+    CLUSTER,
+    COMPONENT_LABEL,
+    MANAGER,
+    OWNER_ANNOTATION,
+    desired_state_name,
+    instance_labels,
+    primary_lease_name,
+    primary_service_name,
+    replicas_service_name,
+    status_name,
+)
+from valkeyctl.kube.pods.workloads import name_of, shard_of
+from valkeyctl.kube.records.desired_state import DesiredState, delete_desired_state, published_formed, upsert_config_map
+from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The status ConfigMap: phase, conditions, a copy of the desired state, and the applied steps. It has no secrets.
+#
+# It survives a failed `pulumi up`. `valkeyctl status` reads from it what to expect, and the shard guards read whether
+# the whole instance is being destroyed.
+
+_MAX_STEPS_KEPT = 100
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class FailureDetails:
+    """Details of `InstanceStatus.failure`, so that no reader has to parse that message.
+
+    `by_agent` is true if an agent's reconcile failed, and false if `pulumi up` did. `pod_problems` are the lines about
+    Pods that the message includes, and `summary` is the message without them.
+    """
+
+    by_agent: bool = field(default=False, metadata={JSON_KEY: "byAgent"})
+    pod_problems: tuple[str, ...] = field(default=(), metadata={JSON_KEY: "podProblems"})
+    summary: str = ""
+
+
+@dataclass(frozen=True)
+class PrimaryChange:
+    """A failover or switchover between two Pods. `time` is when it was observed, in RFC 3339 format.
+
+    `count` is the number of shards whose primary had changed in that observation. Their order is unknown.
+    """
+
+    time: str
+    old_primary: str
+    new_primary: str
+    count: int = 1
+
+
+@dataclass(frozen=True)
+class PrimaryHistory:
+    """The last known primary Pod of each shard, also of one that has none now, and the last change of a primary."""
+
+    primaries: Mapping[str, str] = field(default_factory=dict[str, str])
+    last_change: PrimaryChange | None = None
+
+    def after(self, primaries: Mapping[str, str], observed_at: str) -> PrimaryHistory:
+        """Return the history after an observation of `primaries`."""
+        observed = {shard: pod for shard, pod in primaries.items() if pod}
+        changes = [
+            PrimaryChange(observed_at, self.primaries[shard], pod)
+            for shard, pod in observed.items()
+            if self.primaries.get(shard, pod) != pod
+        ]
+        last_change = replace(changes[0], count=len(changes)) if changes else self.last_change
+        return PrimaryHistory({**self.primaries, **observed}, last_change)
+
+
+@dataclass(frozen=True)
+class LastBackup:
+    """The latest complete backup. `time` is when it started, in RFC 3339 format: it has every earlier write."""
+
+    name: str
+    time: str
+    keys: int = 0
+    size_bytes: int = field(default=0, metadata={JSON_KEY: "sizeBytes"})
+
+    def __post_init__(self) -> None:
+        if datetime.datetime.fromisoformat(self.time).tzinfo is None:
+            raise ValueError("the time has no UTC offset")
+
+    @property
+    def timestamp(self) -> float:
+        """The start of the backup in seconds since the Unix epoch."""
+        return datetime.datetime.fromisoformat(self.time).timestamp()
+
+
+class BootstrapState(StrEnum):
+    """The stage of a bootstrap."""
+
+    #: Nothing has been written yet.
+    PENDING = "Pending"
+    #: The instance was empty, and the Job has begun to write keys.
+    STARTED = "Started"
+    COMPLETE = "Complete"
+
+
+@dataclass(frozen=True)
+class BootstrapRecord:
+    """The progress of the operation that fills a new instance once. See docs/how-to/restore.md.
+
+    Attributes:
+        origin: The data that the spec requests, such as "the latest backup in s3://backups/prod/sessions".
+        backup: The name of the backup that the Job selected, or "".
+        keys: The number of copied keys, once it is complete.
+        warnings: The findings of the verification, for the update that reports the result.
+    """
+
+    state: BootstrapState
+    origin: str
+    backup: str = ""
+    keys: int = 0
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def condition(self) -> Condition:
+        """The condition Bootstrapped of an incomplete bootstrap."""
+        message = f"{self.origin} has not been copied completely; `pulumi up` shows the progress or retries"
+        return Condition("Bootstrapped", Status.FALSE, str(self.state), message)
+
+
+@dataclass(frozen=True)
+class InstanceStatus:
+    """The last observed state of an instance.
+
+    Attributes:
+        layout: The slot ranges of each shard.
+        primaries: The primary's Pod of each shard.
+        applied_steps: Descriptions of the applied steps.
+        failure: The error of the last reconcile, or "" if it succeeded.
+        failed_process: The process whose reconcile failed, in the format of `observer`.
+        formed: The instance has been Ready before.
+        finished: A `pulumi up` has succeeded, so Pulumi's state includes the topology. An instance can be formed
+            without this, if agents completed the work of a killed `pulumi up`.
+        destroying: The whole instance is being deleted.
+        switchover_id: The token of the last user-requested switchover that `pulumi up` performed.
+        empty: The replication group had no keys when last checked, so empty volumes do not indicate data loss.
+        shards: The cluster's shard count after the last successful `pulumi up`, or 0 if unknown.
+        desired: The desired state that was last applied, without `formed`. Agents can write it, so it is untrusted.
+        observer: The process that made the observation: "up of acme/valkey/prod" or "agent sessions-s0-0".
+        history: The stored history of primaries. Writes derive it from `primaries`, and ignore this field.
+        bootstrap: The progress of the bootstrap, or None if there was none. Only `write_bootstrap` writes it.
+        last_backup: The latest complete backup. Only `write_last_backup` writes it.
+    """
+
+    phase: str
+    conditions: Sequence[Condition] = ()
+    layout: Mapping[str, str] = field(default_factory=dict[str, str])
+    primaries: Mapping[str, str] = field(default_factory=dict[str, str])
+    server_version: str = ""
+    applied_steps: Sequence[str] = ()
+    failure: str = ""
+    failed_process: str = ""
+    failure_details: FailureDetails = FailureDetails()
+    formed: bool = False
+    finished: bool = False
+    destroying: bool = False
+    switchover_id: str = ""
+    empty: bool = False
+    shards: int = 0
+    desired: DesiredState | None = None
+    observed_at: str = ""
+    observer: str = ""
+    owner: str = ""
+    history: PrimaryHistory = field(default=PrimaryHistory(), compare=False)
+    last_backup: LastBackup | None = field(default=None, compare=False)
+    bootstrap: BootstrapRecord | None = field(default=None, compare=False)
+
+    @property
+    def incomplete_bootstrap(self) -> BootstrapRecord | None:
+        """The bootstrap, unless it is complete. Until then, the instance is not Ready and must not be backed up."""
+        return self.bootstrap if self.bootstrap and self.bootstrap.state is not BootstrapState.COMPLETE else None
+
+
+def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | None:
+    """Read the instance's status. Returns None if there is none, and raises KubeError if a request fails.
+
+    `formed` is also taken from the desired-state ConfigMap, so it survives the deletion of the status. Safety decisions
+    depend on it, such as whether data may be lost without consent.
+    """
+    config_map = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
+    status = None if config_map is None else parse_status(config_map)
+    if status is not None and (status.formed or status.destroying):
+        return status
+    desired = api.find(path_of("v1", "configmaps", namespace, desired_state_name(instance)))
+    return replace(status or InstanceStatus(phase=""), formed=True) if published_formed(desired) else status
+
+
+def write_status(api: Api, namespace: str, instance: str, owner: str, status: InstanceStatus) -> None:
+    """Write the whole status, removing the keys of unset fields. Idempotent. Raises KubeError if a request fails."""
+    architecture = status.desired.architecture if status.desired else None
+    _upsert(
+        api,
+        namespace,
+        instance,
+        owner,
+        render_status(status) | _history(api, namespace, instance, status),
+        architecture=architecture,
+    )
+
+
+def ensure_status(
+    api: Api,
+    namespace: str,
+    instance: str,
+    owner: str,
+    *,
+    architecture: str = CLUSTER,
+    initial: Mapping[str, str] | None = None,
+) -> None:
+    """Create the status ConfigMap if it does not exist, because agents may patch it but not create it. Idempotent.
+
+    `initial` is the data of an earlier status, with which a newly created ConfigMap is initialized.
+    """
+    _upsert(api, namespace, instance, owner, {}, architecture=architecture, initial=initial)
+
+
+def write_observed_status(api: Api, namespace: str, instance: str, status: InstanceStatus) -> None:
+    """Write the status fields that an agent observes.
+
+    Fields that an observation does not determine, such as `declared` and `destroying`, are left unchanged. `formed` can
+    be set but is never cleared. Raises ApiNotFoundError if the status does not exist, or another KubeError.
+    """
+    data = {
+        key: value
+        for key, value in render_status(status).items()
+        if key not in ("declared", "destroying", "empty", "finished", "handedOver", "shards")
+    }
+    if not status.formed:
+        data.pop("formed")
+    api.merge(
+        path_of("v1", "configmaps", namespace, status_name(instance)),
+        {"data": data | _history(api, namespace, instance, status)},
+    )
+
+
+def _history(api: Api, namespace: str, instance: str, status: InstanceStatus) -> dict[str, str]:
+    """Return the ConfigMap data that adds the primaries of `status` to the stored history. Raises KubeError."""
+    # While an instance forms, every server starts as a primary, and changes of role are not failovers.
+    if not status.formed or not status.primaries:
+        return {}
+    stored = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
+    history = PrimaryHistory() if stored is None else parse_status(stored).history
+    # Not `observed_at`: during an update, that is still the time of the previous conditions.
+    return {"history": _json(history.after(status.primaries, _now()))}
+
+
+def write_empty(api: Api, namespace: str, instance: str, *, empty: bool) -> None:
+    """Record whether a replication group has no keys. Idempotent.
+
+    Raises ApiNotFoundError if the status does not exist, or another KubeError.
+    """
+    path = path_of("v1", "configmaps", namespace, status_name(instance))
+    api.merge(path, {"data": {"empty": "true" if empty else None}})
+
+
+def write_last_backup(api: Api, namespace: str, instance: str, backup: LastBackup) -> None:
+    """Record the latest complete backup, for `valkeyctl status` and the agents' metric. Idempotent.
+
+    Raises ApiNotFoundError if the status does not exist, or another KubeError.
+    """
+    api.merge(path_of("v1", "configmaps", namespace, status_name(instance)), {"data": {"lastBackup": _json(backup)}})
+
+
+def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRecord | None) -> None:
+    """Record the progress of the bootstrap, or remove the record. Idempotent.
+
+    Raises ApiNotFoundError if the status does not exist, or another KubeError.
+    """
+    path = path_of("v1", "configmaps", namespace, status_name(instance))
+    api.merge(path, {"data": {"bootstrap": None if record is None else _json(record)}})
+
+
+def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:
+    """Mark the instance as being deleted, so that its guards allow the deletion and its agents stop healing.
+
+    Returns "" on success, or if the namespace does not exist. If the status has another owner, changes nothing and
+    returns that owner.
+    """
+    config_map = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
+    if config_map is not None and (other := parse_status(config_map).owner) not in ("", owner):
+        return other
+    delete_desired_state(api, namespace, instance, owner)
+    with suppress(ApiNotFoundError):
+        _upsert(api, namespace, instance, owner, {"destroying": "true", "observedAt": _now()})
+    return ""
+
+
+def delete_runtime_objects(api: Api, namespace: str, instance: str, owners: Collection[str]) -> None:
+    """Delete the instance's status and desired-state ConfigMaps, Leases and EndpointSlices. Idempotent.
+
+    Only objects that belong to one of `owners` are deleted.
+    """
+    for version, plural, name in (
+        ("v1", "configmaps", desired_state_name(instance)),
+        ("v1", "configmaps", status_name(instance)),
+        ("coordination.k8s.io/v1", "leases", instance),
+        ("coordination.k8s.io/v1", "leases", primary_lease_name(instance)),
+        ("discovery.k8s.io/v1", "endpointslices", primary_service_name(instance)),
+        ("discovery.k8s.io/v1", "endpointslices", replicas_service_name(instance)),
+    ):
+        path = path_of(version, plural, namespace, name)
+        existing = api.find(path)
+        if existing is not None and (existing["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) in owners:
+            api.delete(path, uid=str(existing["metadata"]["uid"]))
+
+
+def render_status(status: InstanceStatus) -> dict[str, str | None]:
+    """Serialize the status as ConfigMap data for a merge patch, in which None removes a key."""
+    desired = status.desired
+    return {
+        "phase": status.phase,
+        "conditions": _json(status.conditions),
+        "layout": _json(status.layout),
+        "primaries": _json(status.primaries),
+        "serverVersion": status.server_version,
+        "done": _json(list(status.applied_steps)[-_MAX_STEPS_KEPT:]),
+        "failure": status.failure or None,
+        "failureOf": status.failed_process if status.failure and status.failed_process else None,
+        "failureDetails": _json(status.failure_details) if status.failure else None,
+        "formed": "true" if status.formed else None,
+        "finished": "true" if status.finished else None,
+        "destroying": "true" if status.destroying else None,
+        "handedOver": status.switchover_id or None,
+        "empty": "true" if status.empty else None,
+        "shards": str(status.shards) if status.shards else None,
+        "declared": None if desired is None else _json(desired.published(formed=False)),
+        "observedAt": status.observed_at or _now(),
+        "observer": status.observer or None,
+    }
+
+
+def parse_status(config_map: Object) -> InstanceStatus:
+    """Parse a status ConfigMap. A key that is missing or invalid gets its default value."""
+    data: dict[str, str] = config_map.get("data") or {}
+    return InstanceStatus(
+        phase=data.get("phase", ""),
+        conditions=_load(data, "conditions", tuple[Condition, ...]) or (),
+        layout=parse_layout(data),
+        primaries=_load_map(data, "primaries"),
+        server_version=data.get("serverVersion", ""),
+        applied_steps=_load(data, "done", tuple[str, ...]) or (),
+        failure=data.get("failure", ""),
+        failed_process=data.get("failureOf", ""),
+        failure_details=_load(data, "failureDetails", FailureDetails) or FailureDetails(),
+        formed=data.get("formed") == "true",
+        finished=data.get("finished") == "true",
+        destroying=data.get("destroying") == "true",
+        switchover_id=data.get("handedOver", ""),
+        empty=data.get("empty") == "true",
+        shards=int(shards) if (shards := data.get("shards") or "").isdecimal() else 0,
+        desired=_load(data, "declared", DesiredState),
+        observed_at=data.get("observedAt", ""),
+        observer=data.get("observer", ""),
+        history=_load(data, "history", PrimaryHistory) or PrimaryHistory(),
+        bootstrap=_load(data, "bootstrap", BootstrapRecord),
+        last_backup=_load(data, "lastBackup", LastBackup),
+        owner=str((config_map["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
+    )
+
+
+def parse_layout(data: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the slot ranges by shard in a status ConfigMap's data, such as `{"s0": "0-5460"}`, or {} if absent."""
+    return _load_map(data, "layout")
+
+
+def recorded_primary(status: InstanceStatus | None) -> int | None:
+    """Return the ordinal of a replication group's last primary according to the status, or None if unknown."""
+    pod = status.primaries.get("s0", "") if status is not None else ""
+    member = member_of_host(pod.rpartition("-s0-")[0], pod)
+    return None if member is None else member.ordinal
+
+
+def _upsert(
+    api: Api,
+    namespace: str,
+    instance: str,
+    owner: str,
+    data: Mapping[str, str | None],
+    *,
+    architecture: str | None = None,
+    initial: Mapping[str, str] | None = None,
+) -> None:
+    """Merge `data` into the status ConfigMap, or create it from `initial` and `data` if it does not exist.
+
+    If `architecture` is None, the component label is left unchanged.
+    """
+    labels = instance_labels(instance, architecture or CLUSTER)
+    if architecture is None:
+        labels.pop(COMPONENT_LABEL)
+    upsert_config_map(api, namespace, status_name(instance), owner, labels=labels, data=data, initial=initial)
+
+
+def _load(data: Mapping[str, str], key: str, kind: type[T]) -> T | None:
+    """Decode the JSON under `key`. Returns None if it is missing, is not JSON, or does not have the type `kind`."""
+    try:
+        return decode(kind, json.loads(data[key]))
+    except (KeyError, ValueError, RecursionError):
+        return None
+
+
+def _load_map(data: Mapping[str, str], key: str) -> Mapping[str, str]:
+    return _load(data, key, Mapping[str, str]) or {}
+
+
+def _json(value: object) -> str:
+    return json.dumps(encode(value), sort_keys=True)
+
+
+def _now() -> str:
+    return datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Kubernetes Events on an instance's workloads, which record the applied steps even if `pulumi up` fails.
+#
+# An Event's name is derived from its content, so a repetition increments `count` instead of adding an object. Agents
+# may only create Events, because RBAC cannot limit them to their own by name. The names of their Events therefore
+# include a timestamp.
+
+NORMAL, WARNING = "Normal", "Warning"
+#: The limit on step Events per `EventRecorder`. Without it, a cluster of 128 shards would flood the namespace.
+MAX_EVENTS = 64
+#: Up to this many shards, a phase is recorded for every shard. Above it, only for the first.
+MAX_SHARDS_WITH_PHASE_EVENTS = 12
+
+
+@dataclass
+class EventRecorder:
+    """A writer of one instance's Events. API errors are not raised, because they must not abort the operation.
+
+    Attributes:
+        create_only: The caller may not read or update existing Events.
+        written: The number of attempted writes.
+        failed: The last API error, or "".
+    """
+
+    api: Api
+    namespace: str
+    instance: str
+    workloads: Sequence[Object]
+    create_only: bool = False
+    written: int = 0
+    failed: str = ""
+    _by_shard: dict[int | None, Object] = field(default_factory=dict[int | None, "Object"])
+
+    def __post_init__(self) -> None:
+        # Of a shard's Deployments, that of the lowest ordinal gets the Events.
+        for workload in sorted(self.workloads, key=name_of):
+            self._by_shard.setdefault(shard_of(name_of(workload), self.instance), workload)
+
+    def step(self, message: str, shards: Collection[int] = ()) -> None:
+        """Record an applied step on the workloads of the two lowest `shards`, or of shard 0 if there are none."""
+        self._record(sorted(shards)[:2] or [0], NORMAL, "TopologyChanged", message)
+
+    def phase(self, phase: str, message: str, *, warning: bool) -> None:
+        """Record that a phase was reached, as a Warning if `warning` is true."""
+        shards = range(len(self._by_shard)) if len(self._by_shard) <= MAX_SHARDS_WITH_PHASE_EVENTS else range(1)
+        # The final outcome is exempt from `MAX_EVENTS`.
+        self._record(shards, WARNING if warning else NORMAL, phase, message, always=True)
+
+    def warning(self, reason: str, message: str) -> None:
+        """Record a Warning about the whole instance, on the workload of shard 0."""
+        self._record([0], WARNING, reason, message, always=True)
+
+    def _record(self, shards: Iterable[int], kind: str, reason: str, message: str, *, always: bool = False) -> None:
+        for shard in shards:
+            workload = self._by_shard.get(shard)
+            if workload is None or (self.written >= MAX_EVENTS and not always):
+                continue
+            self.written += 1
+            try:
+                record_event(
+                    self.api, workload, kind=kind, reason=reason, message=message, create_only=self.create_only
+                )
+            except KubeError as error:
+                self.failed = str(error)
+
+
+def record_event(
+    api: Api, involved: Object, *, kind: str, reason: str, message: str, create_only: bool = False
+) -> None:
+    """Create an Event on the object `involved`, or increment the count of an identical one. Raises KubeError."""
+    metadata = involved["metadata"]
+    namespace = str(metadata["namespace"])
+    text = message[:1000]
+    digest = hashlib.sha256(f"{metadata['uid']} {kind} {reason} {text}".encode()).hexdigest()[:16]
+    name = f"{metadata['name']}.{digest}" + (f".{time.time_ns() // 1_000_000:x}" if create_only else "")
+    collection = path_of("v1", "events", namespace)
+    now = datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    body: Object = {
+        "apiVersion": "v1",
+        "kind": "Event",
+        "metadata": {"name": name, "namespace": namespace},
+        "involvedObject": {
+            "apiVersion": involved.get("apiVersion") or "apps/v1",
+            "kind": involved.get("kind") or "StatefulSet",
+            "name": metadata["name"],
+            "namespace": namespace,
+            "uid": metadata["uid"],
+        },
+        "type": kind,
+        "reason": reason,
+        "message": text,
+        "source": {"component": MANAGER},
+        "firstTimestamp": now,
+        "lastTimestamp": now,
+        "count": 1,
+        "reportingComponent": MANAGER,
+        "reportingInstance": MANAGER,
+    }
+    try:
+        api.create(collection, body)
+    except ApiConflictError:
+        if create_only:
+            return  # An identical Event was created in the same millisecond.
+        path = f"{collection}/{name}"
+        existing = api.find(path)
+        if existing is not None:
+            api.merge(path, {"count": int(existing.get("count") or 1) + 1, "lastTimestamp": now})

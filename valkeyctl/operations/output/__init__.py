@@ -1,0 +1,1 @@
+"""What `pulumi preview` and `pulumi up` print."""

@@ -1,0 +1,1 @@
+"""Planned changes of the primary: its placement, and the switchover."""

@@ -1,0 +1,1 @@
+"""Rolling updates: their order, and their execution for servers and Sentinels."""

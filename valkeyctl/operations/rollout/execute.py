@@ -1,0 +1,628 @@
+"""Execution of a rollout: evicts Pods, waits for their replacements and switches primaries over.
+
+`rollout_plan` chooses the steps. The loop runs under the Lease of `pulumi up`. In the meantime the agents only guard
+their own servers and fail over a lost primary.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Generic, TypeVar
+
+from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
+from valkeyctl.dataplane.deadline import Deadline
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, MigrationRefusedError
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.reconcile.loop import SETTLE_S
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps, StepT
+from valkeyctl.dataplane.reconcile.steps import Action, CompletedStep, Wait
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.plan import Action as GroupAction
+from valkeyctl.dataplane.replication.plan import plan as plan_group
+from valkeyctl.dataplane.view import View, join_truncated
+from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import (
+    DATA_DAMAGED,
+    START_HELD,
+    PodState,
+    delete_pod,
+    evict,
+    pod_state_of,
+    read_pod_states,
+)
+from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
+from valkeyctl.operations.output.progress import TIMEOUT_REMEDY
+from valkeyctl.operations.pod_wait import SidecarWatch, has_failing_sidecar
+from valkeyctl.operations.primary.placement import with_placed_primaries
+from valkeyctl.operations.primary.switchover import SwitchoverContext, SwitchoverStrategy
+from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.rollout.plan import (
+    Await,
+    Finished,
+    ObservedCluster,
+    ObservedGroup,
+    ObservedInstance,
+    Refuse,
+    Replace,
+    RolloutOptions,
+    RolloutStep,
+    SwitchPrimaries,
+    plan_rollout,
+    rollout_pods,
+    serving_primary,
+)
+from valkeyctl.operations.session import ClusterSession
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Eviction of server and Sentinel Pods. Each plan makes one attempt, and then the rollout plans again.
+
+EVICTION_TIMEOUT_S = 120.0
+"""Seconds for which a PodDisruptionBudget may refuse an eviction while all members are healthy."""
+EVICTION_RETRY_S = 0.1
+"""Minimum seconds between attempts to evict the same Pod."""
+CONTROLLER_TIMEOUT_S = 30.0
+"""Seconds to wait for the controller of a workload to act on its latest generation."""
+_POLL_S = 0.1
+_REFUSAL_RESET_S = 5.0
+"""Seconds between two refusals after which the timer restarts: other work ran in between, and may have caused them."""
+
+
+@dataclass(frozen=True)
+class EvictionRefusal:
+    """A refused eviction: the progress line, and the seconds for which this Pod's eviction has been refused."""
+
+    message: str
+    duration_s: float
+
+
+@dataclass
+class Evictor:
+    """The remover of Pods, which times refused evictions. `where` names the instance or Sentinel set in errors."""
+
+    api: Api
+    namespace: str
+    where: str
+    _first_and_last_refusal: dict[str, tuple[float, float]] = field(default_factory=dict[str, tuple[float, float]])
+
+    def is_backing_off(self, pod: PodState) -> bool:
+        """Return whether this Pod's eviction was refused too recently to retry."""
+        times = self._first_and_last_refusal.get(pod.uid)
+        return times is not None and time.monotonic() - times[1] < EVICTION_RETRY_S
+
+    def remove(
+        self, pod: PodState, step: Replace, *, deadline: float, may_bypass: Callable[[str], bool] = lambda _: False
+    ) -> EvictionRefusal | None:
+        """Evict one Pod of `step`, or delete it if it runs no server. Return None if it was removed.
+
+        A paused Deployment would recreate an evicted Pod from the old template. It is resumed instead, after a dry run
+        of the eviction has consulted the PodDisruptionBudgets.
+
+        `may_bypass` receives the API server's reason for a refusal, and returns whether to delete the Pod anyway.
+        Raises KubeError, or BlockedError after `EVICTION_TIMEOUT_S` seconds of refusals or at the monotonic `deadline`.
+        """
+        if not step.not_running:
+            reason = evict(self.api, self.namespace, pod.pod, uid=pod.uid, dry_run=bool(pod.held_by))
+            if reason and not may_bypass(reason):
+                return self._record_refusal(pod, reason, deadline)
+            if not reason and not pod.held_by:
+                return None
+        if pod.held_by:
+            self._resume_deployment(pod)
+        else:
+            delete_pod(self.api, self.namespace, pod.pod, uid=pod.uid)
+        return None
+
+    def _resume_deployment(self, pod: PodState) -> None:
+        """Resume the Pod's Deployment, and wait until the Pod is terminating, as it would be after an eviction."""
+        set_paused(self.api, self.namespace, pod.held_by, paused=False)
+        until, path = time.monotonic() + CONTROLLER_TIMEOUT_S, path_of("v1", "pods", self.namespace, pod.pod)
+        while (current := self.api.find(path)) is not None and not terminating(current):
+            if time.monotonic() >= until:
+                # Otherwise the controller would replace the Pod later, when that may no longer be safe.
+                set_paused(self.api, self.namespace, pod.held_by, paused=True)
+                raise BlockedError(
+                    f"Deployment {pod.held_by} did not replace Pod {pod.pod} within {CONTROLLER_TIMEOUT_S:.0f} s",
+                    where=self.where,
+                    remedy=f"Find the cause with `kubectl -n {self.namespace} describe deployment {pod.held_by}`, and "
+                    "run `pulumi up` again.",
+                )
+            time.sleep(_POLL_S)
+
+    def _record_refusal(self, pod: PodState, reason: str, deadline: float) -> EvictionRefusal:
+        now = time.monotonic()
+        first, last = self._first_and_last_refusal.get(pod.uid, (now, now))
+        if now - last >= _REFUSAL_RESET_S:
+            first = now
+        self._first_and_last_refusal[pod.uid] = first, now
+        until = min(first + EVICTION_TIMEOUT_S, deadline)
+        if now >= until:
+            raise BlockedError(
+                f"eviction of Pod {pod.pod} was refused for {max(0.0, until - first):.0f} s",
+                where=self.where,
+                cause=reason,
+                remedy="Fix the Pods that are not Ready (`kubectl get pods`, `kubectl describe pdb`), and run "
+                "`pulumi up` again.",
+            )
+        return EvictionRefusal(f"waiting to evict Pod {pod.pod}: {reason}", now - first)
+
+
+def is_refused_by(reason: str, budget: str, *, or_shard: bool = True) -> bool:
+    """Return whether the eviction error `reason` names the PodDisruptionBudget `budget`.
+
+    With `or_shard`, the PodDisruptionBudgets of the instance's shards match too.
+    """
+    suffix = r"(-s\d+)?" if or_shard else ""
+    return re.search(rf"disruption budget {re.escape(budget)}{suffix} needs", reason) is not None
+
+
+def describe_replacement(pod: PodState, step: Replace) -> str:
+    """Return the log line for a Pod that `step` has removed."""
+    detail = f" that was not running ({pod.reason or pod.phase})" if step.not_running else ""
+    return f"{pod.member}: replaced Pod{detail}"
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Tracking and replacement of an instance's outdated Pods.
+
+REPORT_REFUSAL_AFTER_S = 3.0
+"""Seconds before a refused eviction is reported. Short refusals are normal, because readiness lags replica sync."""
+_POD_CACHE_S = 1.0
+"""Maximum age in seconds of the cached Pod state during reconciliation."""
+
+
+@dataclass(frozen=True)
+class RolloutContext:
+    """The callbacks and the deadline that a rollout gets from its update.
+
+    Attributes:
+        check_interrupted: Raises if the update must stop.
+        record_step: Records a completed step.
+        warn: Logs a warning.
+        show_progress: Shows a progress line.
+        on_replaced: Receives the members whose Pods were just evicted or deleted.
+    """
+
+    check_interrupted: Callable[[], None]
+    record_step: Callable[[CompletedStep], None]
+    warn: Callable[[str], None]
+    show_progress: Callable[[str], None]
+    on_replaced: Callable[[Sequence[Member]], None]
+    deadline: Deadline
+
+
+@dataclass
+class PodReplacer:
+    """The tracker and replacer of one instance's outdated Pods during one update.
+
+    `members` are the desired members. `leaving` are members that still exist but are no longer desired. `pods` is the
+    cached state of the desired members' Pods.
+    """
+
+    api: Api
+    ref: InstanceRef
+    discovery: MemberDiscovery
+    members: Sequence[Member]
+    leaving: Sequence[Member]
+    context: RolloutContext
+    pods: Sequence[PodState] = ()
+    _refreshed_at: float = field(default=float("-inf"))
+    _config_changed_at: str = ""
+    _total: int = 0
+    _resumed: Sequence[str] = ()
+    _evictor: Evictor = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance)
+
+    @property
+    def outdated(self) -> list[PodState]:
+        """Return the Pods last seen with an old template, or crash-looping on an old configuration."""
+        return [pod for pod in self.pods if pod.outdated]
+
+    @property
+    def progress_prefix(self) -> str:
+        """Return a prefix for progress lines that counts the replaced Pods, or "" if there is no rollout."""
+        return f"{self._total - len(self.outdated)} of {self._total} Pods updated; " if self._total else ""
+
+    def refresh(self, *, if_older_than_s: float = 0.0) -> None:
+        """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old.
+
+        This also resumes the Deployments that have no Pod, and pauses those that have replaced theirs.
+        """
+        if time.monotonic() - self._refreshed_at < if_older_than_s:
+            return
+        self.pods = [
+            replace(pod, outdated=True) if _crashes_on_old_config(pod, self._config_changed_at) else pod
+            for pod in read_pod_states(self.discovery, self.members)
+        ]
+        self._refreshed_at = time.monotonic()
+        self._total = max(self._total, len(self.outdated))
+        if any(pod.workload_kind is WorkloadKind.DEPLOYMENT for pod in self.pods):
+            without_pod = {pod.pod for pod in self.pods if pod.phase == "Absent"}
+            self._resumed = sync_paused(self.api, self.ref.namespace, self.discovery.workloads(), without_pod)
+
+    def pause_deployments(self) -> None:
+        """Pause the Deployments that are still resumed, waiting up to `CONTROLLER_TIMEOUT_S` seconds for their status.
+
+        A Deployment that stays resumed is harmless: Pulumi pauses it along with the next change to its template.
+        """
+        until = time.monotonic() + CONTROLLER_TIMEOUT_S
+        while self._resumed and time.monotonic() < until:
+            self.context.check_interrupted()
+            time.sleep(_POLL_S)
+            self.refresh()
+
+    def poll(self, *, members_missing: bool) -> None:
+        """Refresh the Pod state every `_POD_CACHE_S` seconds while a Pod is outdated or a member is missing.
+
+        Polling is needed because a Pod that fails on old settings reports CrashLoopBackOff only between restarts.
+        """
+        if members_missing or self.outdated:
+            self.refresh(if_older_than_s=_POD_CACHE_S)
+
+    def wait_for_controller(self) -> None:
+        """Wait until the workloads' controller has observed the latest templates, then read the Pods.
+
+        Outdated Pods cannot be identified before that. Raises BlockedError after `CONTROLLER_TIMEOUT_S` seconds or at
+        the deadline.
+        """
+        until = min(time.monotonic() + CONTROLLER_TIMEOUT_S, self.context.deadline.at)
+        while pending := [item for item in self.discovery.workloads() if not is_observed(item)]:
+            self.context.check_interrupted()
+            if time.monotonic() >= until:
+                raise BlockedError(
+                    f"the {kind_of(pending[0])} controller did not observe {', '.join(map(name_of, pending[:4]))} "
+                    f"within {CONTROLLER_TIMEOUT_S:.0f} s",
+                    where=self.ref.instance,
+                    cause="status.observedGeneration is behind metadata.generation",
+                    remedy="Check that kube-controller-manager is running.",
+                )
+            time.sleep(_POLL_S)
+        path = path_of("v1", "configmaps", self.ref.namespace, config_name(self.ref.instance))
+        self._config_changed_at = _last_changed_at(self.api.find(path) or {})
+        self.refresh()
+
+    def timeout_error(self, cause: str) -> DeadlineExceededError:
+        """Return the error for a rollout that has stalled. `cause` is what it was waiting for, or ""."""
+        outdated = self.outdated
+        names = join_truncated(pod.pod for pod in outdated)
+        return DeadlineExceededError(
+            f"the rollout {self.context.deadline.timeout_message}",
+            where=self.ref.instance,
+            cause="; ".join(filter(None, (cause, f"{len(outdated)} of {self._total} Pods are outdated: {names}"))),
+            remedy=TIMEOUT_REMEDY,
+        )
+
+    def replace(self, step: Replace) -> bool:
+        """Evict the Pods in `step`, or delete them if they run no server. Return whether any Pod was removed.
+
+        Stops at the first Pod that cannot be removed, because the step may no longer be safe by a retry. Raises
+        BlockedError if a PodDisruptionBudget has refused for too long, or KubeError.
+        """
+        pods = {pod.member: pod for pod in self.pods}
+        removed: list[Member] = []
+        for member in step.members:
+            self.context.check_interrupted()
+            pod = pods[member]
+            if not self._remove(pod, step, is_first=not removed):
+                break
+            removed.append(member)
+            if step.loses_data:
+                self.context.warn(f"DATA LOSS: Pod {pod.pod} had the only copy of its data; `allowDataLoss` is set")
+            self.context.record_step(CompletedStep(describe_replacement(pod, step), frozenset({member.shard})))
+        if removed:
+            self.context.deadline.record_replaced(removed)
+            self.context.on_replaced(removed)
+            self._refreshed_at = float("-inf")
+        return bool(removed)
+
+    def _remove(self, pod: PodState, step: Replace, *, is_first: bool) -> bool:
+        """Try to remove a Pod, and return whether it was removed. `is_first` is false if `step` already removed one.
+
+        The instance's own PodDisruptionBudget allows one disruption at a time, which the first Pod of a batch uses up.
+        The other Pods are deleted instead, unless a drain or a crash has hit their shard in the meantime. The budget is
+        also bypassed if a departing Pod or an outdated Pod's sidecar is not Ready and may never be. This is safe
+        because the planner has already checked everything that this budget protects.
+        """
+
+        def may_bypass(reason: str) -> bool:
+            if not is_first and is_refused_by(reason, self.ref.instance, or_shard=False):
+                return self._is_shard_undisturbed(pod)
+            return is_refused_by(reason, self.ref.instance) and (
+                has_failing_sidecar(self.pods) or self._has_unready_departing_pod()
+            )
+
+        if not step.not_running and self._evictor.is_backing_off(pod):
+            return False
+        refusal = self._evictor.remove(pod, step, deadline=self.context.deadline.at, may_bypass=may_bypass)
+        if refusal is not None and refusal.duration_s >= REPORT_REFUSAL_AFTER_S:
+            self.context.show_progress(f"{self.progress_prefix}{refusal.message}")
+        return refusal is None
+
+    def _is_shard_undisturbed(self, pod: PodState) -> bool:
+        """Return whether no other Pod of this Pod's shard has been deleted or has failed since the step was planned."""
+        for other in self.pods:
+            if other.member.shard == pod.member.shard and other.member != pod.member:
+                found = self.api.find(path_of("v1", "pods", self.ref.namespace, other.pod))
+                if found is None or terminating(found):
+                    return False
+                current = pod_state_of(other.member, found, workload=None)
+                if current.uid != other.uid or not current.server_running or (other.ready and not current.ready):
+                    return False
+        return True
+
+    def _has_unready_departing_pod(self) -> bool:
+        return bool(self.leaving) and any(not pod.ready for pod in read_pod_states(self.discovery, self.leaving))
+
+
+def _last_changed_at(item: Object) -> str:
+    """Return the latest timestamp in an object's `managedFields`, or "" if there is none."""
+    fields = (item.get("metadata") or {}).get("managedFields") or []
+    return max((str(entry.get("time") or "") for entry in fields), default="")
+
+
+def _crashes_on_old_config(pod: PodState, config_changed_at: str) -> bool:
+    """Return whether a Pod's server is crash-looping and the configuration changed after the Pod was created.
+
+    A Pod keeps its initial settings until a running server has accepted new ones. Live settings are not part of the Pod
+    template, so correcting them would not otherwise replace the Pod.
+    """
+    crashes = pod.reason in ("CrashLoopBackOff", DATA_DAMAGED, START_HELD) and pod.container == SERVER_CONTAINER
+    return crashes and not pod.server_running and pod.created_at < config_changed_at
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The rollout loop: reconcile, plan one step, then evict Pods or switch primaries over.
+
+SpecT = TypeVar("SpecT")
+ViewT = TypeVar("ViewT", View, ReplicationView)
+
+
+class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
+    """The rolling update of an instance. Subclasses connect it to a topology's reconcile loop and switchover."""
+
+    def __init__(self, replacer: PodReplacer, options: RolloutOptions) -> None:
+        self._replacer = replacer
+        self._options = options
+        self._sidecars = SidecarWatch()
+
+    def plan_pass(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+        """Return the reconcile plan, or Done to return control to the rollout as soon as a Pod can be replaced."""
+        self._replacer.poll(members_missing=bool(view.missing))
+        planned = self._plan(spec, view)
+        if isinstance(planned, Done) or not self._replacer.outdated:
+            return planned
+        return Done() if isinstance(self._next_step(spec, view), Replace) else planned
+
+    def _replace_outdated_pods(self) -> ViewT:
+        """Reconcile and execute rollout steps until no Pod is outdated. Return the final observed state."""
+        replacer = self._replacer
+        while True:
+            replacer.context.check_interrupted()
+            view = self._reconcile(self.plan_pass)
+            if not replacer.outdated:
+                return view
+            replacer.refresh()
+            spec = self._current_spec()
+            step = self._next_step(spec, view)
+            if isinstance(step, Finished) and isinstance(self._plan(spec, view), Done):
+                return view
+            self._execute(step, view)
+            if replacer.outdated and replacer.context.deadline.has_passed:
+                raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
+
+    def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
+        replacer = self._replacer
+        step = plan_rollout(self._observed(spec, view), rollout_pods(replacer.pods), self._options)
+        disrupts = isinstance(step, SwitchPrimaries) or (isinstance(step, Replace) and not step.not_running)
+        if disrupts and (reason := self._sidecars.pending(replacer.pods)):
+            replacer.context.show_progress(f"{replacer.progress_prefix}{reason}")
+            return Await(reason)
+        return step
+
+    def _execute(self, step: RolloutStep, view: ViewT) -> None:
+        match step:
+            case Replace():
+                if not self._replacer.replace(step):
+                    self._reconcile(self._retry_eviction)
+            case SwitchPrimaries():
+                self._switch_over(step.primaries, view)
+            case Refuse():
+                raise BlockedError(step.what, where=self._replacer.ref.instance, cause=step.cause, remedy=step.remedy)
+            case Await() | Finished():
+                time.sleep(_POLL_S)
+
+    def _retry_eviction(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+        """Retry a refused eviction for as long as the planner still calls for a replacement.
+
+        Returns Done when a Pod is removed or when another step takes priority. Replanning on every attempt matters:
+        another member may have failed or restarted empty, which leaves this Pod with the only copy.
+        """
+        self._replacer.refresh(if_older_than_s=EVICTION_RETRY_S)
+        step = self._next_step(spec, view)
+        if not isinstance(step, Replace) or self._replacer.replace(step):
+            return Done()
+        return Steps((), (Wait(step.members[0], "the PodDisruptionBudget allows its eviction"),))
+
+    @abstractmethod
+    def _current_spec(self) -> SpecT:
+        """Return the spec to reconcile to. It names no desired primary: primaries are placed after the rollout."""
+
+    @abstractmethod
+    def _reconcile(self, planner: Callable[[SpecT, ViewT], Plan[StepT]]) -> ViewT:
+        """Run the reconcile loop until `planner` returns Done, and return the last observation."""
+
+    @abstractmethod
+    def _plan(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
+        """Return the reconcile plan."""
+
+    @abstractmethod
+    def _observed(self, spec: SpecT, view: ViewT) -> ObservedInstance:
+        """Return the rollout planner's input, with the desired primaries as the preferred switchover targets."""
+
+    @abstractmethod
+    def _switch_over(self, primaries: Mapping[int, int], view: ViewT) -> None:
+        """Switch each shard in `primaries` over to the member with the given ordinal."""
+
+
+class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
+    """The rolling update of a replication group.
+
+    `desired_primary` is the ordinal of the preferred switchover target. The caller sets it before `run`.
+    """
+
+    def __init__(
+        self,
+        spec: ReplicationSpec,
+        options: RolloutOptions,
+        replacer: PodReplacer,
+        mode: SwitchoverStrategy,
+        context: SwitchoverContext,
+    ) -> None:
+        super().__init__(replacer, options)
+        self.desired_primary: int | None = None
+        self._spec = spec
+        self._mode = mode
+        self._context = context
+
+    def run(self) -> ReplicationView:
+        """Reconcile the servers, replace all outdated Pods, and return the final observed state.
+
+        The primary moves only as the rollout needs; the caller places it afterward. Idempotent and resumable. Raises
+        BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`.
+        """
+        self._replacer.wait_for_controller()
+        return self._replace_outdated_pods()
+
+    def _current_spec(self) -> ReplicationSpec:
+        return self._mode.with_primary(self._spec)
+
+    def _reconcile(self, planner: Callable[[ReplicationSpec, ReplicationView], Plan[GroupAction]]) -> ReplicationView:
+        return self._context.reconcile(planner)
+
+    def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[GroupAction]:
+        return plan_group(spec, view)
+
+    def _observed(self, spec: ReplicationSpec, view: ReplicationView) -> ObservedInstance:
+        return ObservedGroup(replace(spec, primary=self.desired_primary), view)
+
+    def _switch_over(self, primaries: Mapping[int, int], view: ReplicationView) -> None:
+        if (primary := serving_primary(self._current_spec(), view)) is not None:
+            self._mode.switch_over(Member(0, primaries[0]), primary, self._context)
+
+
+ClusterPlanner = Callable[[Spec, View], Plan[Action]]
+ReconcileCluster = Callable[[Spec, ClusterPlanner, float], View]
+"""A function that reconciles the cluster to a Spec with the given planner, within a timeout in seconds."""
+
+SWITCHOVER_TIMEOUT_S = 60.0
+"""Seconds allowed for one `CLUSTER FAILOVER`, including the wait for an eligible replica."""
+EXTRA_SWITCHOVER_S = 6.0
+"""Additional seconds for each further shard. Switchovers run sequentially, and the servers may have to retry one."""
+_PLACEMENT_ATTEMPTS = 3
+"""Maximum rounds of primary placement in one update, in case Pods are rescheduled in between."""
+
+
+class ClusterRollout(Rollout[Spec, View, Action]):
+    """The rolling update of a cluster, followed by the placement of its primaries."""
+
+    def __init__(
+        self, session: ClusterSession, options: RolloutOptions, replacer: PodReplacer, reconcile: ReconcileCluster
+    ) -> None:
+        super().__init__(replacer, options)
+        self._session = session
+        self._reconcile_to = reconcile
+        self._migration_postponed = False
+
+    def run(self, *, postpone_migration: bool = False) -> View:
+        """Reconcile the cluster, replace all outdated Pods, and return the final observed state.
+
+        Idempotent and resumable. `postpone_migration` postpones slot migration until the Pods are replaced, for slots
+        that need the larger memory of the new Pods. The Pods are also replaced first if a key is too large for the old
+        ones. Raises BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`.
+        """
+        self._replacer.wait_for_controller()
+        try:
+            view = self._roll_out(pods_first=postpone_migration)
+        except MigrationRefusedError:
+            if self._migration_postponed or not self._replacer.outdated:
+                raise
+            view = self._roll_out(pods_first=True)
+        self._replacer.pause_deployments()
+        return self._place_primaries(view)
+
+    @property
+    def has_pending_work(self) -> bool:
+        """Return whether Pod replacements or postponed slot migrations remain."""
+        return self._migration_postponed or bool(self._replacer.outdated)
+
+    def _roll_out(self, *, pods_first: bool) -> View:
+        if pods_first and self._replacer.outdated:
+            self._migration_postponed = True
+            self._replace_outdated_pods()
+            self._migration_postponed = False
+        return self._replace_outdated_pods()
+
+    def _current_spec(self) -> Spec:
+        return replace(self._session.spec, primaries={}, keep_slots=self._migration_postponed)
+
+    def _reconcile(self, planner: ClusterPlanner) -> View:
+        return self._reconcile_to(self._current_spec(), planner, float("inf"))
+
+    def _plan(self, spec: Spec, view: View) -> Plan[Action]:
+        return plan(defer_migration_until_upgraded(spec, view, outdated=bool(self._replacer.outdated)), view)
+
+    def _observed(self, spec: Spec, view: View) -> ObservedInstance:
+        return ObservedCluster(replace(spec, primaries=self._session.spec.primaries), view)
+
+    def _switch_over(self, primaries: Mapping[int, int], view: View) -> None:  # noqa: ARG002 - observes again
+        timeout_s = SWITCHOVER_TIMEOUT_S + (len(primaries) - 1) * EXTRA_SWITCHOVER_S
+        self._reconcile_to(replace(self._current_spec(), primaries=dict(primaries)), _SwitchoverPlanner(), timeout_s)
+
+    def _place_primaries(self, view: View) -> View:
+        """Switch primaries over to their final members, based on where the Pods run after the rollout.
+
+        Repeats up to `_PLACEMENT_ATTEMPTS` times, because a Pod may be rescheduled in the meantime. Any remaining
+        imbalance is left to the next update.
+        """
+        session, replacer = self._session, self._replacer
+        is_new = not session.spec.formed
+        for _ in range(_PLACEMENT_ATTEMPTS):
+            if session.desired.spread_primaries or is_new:
+                replacer.refresh()
+            spec = with_placed_primaries(session, view, replacer.pods, replacer.context.show_progress, is_new=is_new)
+            if isinstance(plan(spec, view), Done):
+                break
+            view = self._reconcile_to(spec, plan, float("inf"))
+        return view
+
+
+@dataclass
+class _SwitchoverPlanner:
+    """A cluster planner that performs only switchovers. Use one instance per reconcile loop.
+
+    It also returns Done if the switchovers are only waiting while the cluster needs another repair. The rollout then
+    reconciles the cluster and picks the candidates again. Otherwise it could wait forever for a Pod that restarted
+    empty and that nothing attaches as a replica. It gives up only after `SETTLE_S` seconds, because every switchover
+    passes through brief idle states and the next switchover should follow immediately.
+    """
+
+    _stalled_since: float | None = None
+
+    def __call__(self, spec: Spec, view: View) -> Plan[Action]:
+        """Return the plan of `plan_roles`, or Done if it has stalled."""
+        planned = plan_roles(spec, view)
+        only_waits = isinstance(planned, Steps) and not planned.actions
+        if not only_waits or isinstance(plan(replace(spec, primaries={}, keep_slots=True), view), Done):
+            self._stalled_since = None
+            return planned
+        now = time.monotonic()
+        self._stalled_since = self._stalled_since or now
+        return Done() if now - self._stalled_since >= SETTLE_S else planned

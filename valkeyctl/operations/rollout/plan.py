@@ -1,0 +1,656 @@
+"""The rollout planner: the order of Pod replacements and switchovers, and its preview. Pure.
+
+A rollout moves Pods to the latest template without interrupting service (ADR 17). It first replaces Pods that run no
+server. Then, for each shard, it replaces the replicas one by one, waiting for each to synchronize, switches the primary
+over, and replaces the former primary. A batch of shards takes these steps together. A replication group is a single
+shard with index 0. Every step is planned from freshly observed state, so a rollout can be interrupted at any point.
+
+`plan_rollout` and `_next_step` define the order. Sentinels have their own planner in `sentinel_rollout`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple, Protocol, TypeVar
+
+from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.replicas import can_switch_over, owner_of
+from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
+from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
+from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.info import minor_version, minor_version_tuple
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.ranking import Candidate, switchover_target
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanStep, StepT
+from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
+from valkeyctl.dataplane.replication.plan import plan as plan_group
+from valkeyctl.dataplane.view import NodeView, Role, View
+from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.pods.workloads import ChangedImage
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Rollout steps.
+
+
+@dataclass(frozen=True)
+class Finished:
+    """The result when no Pod is outdated."""
+
+
+@dataclass(frozen=True)
+class Replace:
+    """A step that replaces these Pods at the same time.
+
+    Attributes:
+        not_running: The Pods run no server, so they are deleted regardless of any PodDisruptionBudget.
+        loses_data: The Pods hold the only copy of their shards' data, which is lost.
+    """
+
+    members: tuple[Member, ...]
+    not_running: bool = False
+    loses_data: bool = False
+
+
+@dataclass(frozen=True)
+class SwitchPrimaries:
+    """A step that switches primaries over before their replacement. `primaries` maps shard to the new ordinal."""
+
+    primaries: Mapping[int, int]
+
+
+@dataclass(frozen=True)
+class Await:
+    """A step that waits because no Pod can be replaced safely yet. `reason` is shown to the user."""
+
+    reason: str
+
+
+@dataclass(frozen=True)
+class Refuse:
+    """A step that stops the rollout until the user intervenes. The fields are those of the resulting error."""
+
+    what: str
+    cause: str
+    remedy: str
+
+
+RolloutStep = Finished | Replace | SwitchPrimaries | Await | Refuse
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Planner inputs.
+
+
+@dataclass(frozen=True)
+class RolloutOptions:
+    """The options of a rollout. `version` is the desired (major, minor) version, or None if it is unknown."""
+
+    parallel_shards: int = 1
+    version: tuple[int, int] | None = None
+
+
+def default_parallel_shards(shards: int) -> int:
+    """Return how many shards a rollout updates at a time by default: a quarter, rounded down, and at least one."""
+    return max(1, shards // 4)
+
+
+@dataclass(frozen=True)
+class RolloutPod:
+    """A member's Pod, as the planner sees it.
+
+    `running` is whether the server process runs, even if it is hung. `keeps_template` is whether the Pod would be
+    recreated from its old template, as under a paused Deployment. `node` is its Kubernetes node, in `zone`.
+    """
+
+    member: Member
+    exists: bool = True
+    outdated: bool = False
+    running: bool = True
+    terminating: bool = False
+    changed_images: tuple[ChangedImage, ...] = ()
+    keeps_template: bool = False
+    node: str = ""
+    zone: str = ""
+
+    @property
+    def replaceable(self) -> bool:
+        """Return whether the Pod is outdated, and its replacement has not started."""
+        return self.outdated and self.exists and not self.terminating
+
+
+Pods = Mapping[Member, RolloutPod]
+
+
+def rollout_pods(pods: Sequence[PodState], *, revision: str = "") -> Pods:
+    """Return the planner's input for each Pod. A `revision` evaluates them against a template not yet applied."""
+    return {
+        pod.member: RolloutPod(
+            pod.member,
+            exists=pod.phase != "Absent",
+            outdated=_is_outdated(pod, revision or pod.template_revision),
+            running=pod.server_running,
+            terminating=pod.terminating,
+            changed_images=pod.changed_images,
+            keeps_template=bool(pod.held_by),
+            node=pod.node,
+            zone=pod.zone,
+        )
+        for pod in pods
+    }
+
+
+def _is_outdated(pod: PodState, revision: str) -> bool:
+    """Return whether a Pod is outdated relative to `revision`.
+
+    If the workload still has another template, compare the Pod's own revision. It can already match, for example
+    when a partial rollout is reverted.
+    """
+    if pod.phase == "Absent" or revision == pod.template_revision:
+        return pod.outdated
+    return pod.revision != revision
+
+
+@dataclass(frozen=True)
+class ObservedShard:
+    """The observed state of a cluster shard or of a replication group.
+
+    Attributes:
+        servers: The reachable servers.
+        primary: The primary, or None if it is unreachable or ambiguous.
+        desired_primary: The ordinal of the primary after the update, or None if any member will do.
+        takes_no_writes: The shard has no slots, or the group replicates a source, so its Pods need no switchover.
+    """
+
+    index: int
+    servers: Mapping[Member, NodeView | ServerView]
+    primary: Member | None
+    desired_primary: int | None
+    takes_no_writes: bool = False
+
+    @property
+    def reports_cluster_down(self) -> bool:
+        """Return whether one of the shard's nodes reports `cluster_state:fail`."""
+        return any(isinstance(server, NodeView) and not server.state_ok for server in self.servers.values())
+
+
+@dataclass(frozen=True)
+class PendingWork:
+    """The members that reconciliation must still repair or wait for, and a description of that work."""
+
+    members: frozenset[Member] = frozenset()
+    description: str = ""
+
+
+class ObservedInstance(Protocol):
+    """The topology-specific input of the planner. `ObservedCluster` and `ObservedGroup` implement it.
+
+    Attributes:
+        shards: The shards by index.
+        accepts_data_loss: The only copy of a shard's data may be discarded.
+        has_lost_slots: The owner of some slots is missing.
+    """
+
+    spec: Spec | ReplicationSpec
+    shards: Mapping[int, ObservedShard]
+    accepts_data_loss: bool
+    has_lost_slots: bool
+
+    def pending_work(self) -> PendingWork:
+        """Return what reconciliation still has to do, ignoring the desired primaries."""
+        ...
+
+    def switchover_candidate(self, shard: int) -> Member | None:
+        """Return the replica to promote now, preferring the desired primary, or None if no replica is eligible."""
+        ...
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The planner.
+
+
+class _OutdatedShard(NamedTuple):
+    """A shard and its outdated members, in the order of replacement."""
+
+    shard: ObservedShard
+    members: Sequence[Member]
+
+
+def plan_rollout(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -> RolloutStep:
+    """Return the next rollout step, or Finished if no Pod is outdated. Deterministic.
+
+    The step is safe only in the given state. Observe again after executing it.
+    """
+    if stopped := outdated_and_stopped(pods):
+        return Replace(stopped, not_running=True)
+    outdated = [member for member, pod in pods.items() if pod.outdated]
+    if not outdated:
+        return Finished()
+    pending = instance.pending_work()
+    missing = [member for member in instance.spec.members if member not in pods or not pods[member].exists]
+    stopping = [member for member, pod in pods.items() if pod.terminating or not pod.running]
+    # A broken template must cost only one Pod, so batches begin once a Pod works with the new template.
+    batch_size = options.parallel_shards if _has_updated_pod(pods) else 1
+    queue = _in_rollout_order(instance, outdated)
+    refusal = _downgrade_refusal(instance, outdated, options.version)
+    if unhealthy := pending.members.union(missing, stopping):
+        if replaceable := _replaceable_unhealthy(instance, pods, unhealthy, batch_size):
+            return Replace(replaceable if refusal else _with_rest_of_batch(instance, replaceable, queue, batch_size))
+        return Await(pending.description or _describe_pod_wait(missing))
+    return refusal or _next_step(instance, _next_batch(instance, pods, queue, batch_size))
+
+
+def _has_updated_pod(pods: Pods) -> bool:
+    return any(pod.exists and not pod.outdated for pod in pods.values())
+
+
+def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
+    """Return the members whose Pod is outdated and runs no server.
+
+    An old template can no longer be fixed, so only a replacement helps these Pods. They hold no data outside their
+    volumes, so all of them can be replaced at once. This is how a corrected configuration reaches them.
+    """
+    return tuple(member for member, pod in pods.items() if pod.replaceable and not pod.running)
+
+
+def _next_step(instance: ObservedInstance, batch: Sequence[_OutdatedShard]) -> RolloutStep:
+    """Return the next step for a healthy instance: replace the shards' replicas, then switch their primaries over.
+
+    Only replicas are replaced together. They have no vote, so a batch of any size leaves the majority intact.
+    """
+    first, members = batch[0]
+    if instance.spec.replicas == 0 and not first.takes_no_writes and first.primary in (None, members[0]):
+        return _replace_only_member(instance, first.servers[members[0]])
+    if replicas := _next_replicas(batch):
+        return Replace(replicas)
+    primaries = {
+        shard.index: candidate.ordinal
+        for shard, _ in batch
+        if shard.primary is not None and (candidate := instance.switchover_candidate(shard.index)) is not None
+    }
+    if primaries:
+        return SwitchPrimaries(primaries)
+    return Await(f"no replica is eligible for a switchover from {first.primary or 'the primary'}")
+
+
+def _next_replicas(batch: Iterable[_OutdatedShard]) -> tuple[Member, ...]:
+    """Return one outdated replica of each shard that has one, and that has a primary or needs none."""
+    replicas = (
+        next((member for member in members if member != shard.primary), None)
+        for shard, members in batch
+        if shard.primary is not None or shard.takes_no_writes
+    )
+    return tuple(member for member in replicas if member is not None)
+
+
+def _in_rollout_order(instance: ObservedInstance, outdated: Collection[Member]) -> list[_OutdatedShard]:
+    """Return each shard that has `outdated` members, with those members, in the order of replacement.
+
+    Partly updated shards go first. Within a shard the highest ordinal goes first, as with the StatefulSet controller.
+    """
+    by_shard: dict[int, list[Member]] = {}
+    for member in sorted(outdated, reverse=True):
+        by_shard.setdefault(member.shard, []).append(member)
+    queue = (_OutdatedShard(instance.shards[index], members) for index, members in by_shard.items())
+    return sorted(queue, key=lambda entry: (not _is_partly_updated(instance, entry), entry.shard.index))
+
+
+def _is_partly_updated(instance: ObservedInstance, entry: _OutdatedShard) -> bool:
+    return len(entry.members) <= instance.spec.replicas
+
+
+def _next_batch(
+    instance: ObservedInstance, pods: Pods, queue: Sequence[_OutdatedShard], size: int
+) -> list[_OutdatedShard]:
+    """Return at most `size` shards to update now: the partly updated ones, and then others from the `queue`.
+
+    Prefers shards whose primaries are on different Kubernetes nodes, and then in different zones. That spreads the load
+    of the full synchronizations, and limits the shards that one failure can hit while they lack a replica.
+    """
+    per_node, per_zone = Counter[str](), Counter[str]()
+
+    def location(entry: _OutdatedShard) -> tuple[str, str]:
+        pod = pods.get(entry.shard.primary) if entry.shard.primary is not None else None
+        return (pod.node, pod.zone) if pod is not None else ("", "")
+
+    def rank(entry: _OutdatedShard) -> tuple[bool, int, int]:
+        node, zone = location(entry)
+        return (False, 0, 0) if _is_partly_updated(instance, entry) else (True, per_node[node], per_zone[zone])
+
+    batch: list[_OutdatedShard] = []
+    waiting = {entry.shard.index: entry for entry in queue}
+    while waiting and len(batch) < size:
+        batch.append(waiting.pop(min(waiting.values(), key=rank).shard.index))
+        node, zone = location(batch[-1])
+        per_node[node] += 1
+        per_zone[zone] += 1
+    return batch
+
+
+def _with_rest_of_batch(
+    instance: ObservedInstance, unhealthy: tuple[Member, ...], queue: Sequence[_OutdatedShard], size: int
+) -> tuple[Member, ...]:
+    """Return the `unhealthy` members and the next replicas of other partly updated shards, at most `size` in all.
+
+    After a batch's switchovers, only the last former primaries may still be resynchronizing. Replacing those alone
+    would split the batch, and add a round of waiting.
+    """
+    skipped = {member.shard for member in unhealthy}
+    # The reconcile plan omits this symptom while it waits for anything else.
+    skipped |= {shard.index for shard, _ in queue if shard.reports_cluster_down}
+    others = (entry for entry in queue if entry.shard.index not in skipped and _is_partly_updated(instance, entry))
+    return (*unhealthy, *_next_replicas(others))[:size]
+
+
+def _replaceable_unhealthy(
+    instance: ObservedInstance, pods: Pods, unhealthy: frozenset[Member], max_shards: int
+) -> tuple[Member, ...]:
+    """Return the unhealthy members to replace now: one per shard, for at most `max_shards` shards.
+
+    Returns none unless every unhealthy member is outdated and its shard has a healthy primary or takes no writes. This
+    covers a server that hangs or that cannot replicate from a newer primary; waiting fixes neither. The number is
+    limited because the members may only be slow for a moment, and hold valid copies.
+    """
+    if instance.has_lost_slots:
+        return ()
+    for member in unhealthy:
+        if member not in pods or not pods[member].replaceable:
+            return ()  # Includes members being removed, which are not part of the rollout.
+        shard = instance.shards[member.shard]
+        if not (shard.takes_no_writes if shard.primary is None else shard.primary not in unhealthy):
+            return ()
+    # Replace the highest ordinal first, as for healthy replicas.
+    highest_by_shard = {member.shard: member for member in sorted(unhealthy)}
+    return tuple(highest_by_shard[index] for index in sorted(highest_by_shard)[:max_shards])
+
+
+def _replace_only_member(instance: ObservedInstance, server: NodeView | ServerView) -> RolloutStep:
+    """Plan the replacement of a shard's only member. The shard is unavailable while it restarts."""
+    member = server.member
+    if instance.spec.persistent:
+        return Await(f"{member} is still writing its AOF") if server.rewriting_aof else Replace((member,))
+    if instance.accepts_data_loss:
+        return Replace((member,), loses_data=True)
+    return Refuse(
+        f"cannot replace the Pod of {member} without losing data",
+        f"{member} has the only copy of its data: there is no replica and no persistence",
+        "Set `replicas: 1` and run `pulumi up` first, or set `allowDataLoss: true` for this update.",
+    )
+
+
+def _describe_pod_wait(missing: Sequence[Member]) -> str:
+    return f"Pods are missing: {', '.join(map(str, missing))}" if missing else "Pods are being replaced"
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Version checks. A server cannot read data that a newer minor version has written.
+
+
+class VersionedServer(Protocol):
+    """An observed server of any topology."""
+
+    @property
+    def member(self) -> Member:
+        """Return the member that runs the server."""
+        ...
+
+    @property
+    def role(self) -> Role:
+        """Return the role that the server reports."""
+        ...
+
+    @property
+    def version(self) -> str:
+        """Return the server's version, such as "9.1.2"."""
+        ...
+
+
+NodeT = TypeVar("NodeT", bound=VersionedServer)
+
+
+def nodes_blocking_downgrade(
+    persistent: bool,  # noqa: FBT001
+    nodes: Iterable[NodeT],
+    desired: tuple[int, int] | None,
+) -> list[NodeT]:
+    """Return the nodes whose data a server of the `desired` (major, minor) version could not read.
+
+    These are the primaries that run a newer version, because replicas synchronize from them. With persistence, newer
+    replicas count too, because they reload their own files. A replica without persistence restarts empty, so an upgrade
+    that has reached only such replicas can still be reverted.
+    """
+    if desired is None:
+        return []
+    newer = [node for node in nodes if (minor_version_tuple(node.version) or desired) > desired]
+    return [node for node in newer if persistent or node.role is Role.PRIMARY]
+
+
+def _downgrade_refusal(
+    instance: ObservedInstance, outdated: Collection[Member], version: tuple[int, int] | None
+) -> Refuse | None:
+    affected_shards = sorted({member.shard for member in outdated})
+    servers = [server for index in affected_shards for server in instance.shards[index].servers.values()]
+    newer = nodes_blocking_downgrade(instance.spec.persistent, servers, version)
+    if version is None or not newer:
+        return None
+    return Refuse(
+        f"cannot downgrade from Valkey {newer[0].version} to {version[0]}.{version[1]}",
+        f"an older minor version cannot read the data of {', '.join(str(server.member) for server in newer[:4])}",
+        f'Set `version: "{minor_version(newer[0].version)}"` again. '
+        "Until then, a Pod that restarts will fail to start.",
+    )
+
+
+def migration_waits_for_rollout(spec: Spec, view: View, pods: Pods, version: str) -> bool:
+    """Return whether slot migration will wait for the rollout (see `defer_migration_until_upgraded`).
+
+    New shards start with the desired `version` ("" if unknown), and receive no slots before they run.
+    """
+    if not any(pod.outdated for pod in pods.values()):
+        return False
+    if defer_migration_until_upgraded(spec, view, outdated=True).keep_slots:
+        return True
+    adds_shard = any(
+        slots and not any(member in pods and pods[member].exists for member in spec.shard_members(shard))
+        for shard, slots in enumerate(spec.layout)
+    )
+    other_versions = {minor_version(node.version) for node in view.nodes.values()} - {minor_version(version)}
+    return adds_shard and bool(minor_version(version) and other_versions)
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Descriptions for previews and errors.
+
+
+def preview_rollout(instance: ObservedInstance, pods: Pods, parallel_shards: int = 1) -> tuple[str, ...]:
+    """Return preview lines: the batch size if above 1, one line per outdated shard, and the remaining switchovers."""
+    lines = describe_image_drift(pods)
+    if stopped := sorted(member for member, pod in pods.items() if pod.outdated and not pod.running):
+        lines.append(f"replace Pods that are not running: {', '.join(map(str, stopped))}")
+    outdated = {member for member, pod in pods.items() if pod.outdated and pod.running}
+    queue = _in_rollout_order(instance, outdated)
+    if instance.spec.replicas and (batch_size := min(parallel_shards, len(queue))) > 1:
+        first = "" if _has_updated_pod(pods) else ", after a single Pod has started with the new template"
+        lines.append(f"update {batch_size} of {len(queue)} shards at a time{first}")
+    for shard, members in queue:
+        scope = f" of shard {shard.index}" if isinstance(instance.spec, Spec) else ""
+        lines.append(f"replace Pods{scope}: {', then '.join(_describe_order(instance, shard, members))}")
+    for shard in instance.shards.values():
+        primary, desired = shard.primary, shard.desired_primary
+        if primary is not None and primary not in outdated and desired is not None and desired != primary.ordinal:
+            lines.append(describe_switchover(primary, Member(shard.index, desired)))
+    return tuple(lines)
+
+
+def describe_image_drift(pods: Pods) -> list[str]:
+    """Return one preview line for each image that was changed on a Pod."""
+    return [f"revert drift on {member}: {image}" for member, pod in pods.items() for image in pod.changed_images]
+
+
+def describe_switchover(primary: Member, target: Member | None) -> str:
+    """Return the preview text for a switchover. `target` is None if no replica is eligible yet."""
+    return f"switch over from {primary} to {target or 'a replica'}"
+
+
+def _describe_order(instance: ObservedInstance, shard: ObservedShard, outdated: Sequence[Member]) -> Iterator[str]:
+    """Yield a shard's steps: the replicas, the switchover, the former primary, and any switch back to it."""
+    primary, desired = shard.primary, shard.desired_primary
+    yield from (str(member) for member in outdated if member != primary)
+    if primary is None or primary not in outdated:
+        return
+    if instance.spec.replicas == 0:
+        keys = shard.servers[primary].keys
+        yield str(primary) if instance.spec.persistent else f"{primary} (DATA LOSS: only copy of {keys:,} keys)"
+        return
+    if desired is None or desired == primary.ordinal:
+        yield describe_switchover(primary, instance.switchover_candidate(shard.index))
+    else:
+        # The desired primary may not exist yet. The same update creates and synchronizes it first.
+        yield describe_switchover(primary, Member(shard.index, desired))
+    yield str(primary)
+    if desired == primary.ordinal:
+        yield f"switch back to {primary}"
+
+
+def restart_warning(instance: ObservedInstance, pods: Pods) -> str:
+    """Return a warning that lists the outdated Pods that would fail if they restarted now, or "" if there are none.
+
+    This applies when a Pod with the latest template cannot start. Members that are the only reachable copy of their
+    shard are listed first, then primaries.
+    """
+    new_pods_fail = any(pod.exists and not pod.outdated and not pod.running for pod in pods.values())
+    outdated = [member for member, pod in pods.items() if pod.replaceable and pod.running and not pod.keeps_template]
+    if not new_pods_fail or not outdated:
+        return ""
+    only_copies = [member for member in outdated if instance.shards[member.shard].servers.keys() <= {member}]
+    primaries = [member for member in outdated if instance.shards[member.shard].primary == member]
+    notes = dict.fromkeys(primaries, " (primary)") | dict.fromkeys(only_copies, " (only reachable copy)")
+    outdated.sort(key=lambda member: (member not in only_copies, member not in primaries, member))
+    return (
+        "These Pods still run the previous template, and will fail to start if they restart before this is fixed: "
+        + ", ".join(f"{member}{notes.get(member, '')}" for member in outdated)
+    )
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The planner's input for each topology.
+
+
+class ObservedCluster:
+    """The `ObservedInstance` of a cluster."""
+
+    def __init__(self, spec: Spec, view: View) -> None:
+        self._state = ClusterState(
+            replace(defer_migration_until_upgraded(spec, view, outdated=True), primaries={}), view
+        )
+        self._shards = decide_shards(self._state)
+        self._primaries = {shard.index: node for shard in self._shards if (node := owner_of(self._state, shard))}
+        self.spec: Spec | ReplicationSpec = spec
+        self.shards: Mapping[int, ObservedShard] = {
+            shard.index: ObservedShard(
+                shard.index,
+                {node.member: node for node in shard.nodes},
+                primary.member if (primary := self._primaries.get(shard.index)) else None,
+                spec.primaries.get(shard.index),
+                owns_nothing(self._state, shard),
+            )
+            for shard in self._shards
+        }
+        self.accepts_data_loss = self._state.loss_accepted
+        self.has_lost_slots = bool(self._state.lost)
+
+    def pending_work(self) -> PendingWork:
+        """Return the members that the cluster's reconcile plan affects."""
+        return _pending_work(plan(self._state.spec, self._state.view), self.spec.members, self._affected_members)
+
+    def switchover_candidate(self, shard: int) -> Member | None:
+        """Return the best replica for which `CLUSTER FAILOVER` can succeed now."""
+        primary, desired = self._primaries[shard], self.shards[shard].desired_primary
+        eligible = [
+            node
+            for node in self._shards[shard].nodes
+            if node is not primary and can_switch_over(self._state, self._shards, primary, node)
+        ]
+        best = switchover_target(
+            eligible,
+            lambda node: Candidate(node.member, node.offset, requested=node.member.ordinal == desired),
+            primary_offset=primary.offset,
+        )
+        return best.member if best else None
+
+    def _affected_members(self, step: PlanStep) -> Sequence[Member]:
+        """Return the members that a step affects. If it involves two, prefer the one that owns no slots."""
+        members = [member for member in (step.member, getattr(step, "to", None)) if isinstance(member, Member)]
+        return [member for member in members if member not in self._state.owned] or members
+
+
+class ObservedGroup:
+    """The `ObservedInstance` of a replication group. `spec.primary` only selects the preferred switchover target."""
+
+    def __init__(self, spec: ReplicationSpec, view: ReplicationView) -> None:
+        self._state = ReplicationState(replace(spec, primary=None), view)
+        self._primary = None if spec.has_source else decide_primary(self._state).primary
+        primary = self._primary.member if self._primary else None
+        self.spec: Spec | ReplicationSpec = spec
+        self.shards: Mapping[int, ObservedShard] = {
+            0: ObservedShard(0, self._state.nodes, primary, spec.primary, takes_no_writes=spec.has_source)
+        }
+        self.accepts_data_loss = spec.accept_data_loss
+        self.has_lost_slots = False
+
+    def pending_work(self) -> PendingWork:
+        """Return the members that the group's reconcile plan affects."""
+        planned = plan_group(self._state.spec, self._state.view)
+        return _pending_work(planned, self.spec.members, lambda step: (step.member,))
+
+    def switchover_candidate(self, shard: int) -> Member | None:
+        """Return the best replica that is in sync and can write to its disk."""
+        return (
+            group_switchover_candidate(self._state, self._primary, self.shards[shard].desired_primary)
+            if self._primary
+            else None
+        )
+
+
+def _pending_work(
+    planned: Plan[StepT],
+    members: Iterable[Member],
+    affected_by: Callable[[PlanStep], Iterable[Member]],
+) -> PendingWork:
+    """Summarize a reconcile plan. A plan that is or will be blocked affects all `members`."""
+    if isinstance(planned, Done):
+        return PendingWork()
+    if isinstance(planned, Blocked):
+        return PendingWork(frozenset(members), planned.reason)
+    lines = planned.describe()[:3]
+    if planned.blocked is not None:
+        return PendingWork(frozenset(members), "; ".join((*lines, planned.blocked.reason)))
+    affected = frozenset(member for step in (*planned.actions, *planned.waits) for member in affected_by(step))
+    return PendingWork(affected, "; ".join(lines))
+
+
+def serving_primary(spec: ReplicationSpec, view: ReplicationView) -> Member | None:
+    """Return the reachable primary, or None if there is none or it is ambiguous."""
+    primary = decide_primary(ReplicationState(spec, view)).primary
+    return primary.member if primary else None
+
+
+def group_switchover_candidate(
+    state: ReplicationState, primary: ServerView, desired: int | None = None, *, among: Collection[Member] | None = None
+) -> Member | None:
+    """Return the eligible replica to promote, or None. Prefer the ordinal `desired`, and then the least lag.
+
+    `among` restricts the candidates.
+    """
+
+    def describe(node: ServerView) -> Candidate:
+        return Candidate(node.member, node.history.offset, requested=node.member.ordinal == desired)
+
+    eligible = [
+        node
+        for member, node in state.nodes.items()
+        if (among is None or member in among) and node is not primary and state.can_switch_over_to(node, primary)
+    ]
+    best = switchover_target(eligible, describe, primary_offset=primary.history.offset)
+    return best.member if best else None

@@ -1,0 +1,443 @@
+"""Rollout of Sentinel Pods that preserves the quorum, and the password checks that precede it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Self
+
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.auth.acl import DEFAULT, SENTINEL, listed_hashes, password_hash
+from valkeyctl.dataplane.connection.client import Client
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.deadline import Deadline, Milestone
+from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
+from valkeyctl.dataplane.model import Member, describe_endpoint
+from valkeyctl.dataplane.sentinel import observe
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, majority, sentinel
+from valkeyctl.kube.api.portforward import dialer_for
+from valkeyctl.kube.labels import PASSWORD_KEY, system_credentials
+from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes, with_pod_problems
+from valkeyctl.kube.pods.discovery import SentinelDiscovery
+from valkeyctl.kube.pods.state import PodState, read_pod_states
+from valkeyctl.kube.pods.workloads import is_observed
+from valkeyctl.kube.secrets import read_credentials
+from valkeyctl.operations.auth.pods import list_hashes, servers_using
+from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, Engine
+from valkeyctl.operations.pod_wait import PodStartDeadline, SidecarWatch, has_failing_sidecar, restore_selector_labels
+from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
+from valkeyctl.operations.rollout.execute import Evictor, describe_replacement, is_refused_by
+from valkeyctl.operations.rollout.plan import (
+    Await,
+    Finished,
+    Pods,
+    Replace,
+    RolloutPod,
+    describe_image_drift,
+    outdated_and_stopped,
+    rollout_pods,
+)
+from valkeyctl.operations.session import kube_client
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The primaries that a Sentinel set monitors, across all instances. Checked before a Sentinel is stopped.
+
+
+@dataclass(frozen=True)
+class PrimaryStatus:
+    """One Sentinel's report on one monitored primary.
+
+    Attributes:
+        voters: The number of voting Sentinels that this Sentinel knows.
+        down: The Sentinel considers the primary down.
+        quorum_error: The error of `SENTINEL CKQUORUM`, or "" if the quorum can be reached.
+    """
+
+    voters: int
+    down: bool = False
+    quorum_error: str = ""
+
+    @property
+    def problem(self) -> str:
+        """Return the problem for display, or "" if the primary is up and a failover would be possible."""
+        return _PRIMARY_DOWN if self.down else self.quorum_error
+
+
+_PRIMARY_DOWN = "the primary is down"
+Monitored = Mapping[str, PrimaryStatus]
+"""The primaries that one Sentinel monitors, by name."""
+
+
+def _query_monitored(session: Client) -> Monitored:
+    """Run `SENTINEL MASTERS`, and `SENTINEL CKQUORUM` for each name."""
+    names_reply = session.execute([observe.INFO_SENTINEL])[0]
+    if isinstance(names_reply, errors.ValkeyctlError):
+        raise names_reply
+    try:
+        monitored = observe.parse_monitored_names(names_reply)
+    except (ValueError, LookupError) as e:
+        raise errors.InvalidReplyError("the server is not a Sentinel", where=describe_endpoint(session.endpoint)) from e
+    replies = session.execute([observe.ckquorum_command(name) for name in monitored]) if monitored else []
+    return {
+        name: PrimaryStatus(voters, not is_up, reply.problem if isinstance(reply, errors.ReplyError) else "")
+        for (name, (is_up, voters)), reply in zip(monitored.items(), replies, strict=True)
+    }
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# Checks of the passwords in a Sentinel set's Secrets, against both the Sentinels and the servers.
+#
+# A Sentinel reads its passwords only at startup. After a manual change, it must not restart until the servers accept
+# the new password. Otherwise it would consider them down and fail over a healthy primary.
+
+Reference = Mapping[str, str | None]
+
+
+class SentinelAuthCheck:
+    """A context manager with connections to a Sentinel set, which compares its passwords with those in the Secrets."""
+
+    def __init__(self, discovery: SentinelDiscovery, transport: str, reference: Reference | None) -> None:
+        """Read the credentials. Raises SecretMissingError or another KubeError.
+
+        `reference` locates the operator's credentials, as `{"user": ..., "secretName": ..., "key": ...}`.
+        """
+        api, namespace, name = discovery.api, discovery.namespace, discovery.set_name
+        self._discovery, self._transport = discovery, transport
+        others = {DEFAULT: {"secretName": name, "key": PASSWORD_KEY}, SENTINEL: system_credentials(name, SENTINEL)}
+        self._hashes = {
+            user: password_hash((read_credentials(api, namespace, other, "sentinel").password or "").encode())
+            for user, other in (others.items() if reference is not None else ())
+        }
+        dialer = dialer_for(transport, api, namespace, read_credentials(api, namespace, reference, "sentinel"))
+        self._pool = ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL)
+
+    def query(self) -> tuple[Mapping[Member, Monitored], frozenset[Member]]:
+        """Return the primaries that each reachable Sentinel monitors, and the Sentinels that lack a password.
+
+        Raises KubeError.
+        """
+        results = self._pool.each(
+            self._discovery(), lambda session: (_query_monitored(session), self._lacks_password(session))
+        )
+        replies = {member: result for member, result in results.items() if not isinstance(result, ValkeyctlError)}
+        rejecting = {member for member, result in results.items() if isinstance(result, AuthFailedError)}
+        rejecting |= {member for member, (_, lacks_password) in replies.items() if lacks_password}
+        return {member: monitored for member, (monitored, _) in replies.items()}, frozenset(rejecting)
+
+    def servers_rejecting_password(self) -> list[str]:
+        """Return the Pods whose servers reject the password that a newly started Sentinel would use.
+
+        Raises KubeError.
+        """
+        if SENTINEL not in self._hashes:
+            return []
+        api, namespace = self._discovery.api, self._discovery.namespace
+        servers = servers_using(api, namespace, self._discovery.set_name)
+        wanted = (SENTINEL, self._hashes[SENTINEL])
+        return sorted(
+            pod
+            for pod, listed in list_hashes(api, self._transport, servers).items()
+            if (isinstance(listed, AuthFailedError) if isinstance(listed, ValkeyctlError) else wanted not in listed)
+        )
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._pool.close()
+
+    def _lacks_password(self, session: Client) -> bool:
+        listed = listed_hashes(session.execute([("ACL", "LIST")])[0])
+        # With `anonymousDiscovery`, the `default` user has no password.
+        protected = {user for user, _ in listed}
+        return any(user in protected and (user, digest) not in listed for user, digest in self._hashes.items())
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The Sentinel rollout planner.
+#
+# It replaces one Sentinel at a time, and only while all others are reachable, see every monitored primary as up, and
+# could fail it over without that Sentinel. The next replacement therefore waits until a restarted Sentinel is back.
+
+SentinelStep = Finished | Replace | Await
+
+
+def plan_sentinel_rollout(
+    desired: tuple[Sentinel, ...],
+    pods: Pods,
+    reports: Mapping[Member, Monitored],
+    stale_password: Collection[Member] = (),
+    ignored_names: Collection[str] = (),
+) -> SentinelStep:
+    """Return the next rollout step, or Finished if all Sentinels are reachable and up to date. Pure.
+
+    Args:
+        desired: The desired Sentinels.
+        pods: The existing Pods of the desired Sentinels.
+        reports: The primaries that each reachable Sentinel monitors.
+        stale_password: The Sentinels that reject the Secret's current password, and need a restart to read it.
+        ignored_names: The names whose problems no longer delay the rollout.
+    """
+    if stopped := outdated_and_stopped(pods):
+        return Replace(stopped, not_running=True)
+    if stale := [member for member in stale_password if member in pods and not pods[member].terminating]:
+        # These cannot be queried for the quorum. Replace them one by one, as their PodDisruptionBudget allows.
+        return Replace((max(stale),))
+    unreachable = [member for member in desired if member not in reports]
+    outdated = sorted((member for member, pod in pods.items() if pod.replaceable), reverse=True)
+    if not outdated:
+        return _await_response(unreachable) if unreachable else Finished()
+    # Replace an unreachable Sentinel first: only a new Pod fixes it.
+    candidate = next((member for member in outdated if member in unreachable), outdated[0])
+    return _await_quorum_without(candidate, desired, reports, ignored_names) or Replace((candidate,))
+
+
+def unhealthy_names(reports: Mapping[Member, Monitored]) -> Mapping[str, str]:
+    """Return the problem of each name that the rollout cannot fix and can only wait for.
+
+    Either a majority of the Sentinels that monitor the name see its primary as down, or some of its voters no longer
+    monitor it. A majority is enough because a Sentinel that has just started considers the primary up.
+    """
+    problems: dict[str, str] = {}
+    for name in {name for monitored in reports.values() for name in monitored}:
+        statuses = [monitored[name] for monitored in reports.values() if name in monitored]
+        if sum(status.down for status in statuses) * 2 > len(statuses):
+            problems[name] = _PRIMARY_DOWN
+        elif len(statuses) < min(len(reports), _voters(reports, name)):
+            problems[name] = "not all Sentinels monitor it"
+    return problems
+
+
+def _voters(reports: Mapping[Member, Monitored], name: str) -> int:
+    """Return the number of voters for a name. Removed or reset Sentinels count until the others forget them."""
+    return max((monitored[name].voters for monitored in reports.values() if name in monitored), default=0)
+
+
+def _await_response(unreachable: Iterable[Member]) -> Await:
+    return Await(f"waiting for {', '.join(map(str, unreachable))} to respond")
+
+
+def _await_quorum_without(
+    candidate: Member,
+    desired: tuple[Sentinel, ...],
+    reports: Mapping[Member, Monitored],
+    ignored_names: Collection[str],
+) -> Await | None:
+    """Return what to wait for before the Sentinel `candidate` may stop, or None if it may stop now."""
+    others = [member for member in desired if member != candidate]
+    if unreachable := [member for member in others if member not in reports]:
+        return _await_response(unreachable)
+    if len(others) < majority(len(desired)):
+        return None  # With one or two Sentinels, no failover is possible during a replacement, so waiting is pointless.
+    for name in sorted({name for member in others for name in reports[member]} - set(ignored_names)):
+        monitoring = {member: reports[member][name] for member in others if name in reports[member]}
+        for member, status in monitoring.items():
+            if status.problem:
+                return Await(f"waiting for {member} to report {name} as healthy: {status.problem}")
+        missing = [member for member in others if member not in monitoring]
+        # New Sentinels get the name from its `PrimaryAssignment`, which runs later. A majority without them suffices.
+        if missing and len(monitoring) < majority(_voters(reports, name)):
+            return Await(f"waiting for {missing[0]} to monitor {name} again")
+    return None
+
+
+# ----------------------------------------------------------------------------------------------------------------------
+# The Sentinel rollout loop: waits until all Sentinels respond, and replaces outdated Pods.
+
+_API_RETRY_S = 15.0
+"""Seconds for which requests are retried while the API server is unavailable."""
+UNHEALTHY_NAME_TIMEOUT_S = 60.0
+"""Seconds for which a name's problem may delay the rollout.
+
+By then the Sentinels have failed over if they can, and the agents have registered the name again where it was lost. An
+instance that is paused, crash-looping or has healing disabled is repaired later in the update, so waiting longer would
+not help.
+"""
+_POLL_S = 0.3
+
+
+@dataclass(frozen=True)
+class SentinelSet:
+    """The desired state of a `SentinelMonitor`. `credentials` locates the operator's password for the Sentinels."""
+
+    ref: InstanceRef
+    discovery: SentinelDiscovery
+    credentials: Mapping[str, str | None] | None
+    replicas: int
+    timeout_s: float
+
+    @property
+    def desired(self) -> tuple[Sentinel, ...]:
+        """Return the desired Sentinels, ordered by ordinal."""
+        return tuple(sentinel(ordinal) for ordinal in range(self.replicas))
+
+    def connect(self) -> SentinelAuthCheck:
+        """Return connections to the Sentinels. Raises SecretMissingError or another KubeError."""
+        return SentinelAuthCheck(self.discovery, self.ref.transport, self.credentials)
+
+    def pods(self) -> list[PodState]:
+        """Return the state of the desired Sentinels' Pods. Raises KubeError."""
+        return read_pod_states(self.discovery, self.desired)
+
+
+def sentinel_set_of(props: Props) -> SentinelSet:
+    """Return the Sentinel set that a resource's properties describe."""
+    ref = instance_ref_of(props)
+    api = kube_client(ref, retry_s=_API_RETRY_S)
+    port = int(props.get("port") or SENTINEL_PORT)
+    return SentinelSet(
+        ref=ref,
+        discovery=SentinelDiscovery(api, ref.namespace, str(props["set_name"]), port),
+        credentials=props.get("credentials"),
+        replicas=int(props["replicas"]),
+        timeout_s=float(props.get("timeout_s") or 600),
+    )
+
+
+def preview_sentinel_rollout(props: Props) -> list[str]:
+    """Return preview lines for the Sentinel Pods to relabel or replace, as far as they can be observed."""
+    if props.get("paused"):
+        return []
+    lines: list[str] = []
+    with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
+        sentinels = sentinel_set_of(props)
+        pods = sentinels.pods()
+        lines += [
+            f"restore selector labels of Pod {pod.pod}: {' '.join(pod.missing_labels)}"
+            for pod in pods
+            if pod.missing_labels
+        ]
+        planned = rollout_pods(pods, revision=str(props.get("workload_revision") or ""))
+        if outdated := [member for member, pod in planned.items() if pod.outdated]:
+            return [*lines, *describe_image_drift(planned), f"replace Sentinels: {_describe_order(outdated)}"]
+        with sentinels.connect() as connections:
+            _, stale_password = connections.query()
+        if stale_password:
+            lines.append(f"restart Sentinels to load the changed password: {_describe_order(stale_password)}")
+    return lines
+
+
+def _describe_order(members: Iterable[Member]) -> str:
+    return ", then ".join(map(str, sorted(members, reverse=True)))
+
+
+def roll_out_sentinels(props: Props, engine: Engine, show_progress: Callable[[str], None]) -> None:
+    """Replace Sentinel Pods until all are reachable and up to date. Idempotent and resumable.
+
+    Does nothing if the set is paused. Raises BlockedError, DeadlineExceededError, ReconcileInterruptedError,
+    SecretMissingError or another KubeError.
+    """
+    if props.get("paused"):
+        return
+    sentinels = sentinel_set_of(props)
+    discovery = sentinels.discovery
+    for step in restore_selector_labels(discovery.api, sentinels.pods()):
+        engine.info(step.message)
+    evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name)
+    with sentinels.connect() as connections:
+        _SentinelRollout(
+            sentinels, connections, evictor, engine, show_progress, Deadline.after(sentinels.timeout_s)
+        ).run()
+
+
+@dataclass
+class _SentinelRollout:
+    """One rolling update of a Sentinel set."""
+
+    sentinels: SentinelSet
+    connections: SentinelAuthCheck
+    evictor: Evictor
+    engine: Engine
+    show_progress: Callable[[str], None]
+    deadline: Deadline
+    _start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
+    _sidecars: SidecarWatch = field(default_factory=SidecarWatch)
+    _last_line: str = ""
+    _unhealthy_since: dict[str, float] = field(default_factory=dict[str, float])
+    _ignored_names: frozenset[str] = frozenset()
+
+    def run(self) -> None:
+        while True:
+            self.engine.require()
+            pods = self.sentinels.pods()
+            reports, stale_password = self.connections.query()
+            for pod in pods:
+                if pod.member in reports and not pod.terminating:
+                    self.deadline.record(pod.member, Milestone.RESPONDING)
+            self._start_deadline.reset_responding(reports)
+            self._start_deadline.check([pod for pod in pods if pod.member not in reports])
+            self._update_ignored_names(reports)
+            step = plan_sentinel_rollout(
+                self.sentinels.desired, _rollout_pods(pods), reports, stale_password, self._ignored_names
+            )
+            workload = self.sentinels.discovery.workload()
+            if workload is None or not is_observed(workload):
+                self._wait("waiting for the StatefulSet controller to observe the update", pods)
+            elif reason := self._sidecars.pending([pod for pod in pods if pod.member in reports]):
+                self._wait(reason, pods)
+            elif isinstance(step, Finished):
+                return
+            elif isinstance(step, Await):
+                self._wait(step.reason, pods)
+            elif rejecting := self.connections.servers_rejecting_password():
+                self._wait(f"waiting for {', '.join(rejecting)} to accept the Sentinels' new password", pods)
+            else:
+                self._replace(step, pods)
+
+    def _update_ignored_names(self, reports: Mapping[Member, Monitored]) -> None:
+        """Ignore the names that have had a problem for `UNHEALTHY_NAME_TIMEOUT_S` seconds, and warn once for each."""
+        now, problems = time.monotonic(), unhealthy_names(reports)
+        self._unhealthy_since = {name: self._unhealthy_since.get(name, now) for name in problems}
+        expired = {name for name, since in self._unhealthy_since.items() if now - since >= UNHEALTHY_NAME_TIMEOUT_S}
+        for name in sorted(expired - self._ignored_names):
+            self.engine.warn(
+                f"replacing Sentinels although {name} has been unhealthy for {UNHEALTHY_NAME_TIMEOUT_S:.0f} s: "
+                f"{problems[name]}"
+            )
+        self._ignored_names = frozenset(expired)
+
+    def _replace(self, step: Replace, pods: list[PodState]) -> None:
+        by_member = {pod.member: pod for pod in pods}
+
+        def may_bypass(reason: str) -> bool:
+            # The planner has already checked the quorum that this budget protects.
+            return is_refused_by(reason, self.sentinels.discovery.set_name) and has_failing_sidecar(pods)
+
+        for member in step.members:
+            pod = by_member[member]
+            if refusal := self.evictor.remove(pod, step, deadline=self.deadline.at, may_bypass=may_bypass):
+                # Retry only after observing the other Sentinels again, because one may fail in the meantime.
+                self._wait(refusal.message, pods)
+                return
+            self.engine.info(describe_replacement(pod, step))
+        self._start_deadline.reset_replaced(step.members)
+        self.deadline.record_replaced(step.members)
+
+    def _wait(self, reason: str, pods: list[PodState]) -> None:
+        line = with_pod_problems(reason, describe_pod_problems(pods))
+        if self.deadline.has_passed:
+            raise DeadlineExceededError(
+                f"the Sentinel rollout {self.deadline.timeout_message}",
+                where=self.sentinels.discovery.set_name,
+                cause=line,
+                remedy=f"{fix[0].upper()}{fix[1:]}. {TIMEOUT_REMEDY}"
+                if (fix := "; ".join(suggest_fixes(pods)))
+                else TIMEOUT_REMEDY,
+            )
+        if line != self._last_line:
+            self._last_line = line
+            self.show_progress(line)
+        time.sleep(_POLL_S)
+
+
+def _rollout_pods(pods: Iterable[PodState]) -> Pods:
+    """Return the planner's input for the existing Sentinel Pods."""
+    return {
+        pod.member: RolloutPod(
+            pod.member, outdated=pod.outdated, running=pod.server_running, terminating=pod.terminating
+        )
+        for pod in pods
+        if pod.phase != "Absent"
+    }
