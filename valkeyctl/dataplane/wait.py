@@ -1,0 +1,59 @@
+"""The one way to wait: poll at an interval until a condition holds, a timeout passes or the caller is interrupted."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    from valkeyctl.dataplane.deadline import Deadline
+
+T = TypeVar("T")
+
+
+class Waiter(Protocol):
+    """The operation on whose behalf a `Poll` waits."""
+
+    def keep_waiting(self, description: str) -> None:
+        """Report what the operation waits for. Raises if the operation was interrupted, which ends the wait."""
+
+
+@dataclass
+class Poll:
+    """A bounded wait. Iterate over it for one attempt per interval, or pass a condition to `until`.
+
+    The first attempt is immediate, and the last one is made when the timeout has passed. So the `else` of a `for`
+    loop means that the condition still failed at the timeout.
+
+    Attributes:
+        description: What is awaited, as it follows "waiting for". An attempt may update it.
+        timeout: Seconds from the first attempt, or a `Deadline` that progress may extend.
+        interval_s: Seconds between attempts. An attempt may update it, to back off.
+        waiter: Is consulted after each failed attempt. Without one, the wait is silent and cannot be interrupted.
+    """
+
+    description: str
+    timeout: float | Deadline
+    interval_s: float
+    waiter: Waiter | None = None
+
+    def __iter__(self) -> Iterator[None]:
+        started_at = time.monotonic()
+        while True:
+            yield
+            if self.waiter is not None:
+                self.waiter.keep_waiting(self.description)
+            ends_at = started_at + self.timeout if isinstance(self.timeout, int | float) else self.timeout.at
+            remaining_s = ends_at - time.monotonic()
+            if remaining_s <= 0:
+                return
+            time.sleep(min(self.interval_s, remaining_s))
+
+    def until(self, condition: Callable[[], T]) -> T | None:
+        """Return the first true result of `condition`, or None at the timeout. Its errors propagate."""
+        for _ in self:
+            if result := condition():
+                return result
+        return None
