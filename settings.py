@@ -115,7 +115,7 @@ class StackConfig(Model):
     defaults: Annotated[dict[str, Any], AfterValidator(_validate_defaults)] = Field(
         default={},
         description="Default values for all instances: any instance key except `slots`, `primaries`, `primary` and "
-        "`handover`. A key is ignored for instances whose topology does not support it, provided that another "
+        "`switchover`. A key is ignored for instances whose topology does not support it, provided that another "
         "instance uses it. Maps are merged key by key, and `null` in an instance removes a default.",
     )
     instances: Annotated[

@@ -63,8 +63,6 @@ __all__ = [
     "ExporterResourcesDict",
     "FailoverArgs",
     "FailoverArgsDict",
-    "Handover",
-    "HandoverDict",
     "Hostnames",
     "HostnamesDict",
     "ImagePullSecret",
@@ -126,6 +124,8 @@ __all__ = [
     "SpreadDict",
     "SpreadRule",
     "SpreadRuleDict",
+    "Switchover",
+    "SwitchoverDict",
     "Takeover",
     "TakeoverDict",
     "Tls",
@@ -365,7 +365,7 @@ class FailoverArgsDict(TypedDict, total=False):
     paused: bool
     allow_data_loss: Input[bool]
     primary: Input[int | None]
-    handover: Input[replication.Handover | HandoverDict | None]
+    switchover: Input[replication.Switchover | SwitchoverDict | None]
     min_replicas_to_write: Input[int | None]
     min_replicas_max_lag_s: Input[int | None]
     replicas: int
@@ -373,13 +373,6 @@ class FailoverArgsDict(TypedDict, total=False):
 
 class FailoverArgs(replication.FailoverArgs):
     def __init__(self, **args: Unpack[FailoverArgsDict]) -> None: ...
-
-class HandoverDict(TypedDict, total=False):
-    to: Input[int | str]
-    token: Required[Input[str]]
-
-class Handover(replication.Handover):
-    def __init__(self, **args: Unpack[HandoverDict]) -> None: ...
 
 class HostnamesDict(TypedDict, total=False):
     enabled: Input[bool]
@@ -523,7 +516,7 @@ class ReplicaArgsDict(TypedDict, total=False):
     paused: bool
     allow_data_loss: Input[bool]
     primary: Input[int | None]
-    handover: Input[replication.Handover | HandoverDict | None]
+    switchover: Input[replication.Switchover | SwitchoverDict | None]
     min_replicas_to_write: Input[int | None]
     min_replicas_max_lag_s: Input[int | None]
     replicas: int
@@ -697,6 +690,13 @@ class SpreadRuleDict(TypedDict, total=False):
 
 class SpreadRule(scheduling.SpreadRule):
     def __init__(self, **args: Unpack[SpreadRuleDict]) -> None: ...
+
+class SwitchoverDict(TypedDict, total=False):
+    to: Input[int | str]
+    token: Required[Input[str]]
+
+class Switchover(replication.Switchover):
+    def __init__(self, **args: Unpack[SwitchoverDict]) -> None: ...
 
 class TakeoverDict(TypedDict, total=False):
     after_s: Required[Input[int]]

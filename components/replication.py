@@ -179,7 +179,9 @@ class ValkeyReplicationGroup(ValkeyInstance):
             **self._desired_state(),
             architecture=self._architecture,
             primary_ordinal=derive(lambda: args.primary),
-            handover=derive(lambda: args.handover and {"to": str(args.handover.to), "token": args.handover.token}),
+            switchover=derive(
+                lambda: args.switchover and {"to": str(args.switchover.to), "token": args.switchover.token}
+            ),
             automatic_failover_s=derive(lambda: args.lease_duration_s),
             sentinel=derive(self._sentinel),
             source=derive(self._source),

@@ -17,7 +17,7 @@ from .parsing import OPERATORS, is_variable_reference, parse_arguments, parse_co
 #: Directives that take a password. `masterauth` is the legacy name of `primaryauth`.
 _PASSWORD_DIRECTIVES = ("requirepass", "primaryauth", "masterauth", "tls-key-file-pass", "tls-client-key-file-pass")
 _SECRET_NAME = re.compile(
-    r"((?<!by)(?<!com)(?<!ask)pass(words?|wd|phrase)?|(?<![^\W_])pw|(?<=\w)(?<!old)pwd|secrets?|(?<!handover.)token"
+    r"((?<!by)(?<!com)(?<!ask)pass(words?|wd|phrase)?|(?<![^\W_])pw|(?<=\w)(?<!old)pwd|secrets?|(?<!switchover.)token"
     r"|(valkey|redis|cli|master|primary)_?auth|credentials?([_-]?json)?|(secret|api)[_-]?(access[_-]?)?key)"
     r"([_-]?(\d+|primary|replica|master|default|admin|old|new))?$",
     re.IGNORECASE,

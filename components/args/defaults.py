@@ -104,7 +104,7 @@ NOT_IN_DEFAULTS: Mapping[str, str] = {
     "slots": "cannot be a default; set it on each instance",
     "primaries": "cannot be a default; set it on each instance",
     "primary": "cannot be a default; set it on each instance",
-    "handover": "cannot be a default; set it on each instance",
+    "switchover": "cannot be a default; set it on each instance",
 }
 
 
@@ -273,7 +273,7 @@ _RULE_INPUTS: Mapping[str, Collection[str]] = {
     "maxmemory": ("resources",),
     "migration": ("version", "image"),
     "networking": ("version", "image", "shards", "replicas", "sentinel"),
-    "handover": ("primary", "replicas"),
+    "switchover": ("primary", "replicas"),
     "minReplicasToWrite": ("replicas",),
     "paused": ("persistence",),
     "primaries": ("shards", "replicas"),

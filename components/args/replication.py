@@ -33,22 +33,26 @@ def _problems(args: ReplicationSettings) -> Iterator[Problem]:
     no_such_member = f"no such member; the ordinal must be {ordinals}"
     if args.primary is not None and args.primary > args.replicas:
         yield Problem(("primary",), args.primary, no_such_member)
-    if args.handover is not None:
+    if args.switchover is not None:
         if args.primary is not None:
             reason = (
-                "handover and primary are mutually exclusive, because primary would undo the switchover; remove one"
+                "switchover and primary are mutually exclusive, because primary would undo the switchover; remove one"
             )
-            yield Problem(("handover",), args.handover.token, reason)
-        elif isinstance(args.handover.to, int) and args.handover.to > args.replicas:
-            yield Problem(("handover", "to"), args.handover.to, no_such_member)
+            yield Problem(("switchover",), args.switchover.token, reason)
+        elif isinstance(args.switchover.to, int) and args.switchover.to > args.replicas:
+            yield Problem(("switchover", "to"), args.switchover.to, no_such_member)
         elif not args.replicas:
-            yield Problem(("handover",), args.handover.token, "a switchover requires at least one replica")
+            yield Problem(("switchover",), args.switchover.token, "a switchover requires at least one replica")
     if (args.min_replicas_to_write or 0) > args.replicas:
         reason = too_few_replicas_reason(args.replicas)
         yield Problem(("minReplicasToWrite",), args.min_replicas_to_write, reason)
     if args.followed_source is not None:
         reason = "requires a primary, which an instance with bootstrap.source.follow lacks; set it after the cutover"
-        values = {"paused": args.paused, "primary": args.primary, "handover": args.handover and args.handover.token}
+        values = {
+            "paused": args.paused,
+            "primary": args.primary,
+            "switchover": args.switchover and args.switchover.token,
+        }
         yield from (Problem((key,), value, reason) for key, value in values.items() if value)
 
 
@@ -85,7 +89,7 @@ def _automatic(value: object) -> object:
     )
 
 
-def _handover(value: object) -> object:
+def _switchover(value: object) -> object:
     if isinstance(value, Mapping | BaseModel | None):
         return value
     return fail("must be {to: any, token: …}, with a Pod ordinal or any, and a new token for each switchover")
@@ -107,7 +111,7 @@ class AutomaticFailover(Model):
     )
 
 
-class Handover(Model):
+class Switchover(Model):
     """A request for one switchover, that is, a planned change of the primary."""
 
     to: Annotated[int | str, PlainValidator(_switchover_target)] = Field(
@@ -126,7 +130,7 @@ class ReplicationGroupSettings(InstanceSettings):
         description="Ordinal of the desired primary. `pulumi up` switches over to that member after it is in sync. A "
         "failover can move the role between runs.",
     )
-    handover: Annotated[Handover | None, BeforeValidator(_handover)] = Field(
+    switchover: Annotated[Switchover | None, BeforeValidator(_switchover)] = Field(
         default=None, description="Requests one switchover for each new `token`. Mutually exclusive with `primary`."
     )
     min_replicas_to_write: Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")] | None = Field(

@@ -29,6 +29,8 @@ Path = tuple[str | int, ...]
 _SENSITIVE_KEY = re.compile(r"pass|auth|secret|token|credential|kubeconfig|^users?$|^acl", re.IGNORECASE)
 _MAX_VALUE_LENGTH = 60
 _DIGITS = re.compile(r"(\d+)")
+#: Words that a user may try for a key whose spelling is too different to be suggested.
+_SYNONYMS = {"handover": "switchover"}
 
 _REASONS = {
     "int_type": "must be an integer",
@@ -83,7 +85,7 @@ def fail(reason: str) -> NoReturn:
 def did_you_mean(word: str, words: Iterable[str]) -> str:
     """Return the suffix ", did you mean …?" with the closest match for `word`, or "" if none is close."""
     by_normalized = {_normalize(candidate): candidate for candidate in words}
-    close = get_close_matches(_normalize(word), by_normalized, n=1, cutoff=0.6)
+    close = get_close_matches(_normalize(_SYNONYMS.get(word, word)), by_normalized, n=1, cutoff=0.6)
     return f", did you mean {by_normalized[close[0]]}?" if close else ""
 
 

@@ -44,7 +44,7 @@ from components.args.networking import (  # noqa: E402
     Tls,
 )
 from components.args.pod import PodDisruptionBudget, PodSettings  # noqa: E402
-from components.args.replication import AutomaticFailover, FailoverArgs, Handover, ReplicaArgs  # noqa: E402
+from components.args.replication import AutomaticFailover, FailoverArgs, ReplicaArgs, Switchover  # noqa: E402
 from components.args.resources import Amounts, Resources  # noqa: E402
 from components.args.scheduling import (  # noqa: E402
     Scheduling,
@@ -286,7 +286,7 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "sentinel": partial(keys, Sentinel),
     "sentinel-reference": partial(keys, SentinelReference),
     "automatic-failover": partial(keys, AutomaticFailover),
-    "handover": partial(keys, Handover),
+    "switchover": partial(keys, Switchover),
     "persistence": partial(keys, Persistence),
     "resources": partial(keys, Resources),
     "amounts": partial(keys, Amounts),

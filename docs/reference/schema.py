@@ -52,7 +52,7 @@ _NULL: Schema = {"type": "null"}
 _SOMETHING: Schema = {"$ref": "#/$defs/Something"}
 #: Models whose fields cannot inherit from `valkey:defaults`, so `null` has no default to remove.
 _WITHOUT_DEFAULTS = (
-    *("Kubernetes", "Handover", "ImagePullSecret", "Module", "Toleration"),
+    *("Kubernetes", "Switchover", "ImagePullSecret", "Module", "Toleration"),
     *("User", "UserPasswords", "UserCommands", "UserKeys", "UserChannels"),
 )
 #: Settings whose default in this project differs from the server's.

@@ -145,7 +145,7 @@ class AssignmentInputs(DesiredState):
             first one has priority. Empty if primaries stay where they are.
         prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
         parallel_shards: The number of shards whose Pods a rollout replaces at the same time, or None for the default.
-        handover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
+        switchover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
         access: The Services for outside clients, from which an update reads `external`.
         bootstrap: The data with which to fill the instance once.
         bootstrapped: The origin of the complete bootstrap according to Pulumi's state, or "".
@@ -171,7 +171,7 @@ class AssignmentInputs(DesiredState):
     spread_primaries: tuple[str, ...] = ()
     prefer_ordinal_zero: bool = False
     parallel_shards: int | None = None
-    handover: SwitchoverSpec | None = None
+    switchover: SwitchoverSpec | None = None
     access: ExternalAccess | None = None
     bootstrap: BootstrapSpec | None = None
     bootstrapped: str = field(default="", metadata=COMPUTED)
@@ -216,7 +216,7 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
 
     `olds` are the resource's previous outputs. Raises DecodeError if a property has the wrong type.
     """
-    inputs = _normalize({key: props.get(key) for key in (*input_keys(), "layout") if key != "handover"})
+    inputs = _normalize({key: props.get(key) for key in (*input_keys(), "layout") if key != "switchover"})
     # The properties are flat, so each section reads its fields from the same map.
     if inputs.get("architecture", CLUSTER) == CLUSTER:
         section = {"cluster": inputs}
@@ -231,7 +231,7 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
     return replace(
         decoded,
         bootstrap=decoded.bootstrap and decoded.bootstrap.in_namespace(decoded.namespace),
-        handover=parse_switchover(props),
+        switchover=parse_switchover(props),
         bootstrapped=str((olds or {}).get("bootstrapped") or ""),
         previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace)
         if olds
@@ -256,7 +256,7 @@ def _in_namespace(sentinel: Props | None, namespace: str) -> Props | None:
 
 def parse_switchover(props: Props) -> SwitchoverSpec | None:
     """Return the requested switchover, if any. Pulumi passes numbers as floats, so `to` may be "1", 1 or 1.0."""
-    value: Props = props.get("handover") or {}
+    value: Props = props.get("switchover") or {}
     if not value.get("token"):
         return None
     to = value.get("to", ANY)

@@ -155,11 +155,11 @@ def test_switchover(deployment: GroupPair) -> None:
     scaled, processes = deployment.with_replicas(2), steps.process_ids(deployment)
     before = primaries(scaled)
     with deployment.writing(must_recover=True):
-        deployment.apply(handover={"to": "any", "token": "first"})
+        deployment.apply(switchover={"to": "any", "token": "first"})
         assert all(pod != before[name] for name, pod in primaries(scaled).items())
         assert commands.status(deployment.stack, "cache")["lastFailover"]["oldPrimary"] == before["cache"]
         # Put both primaries on the Pod that the scale-in removes.
-        deployment.apply(handover=None, primary=2)
+        deployment.apply(switchover=None, primary=2)
         assert primaries(scaled) == {instance.name: instance.pod(2) for instance in deployment.instances}
     assert steps.process_ids(deployment) == processes
     deployment.assert_nothing_lost()

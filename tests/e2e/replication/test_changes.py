@@ -45,7 +45,7 @@ def test_switchover_follows_spec_and_runs_once_per_token(groups: GroupPair) -> N
             group.pod(1) for group in groups.instances
         }
 
-        groups.deploy(handover={"to": "any", "token": "one"})
+        groups.deploy(switchover={"to": "any", "token": "one"})
         elsewhere = {name: observed.primary.pod for name, observed in groups.ready().items()}
         assert all(elsewhere[group.name] != group.pod(1) for group in groups.instances)
         assert groups.stack.up("--expect-no-changes").changes() == {}

@@ -68,7 +68,7 @@ def test_previous_passwords_expire_and_failover_works_with_the_new_ones(deployme
     # Make the Sentinels and the replicas authenticate again, and then depend on both for a switchover.
     for user in ("_sentinel", "_replication"):
         steps.on_every_server(deployment, f"CLIENT KILL USER {user}")
-    assert "rotated" not in deployment.apply(handover={"to": "any", "token": "first"}).output
+    assert "rotated" not in deployment.apply(switchover={"to": "any", "token": "first"}).output
     deployment.assert_nothing_lost()
     steps.assert_system_users_were_never_denied(deployment)
 

@@ -162,21 +162,21 @@ def test_pinned_primary_causes_switchover(env: GroupEnv, capsys: pytest.CaptureF
 
 @pytest.mark.core
 def test_switchover_token_is_applied_once(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
-    env.create(handover={"to": "any", "token": "before"})
+    env.create(switchover={"to": "any", "token": "before"})
     assert env.outs["primary"] == "sessions-s0-0"  # The initial token causes no switchover.
-    env.create(handover={"to": "any", "token": "before"})
+    env.create(switchover={"to": "any", "token": "before"})
     assert env.outs["primary"] == "sessions-s0-0"
-    assert env.preview(capsys, handover={"to": "any", "token": "today"}) == ["to do: switch over from s0-0 to s0-1"]
-    assert env.update(handover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
-    assert env.update(handover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
-    assert env.update(handover={"to": "2", "token": "tomorrow"})["primary"] == "sessions-s0-2"
+    assert env.preview(capsys, switchover={"to": "any", "token": "today"}) == ["to do: switch over from s0-0 to s0-1"]
+    assert env.update(switchover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
+    assert env.update(switchover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
+    assert env.update(switchover={"to": "2", "token": "tomorrow"})["primary"] == "sessions-s0-2"
 
 
 def test_rollout_switchover_satisfies_token(env: GroupEnv) -> None:
     """A second switchover would return the role to the original primary."""
     env.create()
     env.sets.declare("r2")
-    outs = env.update(workload_revision="r2", handover={"to": "any", "token": "today"})
+    outs = env.update(workload_revision="r2", switchover={"to": "any", "token": "today"})
     assert outs["primary"] == "sessions-s0-1"
     assert [line for line in env.applied_steps() if "switch over" in line] == [
         "s0-0: switch over to s0-1 (FAILOVER TO)"
@@ -185,7 +185,7 @@ def test_rollout_switchover_satisfies_token(env: GroupEnv) -> None:
 
 def test_rollout_switches_over_directly_to_requested_target(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
     env.create()
-    inputs = {"workload_revision": "r2", "handover": {"to": "2", "token": "today"}}
+    inputs = {"workload_revision": "r2", "switchover": {"to": "2", "token": "today"}}
     assert "switch over from s0-0 to s0-2, then s0-0" in env.preview(capsys, **inputs)[0]
     env.sets.declare("r2")
     assert env.update(**inputs)["primary"] == "sessions-s0-2"

@@ -141,7 +141,7 @@ def test_followed_source_adds_only_objects_that_outlive_the_cutover() -> None:
     assert following["Preflight carts"].inputs["source"] == following["PrimaryAssignment carts"].inputs["source"]
 
 
-@pytest.mark.parametrize("more", [{"paused": True}, {"primary": 1}, {"handover": {"token": "now"}}])
+@pytest.mark.parametrize("more", [{"paused": True}, {"primary": 1}, {"switchover": {"token": "now"}}])
 def test_followed_source_excludes_keys_that_need_a_primary(more: dict[str, Any]) -> None:
     spec = {"architecture": "replica", "persistence": {"size": "1Gi"}, **more}
     instances = {"carts": {**spec, "bootstrap": {"source": {**SOURCE, "follow": True}}}}

@@ -98,7 +98,7 @@ GROUP_CHANGES: dict[str, dict[str, Any]] = {
     "networking": {"networking": {"policy": {"clients": [], "egress": True}, "clusterDomain": "cluster.local"}},
     "paused": {"paused": True},
     "primary": {"primary": 1},
-    "handover": {"handover": {"token": "today"}},
+    "switchover": {"switchover": {"token": "today"}},
     "minReplicasToWrite": {"minReplicasToWrite": 1, "minReplicasMaxLagSeconds": 3},
 }
 REPLICA_CHANGES: dict[str, dict[str, Any]] = {
@@ -175,7 +175,7 @@ def test_group_setting_change_replaces_nothing(architecture: str, setting: str, 
 @pytest.mark.parametrize(
     ("architecture", "setting"),
     [
-        *itertools.product(("replica", "failover"), ("primary", "handover", "minReplicasToWrite", "replicas")),
+        *itertools.product(("replica", "failover"), ("primary", "switchover", "minReplicasToWrite", "replicas")),
         ("failover", "more Sentinels"),
         ("failover", "one replica"),
     ],

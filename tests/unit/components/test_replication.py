@@ -11,12 +11,12 @@ from components import (
     Exporter,
     ExporterResources,
     FailoverArgs,
-    Handover,
     Persistence,
     ReplicaArgs,
     Sentinel,
     SentinelArgs,
     SentinelReference,
+    Switchover,
     ValkeyFailover,
     ValkeyReplica,
     ValkeySentinel,
@@ -190,10 +190,10 @@ def test_namespace_output_is_resolved_in_sentinel_names() -> None:
     assert sentinel["hosts"][0] == "sessions-sentinel-0.sessions-sentinel.later.svc:26379"
 
 
-@pytest.mark.parametrize(("handover", "to"), [({"to": 1, "token": "today"}, "1"), ({"token": "today"}, "any")])
-def test_switchover_target_is_passed_as_string(handover: dict[str, Any], to: str) -> None:
-    inputs = replica(handover=Handover(**handover))["PrimaryAssignment sessions"].inputs
-    assert inputs["handover"] == {"to": to, "token": "today"}
+@pytest.mark.parametrize(("switchover", "to"), [({"to": 1, "token": "today"}, "1"), ({"token": "today"}, "any")])
+def test_switchover_target_is_passed_as_string(switchover: dict[str, Any], to: str) -> None:
+    inputs = replica(switchover=Switchover(**switchover))["PrimaryAssignment sessions"].inputs
+    assert inputs["switchover"] == {"to": to, "token": "today"}
 
 
 @pytest.mark.parametrize(

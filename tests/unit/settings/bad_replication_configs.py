@@ -52,25 +52,28 @@ BAD_REPLICATION: dict[str, Bad] = {
         {"primary": "sessions-s0-1"}, '.primary = "sessions-s0-1": must be a Pod ordinal, starting at 0'
     ),
     "switchover target out of range": _failover(
-        {"handover": {"to": 3, "token": "a"}}, ".handover.to = 3: no such member; the ordinal must be 0 to 2"
+        {"switchover": {"to": 3, "token": "a"}}, ".switchover.to = 3: no such member; the ordinal must be 0 to 2"
     ),
     "invalid switchover target": _failover(
-        {"handover": {"to": "best", "token": "a"}},
-        '.handover.to = "best": must be a Pod ordinal, starting at 0, or any',
+        {"switchover": {"to": "best", "token": "a"}},
+        '.switchover.to = "best": must be a Pod ordinal, starting at 0, or any',
     ),
     "switchover as a string": _replica(
-        {"handover": "any"},
-        '.handover = "any": must be {to: any, token: …}, with a Pod ordinal or any, and a new token for each '
+        {"switchover": "any"},
+        '.switchover = "any": must be {to: any, token: …}, with a Pod ordinal or any, and a new token for each '
         "switchover",
     ),
-    "switchover without a token": _failover({"handover": {"to": "any"}}, ".handover.token: is required"),
+    "synonym of switchover": _failover(
+        {"handover": {"token": "a"}}, ".handover = {…}: unknown key, did you mean switchover?"
+    ),
+    "switchover without a token": _failover({"switchover": {"to": "any"}}, ".switchover.token: is required"),
     "switchover without replicas": _replica(
-        {"replicas": 0, "handover": {"token": "a"}},
-        '.handover = "a": a switchover requires at least one replica',
+        {"replicas": 0, "switchover": {"token": "a"}},
+        '.switchover = "a": a switchover requires at least one replica',
     ),
     "switchover with a pinned primary": _replica(
-        {"primary": 0, "handover": {"token": "a"}},
-        '.handover = "a": handover and primary are mutually exclusive, because primary would undo the switchover; '
+        {"primary": 0, "switchover": {"token": "a"}},
+        '.switchover = "a": switchover and primary are mutually exclusive, because primary would undo the switchover; '
         "remove one",
     ),
     "minReplicasToWrite above replicas": _replica(

@@ -183,7 +183,7 @@ def test_architecture_can_be_default() -> None:
     assert [args.replicas for args in instances.values()] == [3, 0]
 
 
-@pytest.mark.parametrize("key", ["primary", "handover", "primaries", "slots"])
+@pytest.mark.parametrize("key", ["primary", "switchover", "primaries", "slots"])
 def test_per_instance_key_cannot_be_default(key: str) -> None:
     lines = parsed({key: 1}, {"a": {"architecture": "replica"}})[0]
     assert any(line.startswith(f"valkey:defaults.{key} = 1: ") and "cannot be a default" in line for line in lines)

@@ -102,7 +102,7 @@ def test_full_replication_group_configs_are_parsed() -> None:
             "orders": {
                 "architecture": "failover",
                 "replicas": 1,
-                "handover": {"to": 1, "token": 20261130},
+                "switchover": {"to": 1, "token": 20261130},
                 "sentinel": {
                     "replicas": 5,
                     "quorum": 4,
@@ -129,8 +129,8 @@ def test_full_replication_group_configs_are_parsed() -> None:
     assert isinstance(single, ReplicaArgs)
     assert (cache.lease_duration_s, single.lease_duration_s) == (15, None)
     assert isinstance(orders, FailoverArgs)
-    assert orders.handover is not None
-    assert (orders.handover.to, orders.handover.token) == (1, "20261130")
+    assert orders.switchover is not None
+    assert (orders.switchover.to, orders.switchover.token) == (1, "20261130")
     assert (orders.sentinel.members, orders.sentinel.effective_quorum) == (5, 4)
     assert isinstance(sharing, FailoverArgs)
     # The Sentinel count comes from the referenced instance.

@@ -354,21 +354,21 @@ def owners(olds: Props, news: Props, limit: int = 8) -> list[str]:
 
 
 def refuse_invalid_primary(news: Props) -> None:
-    """Raise ChangeRefusedError if `primary` and `handover` are both set, or if one names a member that will not exist.
+    """Raise ChangeRefusedError if `primary` and `switchover` are both set, or one names a member that will not exist.
 
     The components validate this too. This check covers programs that use the resource directly.
     """
-    if is_unknown([news.get(key) for key in ("replicas", "primary_ordinal", "handover")]):
+    if is_unknown([news.get(key) for key in ("replicas", "primary_ordinal", "switchover")]):
         return
     replicas, pinned, switchover = int(news["replicas"]), news.get("primary_ordinal"), parse_switchover(news)
     if pinned is not None and switchover is not None:
         raise ChangeRefusedError(
-            "`primary` and `handover` are mutually exclusive",
-            where="handover",
+            "`primary` and `switchover` are mutually exclusive",
+            where="switchover",
             cause="`primary` pins the primary, which would undo the switchover",
             remedy="Remove one of the two keys.",
         )
-    for where, ordinal in (("primary", pinned), ("handover.to", switchover.to if switchover else None)):
+    for where, ordinal in (("primary", pinned), ("switchover.to", switchover.to if switchover else None)):
         if ordinal is not None and not 0 <= int(ordinal) <= replicas:
             raise ChangeRefusedError(
                 f"there is no member {int(ordinal)}",

@@ -169,7 +169,7 @@ class ReplicationTopology:
 
     def pending_switchover(self, status: InstanceStatus | None) -> SwitchoverSpec | None:
         """Return the requested switchover, unless the status shows that it is already done."""
-        request = self.desired.handover
+        request = self.desired.switchover
         return None if request is None or (status is not None and status.switchover_id == request.token) else request
 
     def _final_primary(self, observed: ReplicationObservation, status: InstanceStatus | None) -> int | None:

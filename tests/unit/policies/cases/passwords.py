@@ -287,7 +287,8 @@ GOOD: Cases = {
             )
         ),
         "switchover token": Case(
-            [STACK], config={"valkey:instances": json.dumps({"a": {"handover": {"to": "any", "token": "2026-12-20"}}})}
+            [STACK],
+            config={"valkey:instances": json.dumps({"a": {"switchover": {"to": "any", "token": "2026-12-20"}}})},
         ),
         "key of a Secret": Case(
             [STACK], config={"app:x": json.dumps({"auth": {"existingSecret": "x", "secretKey": "valkey-password"}})}
