@@ -21,16 +21,17 @@ from components.config.render import config_data
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.files import USERS, AppliedConfig
 from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.config.passwords import RotationTimeouts
 from valkeyctl.agent.config.sync import ConfigSync
-from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.monitor import ServerPhase, ServerState
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.runtime import Runtime
-from valkeyctl.agent.self_report import ServerFiles
+from valkeyctl.agent.server.client import connect_authenticated
+from valkeyctl.agent.server.files import ServerFiles
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.auth.acl import ADMIN, DEFAULT, OPERATOR
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import Member

@@ -22,7 +22,7 @@ from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventuall
 from tests.dataplane.servers import PORT, new_address
 from tests.desired_states import group_state
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.client import ServerConnection, connect_authenticated
+from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.apply import reconcile_replication

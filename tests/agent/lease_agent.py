@@ -12,16 +12,18 @@ import threading
 import time
 from collections.abc import Callable
 
-from valkeyctl.agent import client
 from valkeyctl.agent.config.render import NO_PRIMARY
-from valkeyctl.agent.env import Environment, Log, read_environment
+from valkeyctl.agent.env import Environment, read_environment
 from valkeyctl.agent.failover.base import StartAs
 from valkeyctl.agent.failover.lease.runner import LeaseFailover
 from valkeyctl.agent.http import AgentHttpServer, probe
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.monitor import REPLICATION_POLL, ServerPhase, ServerPoller, ServerState
-from valkeyctl.agent.runtime import Threads
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server import client
+from valkeyctl.agent.server.monitor import REPLICATION_POLL, ServerPoller
+from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.status.member import MemberStatus
+from valkeyctl.agent.threads import Threads
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.replication.model import ReplicationSpec

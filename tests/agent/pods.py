@@ -27,8 +27,8 @@ import valkey
 
 from tests.dataplane.servers import BUS_PORT, PORT, binary, new_address
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
-from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.env import AGENT_PORT
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import ADMIN, OPERATOR
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name

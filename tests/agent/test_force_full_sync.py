@@ -6,8 +6,8 @@ import pytest
 
 from tests.dataplane.replication_group import FIRST, SECOND, ReplicationGroup, spec_of
 from tests.dataplane.servers import PORT, VERSIONS
-from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.config.sync import force_full_sync
+from valkeyctl.agent.server.client import ServerConnection
 
 
 @pytest.mark.parametrize("version", VERSIONS)

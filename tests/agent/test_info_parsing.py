@@ -10,9 +10,10 @@ import pytest
 
 from tests.dataplane.replication_group import FIRST, ReplicationGroup, spec_of
 from tests.dataplane.servers import PORT
-from valkeyctl.agent.client import ServerConnection
-from valkeyctl.agent.env import Log
-from valkeyctl.agent.monitor import REPLICATION_POLL, ServerPhase, ServerPoller, replication_state
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.client import ServerConnection
+from valkeyctl.agent.server.monitor import REPLICATION_POLL, ServerPoller
+from valkeyctl.agent.server.state import ServerPhase, replication_state
 from valkeyctl.dataplane.auth.acl import OPERATOR, server_rules
 from valkeyctl.dataplane.model import Endpoint
 

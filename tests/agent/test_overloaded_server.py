@@ -18,8 +18,8 @@ from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventuall
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
 from tests.core import core_on
 from tests.dataplane.servers import PORT
-from valkeyctl.agent.client import connect_authenticated
 from valkeyctl.agent.config.files import LIVE
+from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.observe import observe

@@ -19,7 +19,7 @@ from tests.dataplane.servers import PORT
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config.files import USERS, AppliedConfig
 from valkeyctl.agent.config.users import AppliedUsers, initialize_users
-from valkeyctl.agent.env import Log
+from valkeyctl.agent.log import Log
 from valkeyctl.dataplane.auth.acl import ADMIN, DEFAULT_RULES, REPLICATION, password_hash
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.kube.api import client as kube_client

@@ -14,18 +14,18 @@ from unittest import mock
 from tests.large_cluster.instance import Instance
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, Node, formed, with_failed
 from tests.unit.agent.fakes import FakeMonitor, FakeReporter
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_startup import Timeouts
 from valkeyctl.agent.failover.cluster_takeover import TakeoverLoop
-from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics.gauges import AgentCollector
-from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.reconcile.health import check_cluster
 from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.runtime import Runtime
-from valkeyctl.agent.self_report import ClusterStatusReporter
-from valkeyctl.agent.startup_gate import ClusterStartPolicy
-from valkeyctl.agent.topology import cluster_hooks
+from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.startup.cluster import ClusterStartPolicy
+from valkeyctl.agent.status.cluster import ClusterStatusReporter
+from valkeyctl.agent.status.member import MemberStatus, ProcessState
+from valkeyctl.agent.topology.cluster import cluster_hooks
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import path_of
 from valkeyctl.kube.labels import status_name

@@ -16,7 +16,8 @@ LIBRARIES = {"asyncio", "prometheus_client", "pulumi", "pydantic", "urllib3", "v
 
 CREATE_AGENT = """
 from pathlib import Path
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.main import Agent
 from valkeyctl.dataplane.model import Member
 
@@ -47,9 +48,9 @@ def own(modules: set[str]) -> list[str]:
 @pytest.mark.parametrize(
     ("settings", "limit"),
     [
-        ({"architecture": "cluster"}, 52),
-        ({"architecture": "replica", "automatic_failover_s": 10.0}, 60),
-        ({"architecture": "failover"}, 55),
+        ({"architecture": "cluster"}, 75),
+        ({"architecture": "replica", "automatic_failover_s": 10.0}, 85),
+        ({"architecture": "failover"}, 80),
     ],
     ids=["cluster", "replica", "failover"],
 )

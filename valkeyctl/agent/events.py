@@ -6,7 +6,8 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.log import Log
 
 if TYPE_CHECKING:
     from valkeyctl.kube.api.client import Api

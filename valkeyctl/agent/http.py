@@ -15,7 +15,7 @@ from http.client import HTTPConnection, HTTPException
 from http.server import BaseHTTPRequestHandler
 from typing import Any, TypeVar, cast
 
-from valkeyctl.agent.env import Log
+from valkeyctl.agent.log import Log
 
 # ----------------------------------------------------------------------------------------------------------------------
 # HTTP between agents: the request and response types, the limits on time and size, and the client.

@@ -1,4 +1,4 @@
-"""The agent's entry point, threads and probes, which are the same for all topologies.
+"""The agent's entry point and threads, which are the same for all topologies.
 
 Each part runs in its own thread. The process exits on SIGTERM or when a thread fails. The server's start waits for the
 agent, so the parts that use the API server, which are slow to import, are loaded later (see `should_load_api_parts`).
@@ -14,13 +14,16 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.agent import connectivity
 from valkeyctl.agent.config.users import initialize_users
-from valkeyctl.agent.env import Environment, Log, read_environment
+from valkeyctl.agent.env import Environment, read_environment
 from valkeyctl.agent.http import AgentHttpServer, probe
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics.endpoint import StatusWatch, metrics_server
 from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
-from valkeyctl.agent.monitor import ServerPhase, ServerState, is_unattached_primary
-from valkeyctl.agent.runtime import Beat, Runtime, ShutdownSignal, Threads
-from valkeyctl.agent.topology import create_topology
+from valkeyctl.agent.readiness import Readiness
+from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.server.state import ServerPhase
+from valkeyctl.agent.threads import Beat, ShutdownSignal, Threads
+from valkeyctl.agent.topology.create import create_topology
 
 if TYPE_CHECKING:
     from valkeyctl.agent.metrics.gauges import AgentCollector
@@ -44,17 +47,18 @@ LEASE_RELEASE_S = 2.0
 
 
 class Agent:
-    """The sidecar of one member. What depends on the topology is behind `Topology`."""
+    """The sidecar of one member. What depends on the topology is behind `AgentTopology`."""
 
     def __init__(self, environment: Environment, log: Log) -> None:
         """Create and connect the parts. Raises OSError if the port or the shared volume cannot be used."""
         self._environment, self._log = environment, log
         self._created_at = time.monotonic()
-        self._disk_error = ""
         self._threads = Threads(log)
         self._topology = create_topology(environment, log)
         self._local = self._topology.local
-        probes = {"/started": probe(self._started), "/ready": probe(self._ready), "/alive": probe(self._threads.alive)}
+        readiness = Readiness(self._local, self._topology.gate)
+        checks = {"/started": readiness.started, "/ready": readiness.ready, "/alive": self._threads.alive}
+        probes = {path: probe(check) for path, check in checks.items()}
         routes, address = {**probes, **self._topology.routes()}, environment.address
         if "KUBERNETES_SERVICE_HOST" in os.environ:
             routes[connectivity.PATH] = connectivity.connectivity_route(os.environ, environment.agent_port)
@@ -159,31 +163,6 @@ class Agent:
         """
         aof_enabled = self._local.monitor.state.fields.get("aof_enabled")
         return aof_enabled is not None and self._local.files.appendonly_differs(aof_enabled=aof_enabled != "0")
-
-    def _started(self) -> tuple[bool, str]:
-        state = self._local.monitor.state
-        if state.phase in (ServerPhase.SERVING, ServerPhase.LOADING, ServerPhase.REJECTING):
-            return True, f"the server is {state.phase}"
-        return False, self._topology.gate.hold_reason or f"the server is {state.phase}"
-
-    def _ready(self) -> tuple[bool, str]:
-        state = self._local.monitor.state
-        # A drain may evict Pods that are not ready, so a replica stays ready while a failover may need its data.
-        reason = ("" if state.may_be_promoted else state.not_ready_reason) or self._write_refusal(state)
-        if not reason and not state.is_replica and is_unattached_primary(state.nodes, self._environment.member_name):
-            reason = "is not yet a replica of its shard's primary"
-        return not reason, reason or "ready"
-
-    def _write_refusal(self, state: ServerState) -> str:
-        """Return why the server refuses writes, or "". Changes are logged, since Kubernetes shows no reason."""
-        error = self._local.disk_error(state)
-        if error != self._disk_error:
-            self._disk_error = error
-            if error:
-                self._log.warning("disk", f"failing the readiness probe: the server refuses writes: {error}")
-            else:
-                self._log.info("disk", "disk error cleared: the server accepts writes again")
-        return f"refuses writes: {error}" if error else ""
 
 
 def should_load_api_parts(*, serving: bool, held_s: float, has_desired_state: bool, uptime_s: float) -> bool:

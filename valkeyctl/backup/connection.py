@@ -14,7 +14,7 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Self
 
-from valkeyctl.agent.client import encode
+from valkeyctl.agent.server.client import encode
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import parse_info

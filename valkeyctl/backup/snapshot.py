@@ -13,7 +13,7 @@ from io import BufferedReader
 
 from valkey.exceptions import ResponseError
 
-from valkeyctl.agent.client import encode
+from valkeyctl.agent.server.client import encode
 from valkeyctl.dataplane.connection.client import Command, Credentials, open_tcp, translate_reply, translating_errors
 from valkeyctl.dataplane.errors import ConnectFailedError, InvalidReplyError
 from valkeyctl.dataplane.model import Endpoint, describe_endpoint

@@ -11,7 +11,7 @@ from tests.agent.pods import NAMESPACE
 from tests.core import core_on
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
-from valkeyctl.agent.client import RawErrorReply, ServerConnection
+from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.records.status import delete_runtime_objects

@@ -13,14 +13,15 @@ from tests.dataplane.servers import BUS_PORT, PORT, Fleet, Server
 from tests.desired_states import cluster_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
-from valkeyctl.agent.client import connect_authenticated
-from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.monitor import ServerPhase, ServerState
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
 from valkeyctl.agent.reconcile.leader import Leader, ReconcileLock
 from valkeyctl.agent.runtime import Runtime
-from valkeyctl.agent.topology import cluster_hooks
+from valkeyctl.agent.server.client import connect_authenticated
+from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.status.member import MemberStatus
+from valkeyctl.agent.topology.cluster import cluster_hooks
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.leases.reconcile import ensure_lease

@@ -19,7 +19,7 @@ from components.config.render import config_data, start_hash
 from tests.core import core_on
 from tests.dataplane.servers import VERSIONS, binary
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
-from valkeyctl.agent.datadir import AOF_DIRECTORY, AOF_MANIFEST, TEMPORARY_AOF
+from valkeyctl.agent.server.datadir import AOF_DIRECTORY, AOF_MANIFEST, TEMPORARY_AOF
 from valkeyctl.dataplane.auth.acl import ADMIN, OPERATOR, REPLICATION
 
 CHECKOUT = Path(__file__).resolve().parents[3]

@@ -17,7 +17,7 @@ from valkey.crc import key_slot
 
 from tests.dataplane.servers import NEWEST, PORT, Server, binary, new_address
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.agent.client import RawErrorReply, ServerConnection
+from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
 from valkeyctl.backup import main, sources
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.dataset import Dataset

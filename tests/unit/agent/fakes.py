@@ -10,8 +10,8 @@ from pathlib import Path
 
 from tests.passwords import mount_secret
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
-from valkeyctl.agent.monitor import ServerPhase, ServerState
+from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.status.member import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState

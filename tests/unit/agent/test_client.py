@@ -9,7 +9,13 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.unit.agent.servers import Scripted
-from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, connect_authenticated
+from valkeyctl.agent.server.client import (
+    MalformedReplyError,
+    RawErrorReply,
+    Reply,
+    ServerConnection,
+    connect_authenticated,
+)
 
 Serve = Callable[[Callable[[bytes], bytes | None]], Scripted]
 

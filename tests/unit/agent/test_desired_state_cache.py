@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.runtime import DesiredStateCache
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.records.desired_state import DesiredState, ReplicationSection, render_desired_state
 

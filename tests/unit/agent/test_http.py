@@ -13,8 +13,8 @@ from http.client import HTTPConnection
 import pytest
 
 from valkeyctl.agent import http
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.http import MAX_MESSAGE_BYTES, AgentHttpServer, Request, Response, probe, send_all
+from valkeyctl.agent.log import Log
 
 Address = tuple[str, int]
 WAIT_S = 20.0

@@ -11,10 +11,12 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.kube.pod_builders import deployment, deployment_pod, pod
-from valkeyctl.agent import prestop
-from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.monitor import ServerPhase, ServerState
-from valkeyctl.agent.prestop import LastCopyGuard, TeardownShutdown
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.shutdown import last_copy
+from valkeyctl.agent.shutdown.last_copy import LastCopyGuard
+from valkeyctl.agent.shutdown.teardown import TeardownShutdown
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api, Object
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiUnreachableError
@@ -73,9 +75,9 @@ def with_replica(host: str) -> tuple[str, ...]:
 
 @pytest.fixture
 def kubernetes(monkeypatch: pytest.MonkeyPatch) -> FakeKubernetes:
-    monkeypatch.setattr(prestop, "LAST_COPY_POLL_S", 0.001)
-    monkeypatch.setattr(prestop, "QUERY_S", 0.0)
-    monkeypatch.setattr(prestop, "UNRESPONSIVE_S", 0.001)
+    monkeypatch.setattr(last_copy, "LAST_COPY_POLL_S", 0.001)
+    monkeypatch.setattr(last_copy, "QUERY_S", 0.0)
+    monkeypatch.setattr(last_copy, "UNRESPONSIVE_S", 0.001)
     return FakeKubernetes()
 
 
@@ -138,7 +140,7 @@ def test_replica_stops_if_no_switchover_can_make_it_the_last_copy(
     elif case == "volume":
         add_volume(kubernetes.objects[OWN])
     elif case == "no switchover in time":
-        monkeypatch.setattr(prestop, "PRESTOP_SWITCHOVER_S", 0.0)
+        monkeypatch.setattr(last_copy, "PRESTOP_SWITCHOVER_S", 0.0)
     kubernetes.unreachable = case == "no API server"
     assert count_polls(kubernetes, REPLICA) == 1
     assert kubernetes.still_serving == []
@@ -148,7 +150,7 @@ def test_replica_stops_if_no_switchover_can_make_it_the_last_copy(
 def test_long_grace_period_extends_the_wait_unless_it_is_needed_for_saving(
     kubernetes: FakeKubernetes, monkeypatch: pytest.MonkeyPatch, polls: int, *, has_volume: bool
 ) -> None:
-    monkeypatch.setattr(prestop, "PRESTOP_WAIT_S", 0.0)
+    monkeypatch.setattr(last_copy, "PRESTOP_WAIT_S", 0.0)
     terminating(kubernetes.objects[OWN], grace_s=300)
     if has_volume:
         add_volume(kubernetes.objects[OWN])
@@ -209,7 +211,7 @@ def test_initially_unresponsive_primary_still_waits(
     kubernetes: FakeKubernetes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The server may be forking for a full sync."""
-    monkeypatch.setattr(prestop, "UNRESPONSIVE_S", 5.0)
+    monkeypatch.setattr(last_copy, "UNRESPONSIVE_S", 5.0)
     assert count_polls(kubernetes, (), NO_REPLICAS, with_replica("10.0.0.2")) == 3
 
 

@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from valkeyctl.agent.env import Log
+from valkeyctl.agent.log import Log
 
 
 def test_text_format() -> None:
@@ -31,7 +31,7 @@ def test_a_repeated_message_is_logged_once_a_minute(monkeypatch: pytest.MonkeyPa
     to = io.StringIO()
     log = Log(to=to)
     now = 1000.0
-    monkeypatch.setattr("valkeyctl.agent.env.time.monotonic", lambda: now)
+    monkeypatch.setattr("valkeyctl.agent.log.time.monotonic", lambda: now)
     for _ in range(130):
         log.warning("clients", "update failed")
         log.info("watch", "the server is ready")

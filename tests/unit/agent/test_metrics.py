@@ -17,13 +17,14 @@ from prometheus_client import REGISTRY, generate_latest
 from tests.certificates import Authority
 from tests.metrics import Scrape
 from valkeyctl.agent.config.files import AppliedConfig, Passwords
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.http import AgentHttpServer, Request, Response
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics import exporter
 from valkeyctl.agent.metrics.endpoint import metrics_server
 from valkeyctl.agent.metrics.gauges import AgentCollector
 from valkeyctl.agent.metrics.promotions import PromotionCounter, Silence, bus_silence_s, link_silence_s
-from valkeyctl.agent.monitor import ServerPhase, ServerState
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.records.status import InstanceStatus, LastBackup

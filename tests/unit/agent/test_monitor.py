@@ -13,8 +13,9 @@ import pytest
 
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.servers import Scripted
-from valkeyctl.agent.env import Log
-from valkeyctl.agent.monitor import FAILOVER_S, ServerPhase, ServerPoller, ServerState, is_unattached_primary
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.server.state import FAILOVER_S, ServerPhase, ServerState, is_unattached_primary
 
 NODES = b"a 127.0.0.1:1@2,h myself,master - 0 0 1 connected 0-16383\n"
 CLUSTER = b"cluster_state:ok\r\ncluster_size:3\r\ncluster_current_epoch:1\r\n"

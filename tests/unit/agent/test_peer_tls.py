@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Authority
-from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.peers import mounted_certificates, tls_handshake
+from valkeyctl.agent.server.client import ServerConnection
+from valkeyctl.agent.server.tls import mounted_certificates, tls_handshake
 from valkeyctl.dataplane.model import Member
 
 DOMAIN = "c-headless.n.svc"

@@ -10,11 +10,13 @@ from dataclasses import replace
 import pytest
 
 from valkeyctl.agent import http
-from valkeyctl.agent import peers as agent_peers
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.http import AgentHttpServer
-from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.agent.peers import InvalidMessageError, PeerApi, Peers
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers import api as agent_peers
+from valkeyctl.agent.peers.api import InvalidMessageError, PeerApi
+from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.dataplane.model import Member
 
 ONE, OTHER, THIRD = Member(0, 0), Member(0, 1), Member(1, 0)

@@ -8,9 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from valkeyctl.agent.env import Log
-from valkeyctl.agent.monitor import ServerPhase, ServerState
-from valkeyctl.agent.prestop import ClusterShutdown, SentinelShutdown
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.shutdown.cluster import ClusterShutdown
+from valkeyctl.agent.shutdown.sentinel import SentinelShutdown
 from valkeyctl.dataplane.model import Member
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.unit.agent.fakes import FakeMonitor, make_environment
-from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase, ServerState
-from valkeyctl.agent.self_report import ReplicationStatusReporter
+from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
+from valkeyctl.agent.status.member import MemberStatus
+from valkeyctl.agent.status.replication import ReplicationStatusReporter
 from valkeyctl.dataplane.ranking import DataKind, DataState
 
 INFO = (

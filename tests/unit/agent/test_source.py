@@ -10,7 +10,7 @@ from dataclasses import dataclass
 import pytest
 
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.agent.client import ServerConnection
+from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.source.follower import MAX_FULL_SYNCS, SourceSession
 from valkeyctl.agent.source.relay import Relay
 from valkeyctl.agent.source.report import capacity_problem, incompatibility

@@ -8,8 +8,8 @@ import time
 
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.fakes import eventually
-from valkeyctl.agent.env import Log
-from valkeyctl.agent.runtime import Threads
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.threads import Threads
 
 
 def test_thread_exception_stops_agent() -> None:

@@ -7,10 +7,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, read_system_secret, replace_file
 from valkeyctl.agent.config.users import with_application_users
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.dataplane.auth.acl import (
     SENTINEL,
     SENTINEL_RULES_ON_SERVERS,

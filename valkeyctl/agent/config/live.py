@@ -11,8 +11,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
 
-from valkeyctl.agent.client import RawErrorReply, ServerConnection, info_fields
 from valkeyctl.agent.config.files import read_consistent
+from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.info import (
     changed_settings,
     is_partly_reported,

@@ -14,11 +14,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
 
-from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection, connect_authenticated
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.files import SERVER_USERS, AppliedConfig, Passwords
-from valkeyctl.agent.peers import tls_handshake
 from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, connect_authenticated
+from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR, listed_hashes, password_hash
 from valkeyctl.dataplane.auth.system_secret import GRACE_S, SystemSecret
 from valkeyctl.dataplane.model import Member

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, replace_file
 from valkeyctl.agent.config.live import read_directives
-from valkeyctl.agent.datadir import loads_aof, persistence
 from valkeyctl.agent.env import SOCKET, Environment
+from valkeyctl.agent.server.datadir import loads_aof, persistence
 from valkeyctl.dataplane.info import changed_settings, directive
 from valkeyctl.dataplane.model import Address, Endpoint, ExternalAddress, client_announcement
 from valkeyctl.kube.labels import CLUSTER, FAILOVER

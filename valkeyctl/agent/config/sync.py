@@ -15,7 +15,6 @@ from collections.abc import Callable, Collection, Mapping
 from http import HTTPStatus
 from typing import Any
 
-from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, AppliedConfig
 from valkeyctl.agent.config.live import (
@@ -35,6 +34,7 @@ from valkeyctl.agent.config.user_sync import UserSync
 from valkeyctl.agent.events import PodEvents
 from valkeyctl.agent.metrics import counters
 from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
 from valkeyctl.dataplane.info import changed_settings
 from valkeyctl.dataplane.model import Member

@@ -10,13 +10,14 @@ import threading
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, string_reply
 from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.files import read_shared
 from valkeyctl.agent.config.render import RenderError
 from valkeyctl.agent.config.users import SOURCE, AppliedUsers, parse_users
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics import counters
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, string_reply
 from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.auth.users import UserSpec, dry_run_commands, password_hashes
 from valkeyctl.dataplane.model import one_line

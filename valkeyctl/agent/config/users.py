@@ -14,7 +14,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from valkeyctl.agent.config.files import USERS, AppliedConfig, read_consistent, read_shared, replace_file
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.log import Log
 from valkeyctl.dataplane.auth.acl import DEFAULT, User
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.kube.api.errors import KubeError, SecretMissingError

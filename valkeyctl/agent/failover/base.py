@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
-from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
 from valkeyctl.kube.records.desired_state import DesiredState

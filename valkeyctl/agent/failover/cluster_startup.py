@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
-from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import CandidateRanking, DataKind

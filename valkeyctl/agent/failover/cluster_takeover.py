@@ -12,10 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
-from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.datadir import node_table
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_startup import (
     DEFAULT_TIMEOUTS,
     PeerStatuses,
@@ -23,11 +20,16 @@ from valkeyctl.agent.failover.cluster_startup import (
     is_replica_of,
     newer_owners,
 )
-from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
-from valkeyctl.agent.monitor import ServerPoller, ServerState
-from valkeyctl.agent.peers import Peers, RecentStatusCache, is_server_loading
-from valkeyctl.agent.prestop import failover_disabled
-from valkeyctl.agent.self_report import StatusReporter
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.peers.recent import RecentStatusCache, is_server_loading
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
+from valkeyctl.agent.server.datadir import node_table
+from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.server.state import ServerState
+from valkeyctl.agent.shutdown.cluster import failover_disabled
+from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.cluster.slots.layout import union
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import NO_DATA_RANK, CandidateRanking, DataKind

@@ -14,20 +14,24 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from valkeyctl.agent.client import Command, MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.config.acl import with_previous_passwords
 from valkeyctl.agent.config.files import read_system_secret
 from valkeyctl.agent.config.render import NO_PRIMARY
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.desired_state import DesiredStateCache
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
 from valkeyctl.agent.failover.sentinel_client import SentinelAddresses, SentinelQuorum, StuckFailovers
 from valkeyctl.agent.failover.sentinel_rules import StartupState, is_failover_stuck, may_replace, start_as
-from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.monitor import ReplicationServerState, ServerPoller, in_sync_replicas, replication_state
-from valkeyctl.agent.peers import Peers, RecentStatusCache, is_server_loading, tls_handshake
-from valkeyctl.agent.runtime import DesiredStateCache
-from valkeyctl.agent.self_report import ReplicationStatusReporter
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.peers.recent import RecentStatusCache, is_server_loading
+from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply, ServerConnection
+from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replicas, replication_state
+from valkeyctl.agent.server.tls import tls_handshake
+from valkeyctl.agent.status.member import MemberStatus
+from valkeyctl.agent.status.replication import ReplicationStatusReporter
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected

@@ -11,9 +11,10 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from valkeyctl.agent.client import (
+from valkeyctl.agent.dns import DnsCache
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.client import (
     Command,
-    DnsCache,
     MalformedReplyError,
     RawErrorReply,
     Reply,
@@ -21,7 +22,6 @@ from valkeyctl.agent.client import (
     TlsHandshake,
     connect_authenticated,
 )
-from valkeyctl.agent.env import Log
 from valkeyctl.dataplane.auth.acl import RULES_ON_SENTINELS, SENTINEL, listed_hashes, password_hash
 from valkeyctl.dataplane.auth.system_secret import SystemSecret
 from valkeyctl.dataplane.model import Address

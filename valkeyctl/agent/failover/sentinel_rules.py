@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
 from valkeyctl.agent.failover.cluster_startup import Timeouts
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum
-from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import CandidateRanking, DataKind
 from valkeyctl.dataplane.sentinel.model import majority

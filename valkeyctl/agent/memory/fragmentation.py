@@ -10,11 +10,11 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 
-from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.config.live import read_directives
-from valkeyctl.agent.env import Log
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.memory.container import Usage
+from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, MemoryBudget
 
 SOURCE = "memory"

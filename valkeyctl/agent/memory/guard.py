@@ -12,20 +12,21 @@ from collections.abc import Callable, Mapping
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.client import MalformedReplyError, ServerConnection, info_fields, string_reply
 from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.events import PodEvents
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.memory.container import ServerContainer, Usage
 from valkeyctl.agent.memory.fragmentation import FragmentationCap
 from valkeyctl.agent.memory.pause import WritePause
 from valkeyctl.agent.metrics import counters
+from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, info_fields, string_reply
 from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget, buffer_limits
 from valkeyctl.kube.labels import CHILD_ENDED_REASON, FAILOVER, THROTTLED_REASON
 
 if TYPE_CHECKING:
-    from valkeyctl.agent.topology import AgentTopology
+    from valkeyctl.agent.topology.base import AgentTopology
 
 SOURCE = "memory"
 GROWTH_BYTES_PER_S = 2000 * MIB

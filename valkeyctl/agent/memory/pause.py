@@ -13,13 +13,13 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.client import MalformedReplyError, Reply, ServerConnection, info_fields, string_reply
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
+from valkeyctl.agent.server.client import MalformedReplyError, Reply, ServerConnection, info_fields, string_reply
 from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.memory_budget import MAXMEMORY_CLIENTS
 
 if TYPE_CHECKING:
-    from valkeyctl.agent.topology import AgentTopology
+    from valkeyctl.agent.topology.base import AgentTopology
 
 RELEASE_MS = 100
 """What remains of a pause that is ended early. It leaves the time to restore a longer pause of another caller."""

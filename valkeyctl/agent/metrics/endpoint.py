@@ -11,8 +11,9 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.http import AgentHttpServer, Request, Response
+from valkeyctl.agent.log import Log
 from valkeyctl.kube.labels import status_name
 
 if TYPE_CHECKING:

@@ -14,8 +14,9 @@ from http import HTTPStatus
 from pathlib import Path
 
 from valkeyctl.agent.config.files import AppliedConfig, replace_file
-from valkeyctl.agent.env import EXPORTER_PORT, Environment, Log
+from valkeyctl.agent.env import EXPORTER_PORT, Environment
 from valkeyctl.agent.http import Request, send_all
+from valkeyctl.agent.log import Log
 from valkeyctl.dataplane.auth.acl import EXPORTER
 
 SOURCE = "exporter"

@@ -10,7 +10,7 @@ from prometheus_client.metrics_core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.monitor import ServerState, is_unattached_primary
+from valkeyctl.agent.server.state import ServerState, is_unattached_primary
 from valkeyctl.dataplane.view import Phase, Role, Status
 
 if TYPE_CHECKING:

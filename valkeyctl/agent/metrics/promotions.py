@@ -9,8 +9,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from valkeyctl.agent.member_status import PING_S
-from valkeyctl.agent.monitor import ServerState
+from valkeyctl.agent.server.state import ServerState
+from valkeyctl.agent.status.member import PING_S
 
 Silence = Callable[[ServerState], float]
 """Returns for how many seconds a replica's primary has been silent, or 0 if the silence is within normal bounds.

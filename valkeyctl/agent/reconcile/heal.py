@@ -13,8 +13,8 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.peers import mounted_certificates
 from valkeyctl.agent.reconcile.leader import SOURCE, Outcome, ReconcileContext, ReconcileResult, skipped
+from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.monitor import ReplicationServerState, ServerState, replication_state
+from valkeyctl.agent.server.state import ReplicationServerState, ServerState, replication_state
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.model import Endpoint, Member

@@ -14,9 +14,9 @@ from enum import Enum
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.metrics import counters
-from valkeyctl.agent.monitor import ServerState
 from valkeyctl.agent.reconcile.health import HealthDebouncer, HealthResult
 from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.server.state import ServerState
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role

@@ -11,11 +11,11 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from valkeyctl.agent.client import resolve
+from valkeyctl.agent.dns import resolve
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.peers import mounted_certificates
 from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
 from valkeyctl.agent.reconcile.leader import SOURCE, ReconcileContext, ReconcileResult
+from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDialer

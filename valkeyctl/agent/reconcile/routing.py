@@ -6,12 +6,14 @@ import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 
-from valkeyctl.agent.client import MalformedReplyError, ServerConnection
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.desired_state import DesiredStateCache
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import FailoverMode, ManualMode
-from valkeyctl.agent.monitor import ReplicationServerState, in_sync_replicas, replication_state
-from valkeyctl.agent.peers import Peers
-from valkeyctl.agent.runtime import DesiredStateCache, Runtime
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection
+from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replicas, replication_state
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.view import Role

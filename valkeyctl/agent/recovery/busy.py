@@ -16,12 +16,13 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.config.files import replace_file
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_startup import is_replica_of
-from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.agent.monitor import ServerPhase, ServerPoller, ServerState
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
+from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
 

@@ -11,9 +11,10 @@ from dataclasses import replace
 
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.config.render import START_DIR
-from valkeyctl.agent.datadir import AOF_DIRECTORY, RDB_FILE
-from valkeyctl.agent.env import SOCKET, Environment, Log
-from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.env import SOCKET, Environment
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.datadir import AOF_DIRECTORY, RDB_FILE
+from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.kube.labels import MAX_FAILED_STARTS
 

@@ -10,8 +10,8 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 
-from valkeyctl.agent.client import BorrowedConnection, MalformedReplyError, ServerConnection
-from valkeyctl.agent.monitor import ServerPoller
+from valkeyctl.agent.server.client import BorrowedConnection, MalformedReplyError, ServerConnection
+from valkeyctl.agent.server.monitor import ServerPoller
 
 BORROW_TIMEOUT_S = 0.5
 """Seconds to wait while another thread uses the reserved connection."""

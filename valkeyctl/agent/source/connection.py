@@ -6,7 +6,7 @@ import ssl
 from collections.abc import Mapping
 from functools import partial
 
-from valkeyctl.agent.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.connection.tls import CERT_FILE, KEY_FILE, load_pair
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import one_line

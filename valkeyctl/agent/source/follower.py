@@ -13,13 +13,15 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from valkeyctl.agent.client import MalformedReplyError, ServerConnection, info_fields
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.config.live import ConfigSetError, config_get
-from valkeyctl.agent.env import Environment, Log
-from valkeyctl.agent.monitor import replication_state
-from valkeyctl.agent.peers import mounted_certificates
-from valkeyctl.agent.runtime import DesiredStateCache, ServerMonitor
+from valkeyctl.agent.desired_state import DesiredStateCache
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.runtime import ServerMonitor
+from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, info_fields
+from valkeyctl.agent.server.state import replication_state
+from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.agent.source import connection
 from valkeyctl.agent.source.relay import Relay
 from valkeyctl.agent.source.report import (

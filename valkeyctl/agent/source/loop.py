@@ -10,8 +10,8 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.http import Request, Response
-from valkeyctl.agent.runtime import DesiredStateCache
 from valkeyctl.kube.records.serialization import encode
 
 if TYPE_CHECKING:

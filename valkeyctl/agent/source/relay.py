@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, suppress
 
-from valkeyctl.agent.client import MalformedReplyError, ServerConnection
+from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection
 from valkeyctl.dataplane.model import Address
 
 HANDSHAKE_TIMEOUT_S = 60.0

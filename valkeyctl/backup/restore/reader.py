@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from enum import Enum
 
-from valkeyctl.agent.client import encode
+from valkeyctl.agent.server.client import encode
 from valkeyctl.backup.connection import Connection
 
 Entry = tuple[bytes, int, bytes]

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from valkeyctl.agent.datadir import RDB_HEADER_BYTES, parse_rdb_header
+from valkeyctl.agent.server.datadir import RDB_HEADER_BYTES, parse_rdb_header
 from valkeyctl.agent.source.connection import read_password, tls_context
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.manifest import find_backup

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from valkeyctl.agent.client import ServerConnection
 from valkeyctl.agent.config.files import MountChangedError, read_consistent
 from valkeyctl.agent.config.live import CertificateReloader, ConfigSetError
+from valkeyctl.agent.server.client import ServerConnection
 
 
 class FakeTlsServer:

@@ -17,8 +17,9 @@ from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.config.acl import SentinelUserSync
 from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.sentinel import SentinelMode, SentinelModeDeps
+from valkeyctl.agent.log import Log
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 
 

@@ -24,7 +24,7 @@ from tests.unit.agent.member_statuses import (
     replica,
 )
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Hold, Start, Timeouts, decide
-from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.agent.status.member import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.ranking import DataState
 

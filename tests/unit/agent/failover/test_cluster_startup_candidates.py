@@ -27,7 +27,7 @@ from tests.unit.agent.member_statuses import (
     replica,
 )
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Hold, Start, decide
-from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 

@@ -15,7 +15,7 @@ from tests.unit.agent.failover.startup_world import World
 from tests.unit.agent.member_statuses import LAYOUT, P0, P1, P2, R0, R0B, primary, replica
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Hold, Start, decide, is_replica_of, newer_owners
 from valkeyctl.agent.failover.cluster_takeover import PromoteNow, decide_takeover
-from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import CandidateRanking, DataKind, DataState

@@ -10,7 +10,7 @@ import pytest
 from tests.unit.agent.failover.startup_cases import BASE_STATES, State, copies, record_failover, world_of
 from tests.unit.agent.failover.startup_world import World
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
-from valkeyctl.agent.member_status import ProcessState
+from valkeyctl.agent.status.member import ProcessState
 from valkeyctl.dataplane.model import Member
 
 Pair = tuple[State, State]  # a shard's primary and its replica

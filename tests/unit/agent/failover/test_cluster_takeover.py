@@ -21,12 +21,12 @@ from tests.unit.agent.fakes import (
     replica_status,
 )
 from tests.unit.agent.servers import Scripted
-from valkeyctl.agent.client import ServerConnection
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.cluster_startup import Timeouts
 from valkeyctl.agent.failover.cluster_takeover import TakeoverLoop
-from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
-from valkeyctl.agent.monitor import ServerPhase
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.client import ServerConnection
+from valkeyctl.agent.server.state import ServerPhase
+from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
 

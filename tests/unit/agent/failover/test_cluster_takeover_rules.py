@@ -25,7 +25,7 @@ from tests.unit.agent.member_statuses import (
 )
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
 from valkeyctl.agent.failover.cluster_takeover import FailoverOption, PromoteNow, Stay, decide_takeover
-from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, cast
 import pytest
 
 from tests.unit.agent.replication_statuses import ME, SECOND, THIRD
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover import sentinel
 from valkeyctl.agent.failover.sentinel import SentinelMode
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
-from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
+from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role

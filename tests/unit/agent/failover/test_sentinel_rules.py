@@ -26,13 +26,13 @@ from tests.unit.agent.replication_statuses import (
     primary,
     replica,
 )
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
 from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel_rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
-from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.agent.startup_gate import ReplicationStartPolicy
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.startup.replication import ReplicationStartPolicy
+from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role

@@ -8,8 +8,6 @@ from typing import cast
 
 import pytest
 
-from valkeyctl.agent.client import Command, RawErrorReply, ServerConnection
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.sentinel_client import (
     OVERDUE_S,
@@ -18,6 +16,8 @@ from valkeyctl.agent.failover.sentinel_client import (
     SentinelReply,
     StuckFailovers,
 )
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.client import Command, RawErrorReply, ServerConnection
 from valkeyctl.dataplane.model import Address
 
 NAME = "test.ds"

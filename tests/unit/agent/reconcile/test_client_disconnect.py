@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from valkeyctl.agent.client import Command, Reply
-from valkeyctl.agent.env import Log
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.reconcile.routing import DISCONNECT_RETRY_S, ClientDisconnector, external_client_ids
+from valkeyctl.agent.server.client import Command, Reply
 
 POD = "10.0.0.1"
 CLIENTS = (

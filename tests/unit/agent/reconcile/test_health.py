@@ -7,7 +7,6 @@ import pytest
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S01, S10, S11, S20, SPEC, change, change_peers, formed
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.monitor import ServerPhase, ServerState
 from valkeyctl.agent.reconcile.health import (
     DEBOUNCE_S,
     MAX_BACKOFF_S,
@@ -18,6 +17,7 @@ from valkeyctl.agent.reconcile.health import (
     check_cluster,
     cluster_problems,
 )
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.view import ReplicaLink, Role, View

@@ -9,8 +9,8 @@ from typing import Any, cast
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase
 from valkeyctl.agent.reconcile.routing import KEYS_REPORT_RETRY_S, KeyPresenceReporter
+from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
 from valkeyctl.kube.api.client import connect
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"

@@ -6,10 +6,11 @@ import time
 
 import pytest
 
-from valkeyctl.agent.client import MalformedReplyError, Reply
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.monitor import REPLICATION_POLL, ReplicationServerState, ServerPhase, ServerState
 from valkeyctl.agent.reconcile.health import check_replication
+from valkeyctl.agent.server.client import MalformedReplyError, Reply
+from valkeyctl.agent.server.monitor import REPLICATION_POLL
+from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.view import Role
 

@@ -10,7 +10,7 @@ from typing import Any, cast
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.env import Log
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.reconcile.routing import LABEL_CHECK_S, LABEL_DELAY_S, RoleLabels
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role

@@ -14,15 +14,16 @@ import pytest
 
 from tests.unit.agent.replication_statuses import primary, replica
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.desired_state import DesiredStateCache
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.base import FailoverMode, ManualMode
 from valkeyctl.agent.failover.sentinel import SentinelMode
 from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
-from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S, MAX_REPLICA_LAG_S, ClientRouter
-from valkeyctl.agent.runtime import DesiredStateCache
+from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
+from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, pods_in, slice_path, write_endpoints

@@ -7,9 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Protocol
 
-from valkeyctl.agent.client import MalformedReplyError, ServerConnection, info_fields
 from valkeyctl.agent.config.render import NO_PRIMARY
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease import rules
 from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE, Clock, Fence, LocalServer, PersistentState
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseWrite
@@ -34,9 +32,11 @@ from valkeyctl.agent.failover.lease.state import (
     shared_info,
     view_of,
 )
-from valkeyctl.agent.member_status import LeaseSection
-from valkeyctl.agent.monitor import ReplicaOffsets, ServerPhase, ServerState, replication_state
-from valkeyctl.agent.peers import RecentStatusCache
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers.recent import RecentStatusCache
+from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, info_fields
+from valkeyctl.agent.server.state import ReplicaOffsets, ServerPhase, ServerState, replication_state
+from valkeyctl.agent.status.member import LeaseSection
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member

@@ -12,10 +12,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from valkeyctl.agent.client import Command, MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.failover.lease.state import DEMOTE_MARGIN_S, MIN_REMAINING_S
+from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 

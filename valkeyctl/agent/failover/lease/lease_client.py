@@ -10,9 +10,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.fencing import Clock
 from valkeyctl.agent.failover.lease.state import ObservedLease, Timing
+from valkeyctl.agent.log import Log
 from valkeyctl.kube.labels import primary_lease_name
 from valkeyctl.kube.leases.primary import (
     HolderIdentity,

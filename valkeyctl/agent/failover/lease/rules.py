@@ -29,8 +29,8 @@ from valkeyctl.agent.failover.lease.state import (
     elect_primary,
     upstream_address,
 )
-from valkeyctl.agent.member_status import PING_S, LeaseSection
-from valkeyctl.agent.monitor import ServerPhase
+from valkeyctl.agent.server.state import ServerPhase
+from valkeyctl.agent.status.member import PING_S, LeaseSection
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import Candidate, best_first
 from valkeyctl.dataplane.replication.model import ReplicationSpec

@@ -9,16 +9,20 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent import http
-from valkeyctl.agent.client import DnsCache, ServerConnection, connect_authenticated
-from valkeyctl.agent.env import Environment, Log
+from valkeyctl.agent.dns import DnsCache
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
 from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseController, ReplicationMonitor
 from valkeyctl.agent.failover.lease.fencing import Fence, PersistentState, boot_time
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseRef
 from valkeyctl.agent.failover.lease.state import EndpointOf, Timing
-from valkeyctl.agent.member_status import LeaseSection, MemberStatus
-from valkeyctl.agent.monitor import ServerPhase, ServerState
-from valkeyctl.agent.peers import InvalidMessageError, PeerApi, Peers, tls_handshake
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers.api import InvalidMessageError, PeerApi
+from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
+from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.server.tls import tls_handshake
+from valkeyctl.agent.status.member import LeaseSection, MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.replication.model import ReplicationSpec

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TypeAlias
 
-from valkeyctl.agent.member_status import LeaseSection
+from valkeyctl.agent.status.member import LeaseSection
 from valkeyctl.dataplane.info import StillLoadingError, is_database, is_replica_entry
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary

@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from valkeyctl.agent.client import Command, RawErrorReply, Reply
+from valkeyctl.agent.server.client import Command, RawErrorReply, Reply
 from valkeyctl.dataplane.model import Member
 
 PORT = 6379

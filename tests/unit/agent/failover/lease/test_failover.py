@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.agent.failover.lease.annotations import request_switchover
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
-from valkeyctl.agent.client import Command
+from valkeyctl.agent.server.client import Command
 from valkeyctl.dataplane.model import Member
 
 

@@ -12,11 +12,11 @@ import pytest
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.failover.lease.servers import Server
 from tests.unit.agent.fakes import ONE, FakeMonitor, make_environment
-from valkeyctl.agent.client import Command, Reply
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, boot_time
 from valkeyctl.agent.failover.lease.runner import LeaseFailover
-from valkeyctl.agent.monitor import ServerPhase
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.client import Command, Reply
+from valkeyctl.agent.server.state import ServerPhase
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.ranking import DataState
 

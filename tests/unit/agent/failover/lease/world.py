@@ -20,14 +20,14 @@ from typing import Any
 
 from tests.desired_states import group_state
 from tests.unit.agent.failover.lease.servers import PORT, Server, host_of
-from valkeyctl.agent.client import Command, Reply
-from valkeyctl.agent.env import Log
 from valkeyctl.agent.failover.lease.controller import LeaseController
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, Fence, PersistentState
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseRef
 from valkeyctl.agent.failover.lease.state import Timing
-from valkeyctl.agent.member_status import LeaseSection, MemberStatus
-from valkeyctl.agent.monitor import ReplicationServerState, ServerPhase, ServerState
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.client import Command, Reply
+from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
+from valkeyctl.agent.status.member import LeaseSection, MemberStatus
 from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.ranking import DataKind, DataState

@@ -1,0 +1,1 @@
+"""The peer API, over which the agents of an instance exchange their `MemberStatus`."""

@@ -1,0 +1,56 @@
+"""A replication group as one of its members knows it: the spec, the members' addresses, and the local upstream."""
+
+from __future__ import annotations
+
+from valkeyctl.agent.desired_state import DesiredStateCache
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.server.client import ServerConnection
+from valkeyctl.agent.server.state import ServerState, replication_state
+from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+
+
+class ReplicationGroup:
+    """The members of the local member's replication group. Thread-safe.
+
+    Attributes:
+        last_upstream: The member that the local server replicated when it was last observed, if any.
+    """
+
+    def __init__(self, local: LocalMember, peers: Peers) -> None:
+        self._local = local
+        self.peers = peers
+        self.desired = DesiredStateCache(local.environment, peers.addresses)
+        self.last_upstream: Member | None = None
+
+    def on_poll(self, state: ServerState) -> None:
+        """Update `last_upstream`. Call this with every poll."""
+        live = replication_state(state)
+        if live is not None:
+            upstream = live.upstream
+            self.last_upstream = None if upstream is None else self.desired.member_at(upstream.host)
+
+    def endpoint_of(self, member: Member) -> Endpoint:
+        """Return a member's endpoint: the host name for servers, and the IP address, if known, for agents."""
+        env = self._local.environment
+        address = env.address if member == env.member else self.peers.addresses().get(member, "")
+        return Endpoint(member, pod_name(env.instance, member), env.host_of(member), address, env.client_port)
+
+    def endpoints(self) -> dict[Member, Endpoint]:
+        """Return the endpoints of the members in the spec whose IP address is known."""
+        endpoints = map(self.endpoint_of, self.desired.members)
+        return {endpoint.member: endpoint for endpoint in endpoints if endpoint.address}
+
+    def connect_to(self, member: Member) -> ServerConnection:
+        """Return an authenticated connection to another member's server. Raises OSError."""
+        address = self.peers.addresses().get(member)
+        if address is None:
+            raise ConnectionError(f"the address of {member} is unknown")
+        return self._local.connect_to(address, self._local.environment.client_port)
+
+    def connect_to_upstream(self) -> ServerConnection:
+        """Connect to the primary if it is a member. A source outside the instance must not get the password."""
+        if (upstream := self.last_upstream) is None:
+            raise ConnectionError("the server replicates no member")
+        endpoint = self.endpoint_of(upstream)
+        return self._local.connect_to(endpoint.address or endpoint.host, endpoint.port)

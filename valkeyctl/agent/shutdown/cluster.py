@@ -1,0 +1,102 @@
+"""The shutdown of a cluster's primary."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
+from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.shutdown.switchover import POLL_TIMEOUT_S, ShutdownSwitchover
+from valkeyctl.agent.shutdown.teardown import SOURCE
+from valkeyctl.dataplane.info import ListedReplica, redirect_count
+from valkeyctl.dataplane.reconcile.steps import retry_election
+
+
+def failover_disabled(link: ServerConnection) -> bool:
+    """Return whether `cluster-replica-no-failover` is set, as while an instance is being paused.
+
+    The setting only prevents automatic elections. The server still obeys `CLUSTER FAILOVER`, so callers must check it
+    before they send that command.
+    """
+    reply = link.execute(("CONFIG", "GET", "cluster-replica-no-failover"))[0]
+    return isinstance(reply, list) and reply[1:] == [b"yes"]
+
+
+def disable_failover_on_sigterm(connect_local: Callable[[], ServerConnection]) -> None:
+    """Reset `shutdown-on-sigterm failover`. If the server keeps running, `ConfigSync` reverts that as drift.
+
+    Raises OSError or MalformedReplyError.
+    """
+    with connect_local() as link:
+        if link.execute(("CONFIG", "GET", "shutdown-on-sigterm"))[0] == [b"shutdown-on-sigterm", b"failover"]:
+            link.execute(("CONFIG", "SET", "shutdown-on-sigterm", "default"))
+
+
+class ClusterShutdown(ShutdownSwitchover):
+    """A switchover by `CLUSTER FAILOVER`, after which the server redirects its clients to the new primary.
+
+    `shutdown-on-sigterm failover` in Valkey 9 is only the fallback. It pauses writes until the replica's next
+    acknowledgment, which takes up to a second, and then closes the connections without a redirection.
+    """
+
+    _MEMBERS_ONLY = False  # A foreign replica rejects `CLUSTER FAILOVER`.
+    _ATTEMPT_S = 5.5
+    """Seconds allowed per replica. The server abandons a manual failover after five seconds."""
+    _POLL_S = 0.05
+    _QUIET_S = 0.5
+    """Seconds without a redirection after which the clients are assumed to know the new primary."""
+    _REDIRECT_S = 3.0
+    """The time limit, in seconds, of the wait for clients."""
+
+    def __init__(
+        self,
+        monitor: ServerPoller,
+        connect_local: Callable[[], ServerConnection],
+        connect: Callable[[str, int], ServerConnection],
+        log: Log,
+    ) -> None:
+        """Create the switchover. `connect_local` and `connect` return authenticated connections, or raise OSError."""
+        super().__init__(monitor, log)
+        self._connect_local = connect_local
+        self._connect = connect
+
+    def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
+        host, command = replica.at.host, ("CLUSTER", "FAILOVER")
+        attempt_deadline = min(deadline, time.monotonic() + self._ATTEMPT_S)
+        try:
+            with self._connect(host, replica.at.port) as link:
+                if failover_disabled(link):
+                    self._log.info(
+                        SOURCE, f"skipping replica {host}: cluster-replica-no-failover is set, as for a pause"
+                    )
+                    return
+                reply = link.execute(command)[0]
+                if isinstance(reply, RawErrorReply):
+                    self._log.warning(SOURCE, f"replica {host} rejected CLUSTER FAILOVER: {reply.text}")
+                    return
+                retry_election(self._is_over, lambda: link.execute(command))
+        except (OSError, MalformedReplyError) as error:
+            self._log.warning(SOURCE, f"cannot send CLUSTER FAILOVER to replica {host}: {error}")
+            return
+        while time.monotonic() < attempt_deadline and not self._is_over():
+            time.sleep(self._POLL_S)
+        if self._monitor.state.is_replica:
+            self._await_clients(min(deadline, time.monotonic() + self._REDIRECT_S))
+
+    def _await_clients(self, deadline: float) -> None:
+        """Wait until the server stops sending `MOVED`. A request to a deleted Pod's address ends only by a timeout."""
+        with suppress(OSError, MalformedReplyError), self._connect_local() as link:
+            previous = None
+            while time.monotonic() < deadline:
+                redirects = redirect_count(info_fields(link.execute(("INFO", "errorstats"))[0]))
+                if redirects == previous:
+                    return
+                previous = redirects
+                time.sleep(self._QUIET_S)
+
+    def _is_over(self) -> bool:
+        state = self._monitor.refresh(POLL_TIMEOUT_S)
+        return state.is_replica or not state.serving

@@ -1,0 +1,203 @@
+"""Protection of the last copy: deleting a primary's Pod without an in-sync replica could lose its data.
+
+The server keeps serving until its preStop hook returns. The hook uses that time to wait for a replica that is
+starting, as in a rolling update. It does not wait if no replica will come: when the instance is being deleted or
+paused, or has a single member per shard.
+
+Pods that are deleted "at once" are deleted one after the other. A primary that comes first sees a surviving replica,
+and switches over to it. A terminating replica therefore waits for that switchover, and then acts as the primary.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S, Environment
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.shutdown.teardown import QUERY_S, SOURCE
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import MAX_REPLICAS, Member, pod_name
+from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.labels import DATA_VOLUME, FAILOVER, STILL_SERVING_ANNOTATION
+from valkeyctl.kube.records.desired_state import read_desired_state
+
+if TYPE_CHECKING:
+    from valkeyctl.kube.api.client import Api, Object
+
+
+RESERVE_S = 20.0
+"""Seconds of the Pod's grace period that are reserved for the switchover and the server's shutdown."""
+LAST_COPY_POLL_S = 0.25
+UNRESPONSIVE_S = 5.0
+"""Seconds to wait initially for an unresponsive server, which may be a primary. A hung server must be let go."""
+
+
+@dataclass(frozen=True)
+class ShardPods:
+    """The expected state of a shard in which one Pod is terminating.
+
+    Attributes:
+        wait_s: Seconds for which that Pod may wait.
+        replica_expected: Whether another member exists or will be created.
+        surviving: The addresses and host names of the members that exist and are not terminating, or None if unknown.
+        switchover_possible: Whether a terminating peer may be switching over to that Pod, which has no volume.
+    """
+
+    wait_s: float
+    replica_expected: bool
+    surviving: frozenset[str] | None
+    switchover_possible: bool = False
+
+    def has_surviving_replica(self, state: ServerState) -> bool:
+        """Return whether the primary described by `state` has an in-sync replica that will outlive it."""
+        # A replica is listed as online once the RDB is sent, but reports an offset only after loading it.
+        loaded = (one for one in state.online_replicas if one.offset or state.fields.get("master_repl_offset") == "0")
+        return any(self.surviving is None or one.at.host in self.surviving for one in loaded)
+
+
+NO_REPLICA_EXPECTED = ShardPods(0.0, replica_expected=False, surviving=frozenset())
+UNKNOWN = ShardPods(5.0, replica_expected=True, surviving=None)
+"""The assumption until the API server has responded."""
+
+
+class LastCopyGuard:
+    """A guard that delays the local server's shutdown while it holds the only copy of the data. Thread-safe."""
+
+    def __init__(
+        self, environment: Environment, poll: Callable[[float], ServerState], api: Callable[[], Api], log: Log
+    ) -> None:
+        """Create the guard. `poll` is `ServerPoller.refresh`; `api` returns the API client or raises KubeError."""
+        self._environment = environment
+        self._poll = poll
+        self._api = api
+        self._log = log
+
+    def wait(self, beat: Callable[[], None] = lambda: None) -> None:
+        """Block until a surviving replica is in sync, none can be in time, or the server is not a primary with keys.
+
+        Calls `beat` while it waits. Never raises.
+        """
+        since, shard_pods, queried_at, annotated = time.monotonic(), UNKNOWN, float("-inf"), False
+        state = self._poll(QUERY_S)
+        while state.phase is ServerPhase.UNRESPONSIVE and time.monotonic() - since < UNRESPONSIVE_S:
+            beat()
+            state = self._poll(QUERY_S)
+        state = self._await_switchover(state, beat)
+        while state.serving and not state.is_replica and state.has_keys:
+            beat()
+            now = time.monotonic()
+            if now - queried_at >= QUERY_S:
+                shard_pods, queried_at = self._query_shard(shard_pods), now
+            if not shard_pods.replica_expected or shard_pods.has_surviving_replica(state):
+                break
+            if now - since >= shard_pods.wait_s:
+                self._log.warning(
+                    SOURCE, f"stopping without an in-sync replica: none synced within {shard_pods.wait_s:g} s"
+                )
+                break
+            self._log.info(SOURCE, "delaying shutdown: no replica that outlives this Pod is in sync yet")
+            annotated = annotated or (shard_pods is not UNKNOWN and self._annotate_pod("until a replica is in sync"))
+            state = self._next_poll(state)
+        if annotated:
+            self._annotate_pod(None)
+
+    def _await_switchover(self, state: ServerState, beat: Callable[[], None]) -> ServerState:
+        """Block while a terminating primary may still promote the local replica. Return the server's latest state."""
+        since, shard_pods, queried_at = time.monotonic(), UNKNOWN, float("-inf")
+        while state.is_replica and state.has_keys and (now := time.monotonic()) - since < PRESTOP_SWITCHOVER_S:
+            beat()
+            if now - queried_at >= QUERY_S:
+                shard_pods, queried_at = self._query_shard(shard_pods), now
+            if not shard_pods.switchover_possible:
+                break
+            self._log.info(SOURCE, "delaying shutdown: a terminating member may be switching over to this replica")
+            state = self._next_poll(state)
+        return state
+
+    def _next_poll(self, state: ServerState) -> ServerState:
+        """Pause and poll again. Keep `state` while the server is unresponsive, as when it forks for a full sync."""
+        time.sleep(LAST_COPY_POLL_S)
+        latest = self._poll(QUERY_S)
+        return state if latest.phase is ServerPhase.UNRESPONSIVE else latest
+
+    def _annotate_pod(self, text: str | None) -> bool:
+        """Annotate the Pod as still serving, or remove the annotation if `text` is None. Return whether that worked.
+
+        Without the annotation, no replica would be attached to a terminating Pod of a StatefulSet.
+        """
+        from valkeyctl.kube.api.client import path_of  # noqa: PLC0415 - slow import
+
+        env = self._environment
+        if not env.may_patch_pods:
+            return False
+        try:
+            path = path_of("v1", "pods", env.namespace, env.pod)
+            self._api().with_timeout(QUERY_S).merge(
+                path, {"metadata": {"annotations": {STILL_SERVING_ANNOTATION: text}}}
+            )
+        except ValkeyctlError as error:
+            self._log.warning(
+                SOURCE, f"cannot update the annotation {STILL_SERVING_ANNOTATION} of this Pod: {error.problem}"
+            )
+            return False
+        return True
+
+    def _query_shard(self, known: ShardPods) -> ShardPods:
+        """Query the API server for the state of the shard's Pods. Return `known` if the API server is unavailable."""
+        from valkeyctl.kube.api.client import path_of, terminating  # noqa: PLC0415 - slow import, rarely needed
+
+        env = self._environment
+        try:
+            api = self._api().with_timeout(QUERY_S)
+            state = read_desired_state(api, env.namespace, env.instance) if env.architecture == FAILOVER else None
+            own_pod = api.find(path_of("v1", "pods", env.namespace, env.pod))
+            if own_pod is None or not terminating(own_pod):
+                # Only the container is being restarted, usually because the server hangs. Do not delay that.
+                return NO_REPLICA_EXPECTED
+            others = self._other_members(api)
+        except ApiForbiddenError:
+            # The RBAC rules are deleted with the instance or the shard.
+            return NO_REPLICA_EXPECTED
+        except ValkeyctlError as error:
+            self._log.warning(SOURCE, f"cannot check whether a replica is starting: {error.problem}")
+            return known
+        grace_s = float(own_pod["metadata"].get("deletionGracePeriodSeconds", 0))
+        surviving = {member: peer for member, peer in others.items() if peer is not None and not terminating(peer)}
+        names = {env.host_of(member) for member in surviving} | {
+            peer["status"].get("podIP") for peer in surviving.values()
+        }
+        names |= {address.host for member, address in (state.announced if state else {}).items() if member in surviving}
+        if _has_volume(own_pod):
+            # The rest of the grace period is needed for saving the data.
+            return ShardPods(min(PRESTOP_WAIT_S, grace_s - RESERVE_S), bool(others), frozenset(names))
+        leaving = [peer for peer in others.values() if peer is not None and terminating(peer)]
+        # A primary with the annotation has found no surviving replica, so it does not switch over to this one.
+        waits = any(STILL_SERVING_ANNOTATION in (peer["metadata"].get("annotations") or {}) for peer in leaving)
+        return ShardPods(grace_s - RESERVE_S, bool(others), frozenset(names), bool(leaving) and not waits)
+
+    def _other_members(self, api: Api) -> dict[Member, Object | None]:
+        """Return the other members that the shard's workloads request, each with its Pod if any. Raises KubeError."""
+        from valkeyctl.kube.api.client import terminating  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.pods.workloads import requested_members  # noqa: PLC0415 - slow import
+
+        env = self._environment
+        possible = [Member(env.member.shard, ordinal) for ordinal in range(1 + MAX_REPLICAS)]
+        workloads = env.discovery(api, possible, skip_forbidden=True).workloads()
+        requested = {name for item in workloads if not terminating(item) for name in requested_members(item)}
+        others: dict[Member, Object | None] = {}
+        for member in possible:
+            if member != env.member and pod_name(env.instance, member) in requested:
+                with suppress(ApiForbiddenError):  # A scale-in has already revoked access to this Pod.
+                    others[member] = next(iter(env.discovery(api, [member]).pods()), None)
+        return others
+
+
+def _has_volume(pod: Object) -> bool:
+    """Return whether a Pod's data directory outlives it."""
+    volumes: list[Object] = pod["spec"].get("volumes", [])
+    return any(volume["name"] == DATA_VOLUME and "persistentVolumeClaim" in volume for volume in volumes)

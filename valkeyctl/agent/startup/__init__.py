@@ -1,0 +1,1 @@
+"""The startup gate, which holds the server's start until starting is safe (ADR 0012)."""

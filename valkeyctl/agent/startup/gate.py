@@ -1,0 +1,177 @@
+"""The startup gate: holds the server's start until starting is safe.
+
+The server container requests each start over an `IpcChannel`. `StartupGate` holds the request, asks the topology's
+`StartPolicy` for a decision until it permits the start, and reports the reason in the log and the startup probe. The
+policies collect the inputs of the startup rules, which are in `agent.failover`, and render the configuration.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol
+
+from valkeyctl.agent.config import render
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.ipc import IpcChannel
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.startup.failsafe import Failsafe
+from valkeyctl.kube.records.desired_state import DesiredState
+
+IDLE_WAIT_S = 1.0
+RETRY_S = 0.1
+"""Seconds between decisions while a start is held."""
+EXIT_CHECK_S = 0.02
+"""Seconds between checks of whether the monitor has noticed the server's exit."""
+GUARANTEE_FILE = "failsafe-granted"
+"""The file that preserves the time of the last failsafe guarantee across agent restarts."""
+
+
+@dataclass(frozen=True)
+class StartDecision:
+    """A policy's answer to a start request.
+
+    Attributes:
+        message: The decision and its reason, for the log and the startup probe.
+        prepare: Writes the files that the server starts with, or is None to hold the start. Raises
+            `render.RenderError` or OSError.
+        warning: Whether starting may lose newer data.
+        max_age_s: Seconds, from when the policy was called, after which the decision must be made again.
+    """
+
+    message: str
+    prepare: Callable[[], None] | None = None
+    warning: bool = False
+    max_age_s: float = math.inf
+
+
+class StartPolicy(Protocol):
+    """The topology-specific part of the gate. All methods but `on_serving` run in the gate's thread."""
+
+    def decide(self, waited_s: float) -> StartDecision:
+        """Decide whether the server may start, `waited_s` seconds after the request."""
+        ...
+
+    def on_request(self) -> None:
+        """Handle a new start request, before the first decision."""
+
+    def on_serving(self) -> None:
+        """Handle a poll in which the server is serving."""
+
+    def on_exit(self) -> None:
+        """Handle the server's exit."""
+
+
+class StartupGate:
+    """The handler of start requests. Call `on_poll` with every poll, and `run` in its own thread."""
+
+    def __init__(self, environment: Environment, monitor: ServerPoller, policy: StartPolicy, log: Log) -> None:
+        """Create the IPC channel for the server container. Raises OSError."""
+        self._monitor = monitor
+        self._policy = policy
+        self._log = log
+        self._channel = IpcChannel(environment.run / render.START_DIR)
+        # After an agent restart, a previously permitted server may be running or about to start.
+        self.failsafe = Failsafe(environment.run / GUARANTEE_FILE, permitted=bool(self._channel.answered_token()))
+        self._server_seen = False
+        self._exit_poll: int | None = None
+        self._message = ""
+        self.held_since: float | None = None
+        """The monotonic time since which a start has been held, or None if no start is pending."""
+
+    @property
+    def held(self) -> bool:
+        """Return whether no server is running and none can start until the gate permits it."""
+        return self.failsafe.held
+
+    @property
+    def hold_reason(self) -> str:
+        """Return why the pending start is not permitted yet, or "" if no start is pending."""
+        return self._message if self.held_since is not None else ""
+
+    def on_poll(self, state: ServerState) -> None:
+        """Process a poll, and revoke the permission to start once the server has exited."""
+        if state.serving:
+            self._policy.on_serving()
+        if state.phase is not ServerPhase.DOWN:
+            self._server_seen = True
+        elif self._server_seen:
+            self._server_seen = False
+            self.failsafe.revoke()
+            self._channel.revoke()
+            self._exit_poll = state.number
+            self._channel.wake_agent()
+
+    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
+        """Handle start requests until `stopping` is set."""
+        while not stopping.is_set():
+            beat()
+            self._report_exit()
+            token = self._channel.pending_token()
+            if token:
+                self._handle_request(token, stopping, beat)
+                continue
+            if not self.held and self._monitor.state.phase is ServerPhase.DOWN:
+                self._channel.wake_script()  # The previous agent may have exited before it woke the script.
+            self._channel.wait(IDLE_WAIT_S)
+
+    def _report_exit(self) -> None:
+        exit_poll, self._exit_poll = self._exit_poll, None
+        if exit_poll is not None:
+            self._monitor.wait(exit_poll - 1, 1.0)  # Listeners run before the state is published, so wait for that.
+            self._policy.on_exit()
+
+    def _handle_request(self, token: str, stopping: threading.Event, beat: Callable[[], None]) -> None:
+        """Evaluate one start request until it is answered or replaced by another."""
+        self.failsafe.revoke()
+        self._policy.on_request()
+        self._message = ""
+        requested_at = self.held_since = time.monotonic()
+        while not stopping.is_set() and self._channel.pending_token() == token:
+            beat()
+            if self._monitor.state.phase is not ServerPhase.DOWN:
+                # The requesting script is the container's only process, so the previous server has exited. Wait for the
+                # monitor to notice, rather than decide on that server's stale state.
+                self._monitor.request_poll()
+                self._channel.wait(EXIT_CHECK_S)
+                continue
+            self._report_exit()
+            began_at = time.monotonic()
+            decision = self._policy.decide(began_at - requested_at)
+            self._log_if_changed(decision)
+            # Once a start is intended, peers no longer see `held`. Decide again if a peer may still act on an earlier
+            # guarantee, or if this decision took so long that its inputs may be stale.
+            may_start = self.failsafe.intend(start=decision.prepare is not None)
+            if decision.prepare is not None and may_start and time.monotonic() - began_at <= decision.max_age_s:
+                self._permit(token, decision.prepare)
+            else:
+                self._channel.wait(RETRY_S)
+        self.failsafe.intend(start=False)
+        self.held_since = None
+
+    def _permit(self, token: str, prepare: Callable[[], None]) -> None:
+        try:
+            prepare()
+        except (render.RenderError, OSError) as error:
+            # The container exits with this message, which then appears in the Pod's status.
+            self._log.error("gate", f"cannot start the server: {error}")
+            self._channel.answer(token, str(error))
+        else:
+            self.failsafe.permit()
+            self._channel.answer(token)
+            self._monitor.request_poll()
+
+    def _log_if_changed(self, decision: StartDecision) -> None:
+        if decision.message != self._message:
+            self._message = decision.message
+            (self._log.warning if decision.warning else self._log.info)("gate", decision.message)
+
+
+def _set_external_address(environment: Environment, desired: DesiredState | None) -> None:
+    """Make the server start with its external address. If `desired` lacks it yet, the next reconcile sets it."""
+    render.set_external_address(environment, desired.external_members.get(environment.member) if desired else None)

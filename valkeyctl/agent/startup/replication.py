@@ -1,0 +1,111 @@
+"""The start policy of a replication group."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+
+from valkeyctl.agent.config import acl, render
+from valkeyctl.agent.desired_state import DesiredStateCache
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.failover.base import DelayStart, FailoverMode, StartAs
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
+from valkeyctl.agent.peers.recent import RecentStatusCache
+from valkeyctl.agent.recovery.failed_starts import FailedStarts
+from valkeyctl.agent.server.datadir import NodeTableError
+from valkeyctl.agent.startup.gate import StartDecision, StartPolicy, _set_external_address
+from valkeyctl.agent.status.member import MemberStatus
+from valkeyctl.agent.status.reporter import StatusReporter
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import DataKind
+from valkeyctl.dataplane.replication.model import SOURCE_REPLICA
+
+PEER_DISCOVERY_S = 8.0
+"""Seconds for which a start with files that have failed to load waits for the addresses and statuses of the peers."""
+
+
+class ReplicationStartPolicy(StartPolicy):
+    """The `StartPolicy` that starts the server in the role that the failover mode selects."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        mode: FailoverMode,
+        status: StatusReporter,
+        peers: Peers,
+        desired: DesiredStateCache,
+        *,
+        log: Log,
+    ) -> None:
+        """Create the policy. `desired` provides the members to query, and their addresses."""
+        self._environment = environment
+        self._mode = mode
+        self._status = status
+        self._peers = peers
+        self._desired = desired
+        self._failed_starts = FailedStarts(environment, log)
+        self._recent = RecentStatusCache[MemberStatus]()
+
+    def decide(self, waited_s: float) -> StartDecision:
+        """Query the peers and apply the failover mode's startup rules.
+
+        The decision has no maximum age, because a query to an unreachable Sentinel alone takes a second.
+        """
+        statuses = self._peers.query(self._desired.others, PEER_TIMEOUT_S)
+        with_cached = self._recent.with_cached(statuses)
+        verdict = self._evaluate(statuses, waited_s)
+        if isinstance(verdict, StartAs) and verdict.writable and len(with_cached) > len(statuses):
+            verdict = self._evaluate(with_cached, waited_s)
+        if isinstance(verdict, DelayStart):
+            return StartDecision(str(verdict))
+        if self._failed_starts.may_set_aside:
+            upstream = None if verdict.replica_of is None else statuses.get(verdict.replica_of)
+            # While the instance replicates a source, the upstream is itself a replica.
+            if upstream is not None and (upstream.is_primary or upstream.linked):
+                return StartDecision(str(verdict), partial(self._prepare, verdict, self._failed_starts.description))
+            if len(statuses) < len(self._desired.others) and waited_s < PEER_DISCOVERY_S:
+                reason = f"{self._failed_starts.description}, and some peers have not responded yet"
+                return StartDecision(str(DelayStart(reason, PEER_DISCOVERY_S)))
+        if reason := self._failed_starts.hold_reason(waited_s):
+            return StartDecision(reason, warning=True)
+        return StartDecision(str(verdict), partial(self._prepare, verdict), verdict.warning)
+
+    def on_request(self) -> None:
+        """Count the previous start if it failed."""
+        self._failed_starts.record_request()
+
+    def on_serving(self) -> None:
+        """Reset the count of failed starts."""
+        self._failed_starts.reset()
+
+    def status_for(self, me: MemberStatus, peer: MemberStatus) -> MemberStatus:
+        """Return the local status `me` as it compares with that of `peer`.
+
+        Unloadable data ranks below any other copy. It still ranks above none, because it may be repaired.
+        """
+        return me if peer.data.kind is DataKind.NONE else self._failed_starts.without_unloadable_data(me)
+
+    def _evaluate(self, statuses: Mapping[Member, MemberStatus], waited_s: float) -> StartAs | DelayStart:
+        try:
+            me = self._status.current()
+        except (OSError, NodeTableError) as error:
+            # A replica without a primary accepts no writes, so there is no need to wait for the disk.
+            return StartAs(f"cannot read the data directory ({error}); see the server's log", warning=True)
+        for peer in statuses.values():
+            me = self.status_for(me, peer)
+        verdict = self._mode.start_as(me, statuses, waited_s)
+        if self._desired.has_source and isinstance(verdict, StartAs) and verdict.replica_of is None:
+            upstream = None if me.member == SOURCE_REPLICA else SOURCE_REPLICA
+            return StartAs("the instance replicates a source", upstream)
+        return verdict
+
+    def _prepare(self, verdict: StartAs, set_aside: str = "") -> None:
+        env = self._environment
+        primary = None if verdict.replica_of is None else self._desired.address_of(verdict.replica_of)
+        _set_external_address(env, self._desired.current)
+        render.set_start_role(env, primary, writable=verdict.writable)
+        sentinels = acl.desired_sentinel_hashes(env)
+        render.write(env)
+        acl.record_sentinel_hashes(env, sentinels)
+        self._failed_starts.record_permit(set_aside=set_aside)

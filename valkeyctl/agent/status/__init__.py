@@ -1,0 +1,1 @@
+"""`MemberStatus`, and how each topology builds it for the local member."""

@@ -1,0 +1,97 @@
+"""Supervised threads and shutdown signals. A failed thread ends the process; a hung one fails the liveness probe."""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import threading
+import time
+from collections.abc import Callable
+
+from valkeyctl.agent.log import Log
+
+
+class ShutdownSignal:
+    """A handler that sets `stopping` on SIGTERM and SIGINT. Create it once, in the main thread."""
+
+    def __init__(self, stopping: threading.Event) -> None:
+        self._stopping = stopping
+        self._wakeup_fd, write_fd = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda _number, _frame: stopping.set())
+
+    def wait(self, timeout_s: float) -> bool:
+        """Wait up to `timeout_s` seconds for a signal, and return whether the agent should exit."""
+        if not self._stopping.is_set() and select.select([self._wakeup_fd], [], [], timeout_s)[0]:
+            os.read(self._wakeup_fd, 4096)
+        return self._stopping.is_set()
+
+
+Beat = Callable[[], None]
+Loop = Callable[[threading.Event, Beat], None]
+"""A thread's body: runs until the event is set, and calls the second argument as its heartbeat."""
+
+
+class Threads:
+    """The agent's threads, with the time of each one's last heartbeat."""
+
+    def __init__(self, log: Log) -> None:
+        self.stopping = threading.Event()
+        self.failed = False
+        self._log = log
+        self._threads: dict[str, threading.Thread] = {}
+        self._heartbeat_timeouts: dict[str, float] = {}
+        self._beats: dict[str, float] = {}
+
+    def start(self, name: str, heartbeat_timeout_s: float, run: Callable[[Beat], None]) -> None:
+        """Run `run(beat)` in a new thread, which must call `beat` at least every `heartbeat_timeout_s` seconds."""
+        self._heartbeat_timeouts[name] = heartbeat_timeout_s
+        self.beat(name)
+        thread = threading.Thread(target=self._run, args=(name, run), name=name, daemon=True)
+        self._threads[name] = thread
+        thread.start()
+
+    def start_loop(self, name: str, heartbeat_timeout_s: float, loop: Loop) -> None:
+        """Run `loop(stopping, beat)` in a new thread. See `start`."""
+        self.start(name, heartbeat_timeout_s, lambda beat: loop(self.stopping, beat))
+
+    def beat(self, name: str) -> None:
+        """Record a heartbeat of the named thread."""
+        self._beats[name] = time.monotonic()
+
+    def alive(self) -> tuple[bool, str]:
+        """Return whether all heartbeats are on time, and a message that names the late threads."""
+        now = time.monotonic()
+        late = [name for name, timeout_s in self._heartbeat_timeouts.items() if now - self._beats[name] > timeout_s]
+        return not late, f"no heartbeat from: {', '.join(late)}" if late else "all threads are running"
+
+    def join(self, name: str, timeout_s: float) -> None:
+        """Join a thread, if it was started, for at most `timeout_s` seconds. Set `stopping` first."""
+        thread = self._threads.get(name)
+        if thread is not None:
+            thread.join(timeout_s)
+
+    def _run(self, name: str, run: Callable[[Beat], None]) -> None:
+        try:
+            run(lambda: self.beat(name))
+            if self.stopping.is_set():
+                return
+            self._log.error("agent", f"exiting: thread {name} ended unexpectedly")
+        except BaseException as error:  # noqa: BLE001 - any failure ends the process, which is then restarted
+            cause = f"{type(error).__name__}: {error}"
+            self._log.error("agent", f"exiting: thread {name} failed: {cause}", at=_raise_location(error))
+        self.failed = True
+        self.stopping.set()
+
+
+def _raise_location(error: BaseException) -> str:
+    """Return the file, line and function that raised `error`, without importing `traceback`."""
+    trace = error.__traceback__
+    while trace is not None and trace.tb_next is not None:
+        trace = trace.tb_next
+    if trace is None:
+        return "?"
+    code = trace.tb_frame.f_code
+    return f"{code.co_filename.rpartition('/')[2]}:{trace.tb_lineno} {code.co_name}"

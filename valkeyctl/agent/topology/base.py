@@ -1,0 +1,41 @@
+"""The interface between the agent and its topology."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Protocol
+
+from valkeyctl.agent import http
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.runtime import Part, PeerAddressBook, Runtime
+from valkeyctl.agent.server import client
+from valkeyctl.agent.startup.gate import StartupGate
+from valkeyctl.agent.threads import Threads
+
+
+class AgentTopology(Protocol):
+    """The topology-specific parts of an agent."""
+
+    local: LocalMember
+    gate: StartupGate
+
+    @property
+    def peers(self) -> PeerAddressBook:
+        """Return the addresses of the other members' agents."""
+        ...
+
+    def connect_to_upstream(self) -> client.ServerConnection:
+        """Return an authenticated connection to the member that the local server replicates. Raises OSError."""
+        ...
+
+    def routes(self) -> Mapping[str, http.Route]:
+        """Return the HTTP routes other than the probes, by path."""
+        ...
+
+    def start(self, threads: Threads) -> None:
+        """Start the threads that handle failover and the preStop hook."""
+        ...
+
+    def reconcile_parts(self, runtime: Runtime) -> Mapping[str, Part]:
+        """Import and create the parts that reconcile through the API server, by thread name."""
+        ...
