@@ -19,9 +19,9 @@ from tests.dataplane.servers import PORT, binary, new_address
 from tests.desired_states import group_state
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
 from valkeyctl.agent.env import read_environment
-from valkeyctl.agent.failover import sentinel_client
-from valkeyctl.agent.failover.sentinel_client import SentinelAddresses
-from valkeyctl.agent.reconcile.replication import SentinelReconciler
+from valkeyctl.agent.failover.sentinel import client as sentinel_client
+from valkeyctl.agent.failover.sentinel.client import SentinelAddresses
+from valkeyctl.agent.reconcile.sentinels import SentinelReconciler
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.env import Environment, read_environment
 from valkeyctl.agent.failover.base import StartAs
-from valkeyctl.agent.failover.lease.runner import LeaseFailover
+from valkeyctl.agent.failover.lease.mode import LeaseFailover
 from valkeyctl.agent.http import AgentHttpServer, probe
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.log import Log

@@ -11,7 +11,7 @@ import valkey
 
 from tests.agent.group_pods import FIRST, SECOND, THIRD, GroupPods, eventually, seconds_until
 from tests.agent.group_sentinels import NAME, SENTINEL_PORT, Sentinels, sentinel_group
-from valkeyctl.agent.failover.sentinel_rules import FAILED_OVER_S
+from valkeyctl.agent.failover.sentinel.rules import FAILED_OVER_S
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.model import Member
 

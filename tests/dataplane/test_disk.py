@@ -12,7 +12,7 @@ import valkey
 
 from tests.dataplane.cluster_helpers import layout_of, observe_once, primaries, run_fresh, spec_of, write
 from tests.dataplane.servers import READY_S, Fleet
-from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide
+from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide
 from valkeyctl.agent.server.datadir import read_disk
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.dataplane.cluster.conditions import report

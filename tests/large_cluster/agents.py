@@ -14,8 +14,8 @@ from unittest import mock
 from tests.large_cluster.instance import Instance
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, Node, formed, with_failed
 from tests.unit.agent.fakes import FakeMonitor, FakeReporter
-from valkeyctl.agent.failover.cluster_startup import Timeouts
-from valkeyctl.agent.failover.cluster_takeover import TakeoverLoop
+from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
+from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics.gauges import AgentCollector
 from valkeyctl.agent.reconcile.health import check_cluster

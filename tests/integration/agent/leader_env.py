@@ -16,7 +16,8 @@ from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
-from valkeyctl.agent.reconcile.leader import Leader, ReconcileLock
+from valkeyctl.agent.reconcile.leader import Leader
+from valkeyctl.agent.reconcile.lock import ReconcileLock
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.server.state import ServerPhase, ServerState

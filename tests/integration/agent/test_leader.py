@@ -29,8 +29,8 @@ from tests.integration.agent.leader_env import (
 from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
-from valkeyctl.agent.reconcile import heal
-from valkeyctl.agent.reconcile.leader import Outcome, ReconcileResult
+from valkeyctl.agent.reconcile import cluster
+from valkeyctl.agent.reconcile.lock import Outcome, ReconcileResult
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
@@ -90,7 +90,7 @@ def writes(env: LeaderEnv) -> list[tuple[str, str]]:
 
 
 def test_idle_agent_only_labels_its_pod_once(formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.LABEL_DELAY_S", 0.3)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.role_labels.FIRST_LABEL_DELAY_S", 0.3)
     agent = formed.agent()
     eventually(lambda: not agent.health().problems)
     formed.fake.seen.clear()
@@ -103,8 +103,8 @@ def test_idle_agent_only_labels_its_pod_once(formed: LeaderEnv, monkeypatch: pyt
 
 
 def test_role_label_follows_failover_despite_api_errors(formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.LABEL_DELAY_S", 0.1)
-    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.LABEL_MIN_BACKOFF_S", 0.3)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.role_labels.FIRST_LABEL_DELAY_S", 0.1)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.role_labels.LABEL_MIN_BACKOFF_S", 0.3)
     agent = formed.agent()
     agent.start()
     labels = formed.fake.objects["/api/v1/namespaces/valkey/pods/sessions-s0-0"]["metadata"]["labels"]
@@ -136,7 +136,7 @@ def test_healthy_cluster_is_unchanged_and_status_is_written_once(formed: LeaderE
 def test_status_keeps_slots_of_shard_after_interrupted_scale_in(
     formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(heal, "CLUSTER_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(cluster, "CLUSTER_TIMEOUT_S", 1.0)
     reconcile_once(formed, formed.agent())
     formed.publish_state(replace(FORMED, shards=2, layout=planned_layout(2, SPEC.layout)))
     assert reconcile_once(formed, formed.agent()).outcome is Outcome.FAILED
@@ -208,7 +208,7 @@ def test_nodes_keep_ids_when_all_addresses_change(formed: LeaderEnv) -> None:
 def test_takeover_delay_counts_from_when_primaries_went_missing(
     formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(heal, "CLUSTER_TIMEOUT_S", 12.0)
+    monkeypatch.setattr(cluster, "CLUSTER_TIMEOUT_S", 12.0)
     formed.publish_state(replace(FORMED, takeover_after_s=3.0))
     view = observe_once(formed.fleet)
     lost = [member for member, node in view.nodes.items() if node.slots][:2]
@@ -227,7 +227,7 @@ def test_takeover_delay_counts_from_when_primaries_went_missing(
 
 
 def test_missing_pod_is_reported_and_retried_with_backoff(formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(heal, "CLUSTER_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(cluster, "CLUSTER_TIMEOUT_S", 1.0)
     formed.fleet.stop(REPLICA)
     formed.publish_pods()
     agent = formed.agent()
@@ -432,7 +432,7 @@ def test_remaining_shards_are_healed_after_interrupted_scale_in(
     formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`pulumi up` narrowed the Role, then failed or was killed before it published the new desired state."""
-    monkeypatch.setattr(heal, "CLUSTER_TIMEOUT_S", 8.0)
+    monkeypatch.setattr(cluster, "CLUSTER_TIMEOUT_S", 8.0)
     before = observe_once(formed.fleet)
     _, formed.fake.fault = rbac_enforcer(shards=2)
     formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
@@ -446,7 +446,7 @@ def test_remaining_shards_are_healed_after_interrupted_scale_in(
 
 @pytest.mark.core
 def test_agent_requests_stay_within_its_rbac_role(formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.reconcile.leader.LABEL_DELAY_S", 0.1)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.role_labels.FIRST_LABEL_DELAY_S", 0.1)
     denied, fault = rbac_enforcer(shards=3)
     formed.fleet.stop(Member(2, 1))
     formed.publish_pods()

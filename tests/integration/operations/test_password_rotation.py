@@ -20,7 +20,7 @@ from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
 from tests.unit.kube import pod_builders
 from tests.unit.kube.conftest import fake
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.failover.sentinel_client import remove_expired_passwords
+from valkeyctl.agent.failover.sentinel.client import remove_expired_passwords
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT, INSTANCE_USERS, OPERATOR, REPLICATION, SENTINEL
 from valkeyctl.dataplane.auth.system_secret import EXPIRES_KEY, SystemSecret, decode_data

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from tests.unit.agent.failover.startup_cases import node_id, stream
+from tests.unit.agent.failover.cluster.startup_cases import node_id, stream
 from valkeyctl.agent.status.member import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import equal_layout
 from valkeyctl.dataplane.model import Member

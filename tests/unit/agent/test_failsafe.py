@@ -10,7 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from valkeyctl.agent.failover.cluster_takeover import MAX_STATUS_AGE_S
+from valkeyctl.agent.failover.cluster.takeover import MAX_STATUS_AGE_S
 from valkeyctl.agent.startup.failsafe import GUARANTEE_S, Failsafe
 
 STEP_S = st.sampled_from([0.05, MAX_STATUS_AGE_S - 0.2, GUARANTEE_S - 0.01, GUARANTEE_S + 0.01])

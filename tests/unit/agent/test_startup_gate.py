@@ -28,7 +28,7 @@ from tests.unit.agent.fakes import (
 )
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.env import SOCKET
-from valkeyctl.agent.failover.cluster_startup import Timeouts
+from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.recovery import failed_starts
 from valkeyctl.agent.recovery.failed_starts import RETRY, SET_ASIDE, SET_ASIDE_AFTER

@@ -1,4 +1,8 @@
-"""The `FailoverMode` protocol of replication groups, and the manual mode."""
+"""The interface through which the rest of the agent learns which member of a replication group is the primary.
+
+There are three modes: `manual` (the `replica` topology without automatic failover), `lease` (`replica` with automatic
+failover) and `sentinel` (the `failover` topology).
+"""
 
 from __future__ import annotations
 
@@ -9,14 +13,6 @@ from typing import Protocol
 
 from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.ranking import DataKind
-from valkeyctl.kube.records.desired_state import DesiredState
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The interface through which the rest of the agent learns which member is the primary.
-#
-# There are three modes: manual (the `replica` topology without automatic failover), Lease (`replica` with automatic
-# failover) and Sentinel (the `failover` topology).
 
 PeerStatuses = Mapping[Member, MemberStatus]
 """The latest status of each peer that answered. No status is older than a second."""
@@ -105,94 +101,3 @@ class FailoverMode(Protocol):
     def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
         """Run the mode's background loop on the calling thread until `stopping` is set, calling `beat` regularly."""
         ...
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Manual mode: `pulumi up` or the leading agent chooses the primary.
-#
-# A server starts writable only if it is the only member. Otherwise the reconciler promotes one after querying them all.
-
-PEER_WAIT_S = 1.0
-"""Seconds to wait for the peers' statuses. The wait is short because the primary can also be set after the start."""
-
-
-def start_as(  # noqa: PLR0911  (one return per case)
-    desired: DesiredState | None, me: MemberStatus, peers: PeerStatuses, waited_s: float, *, was_replica: bool
-) -> StartAs | DelayStart:
-    """Decide how a server starts in manual mode. Pure.
-
-    `was_replica` is whether this Pod's server was a replica when it was last observed.
-    """
-    primaries = sorted(member for member, status in peers.items() if status.is_primary)
-    if primaries:
-        names = " and ".join(map(str, primaries))
-        if len(primaries) > 1:
-            return StartAs(f"{names} are primaries, and the reconciler has not chosen one yet")
-        return StartAs(f"{names} is the primary", primaries[0])
-    if desired is None or not desired.formed:
-        return StartAs("the first primary has not been chosen yet")
-    if desired.members == (me.member,) and not was_replica:
-        return _start_single_member(desired, me)
-    upstreams = {status.upstream for status in peers.values() if status.linked and status.upstream is not None} - {
-        me.member
-    }
-    if len(upstreams) == 1:
-        return StartAs("other replicas are connected to it", upstreams.pop())
-    silent = [str(member) for member in desired.members if member != me.member and member not in peers]
-    if silent and waited_s < PEER_WAIT_S:
-        return DelayStart(f"no status yet from {', '.join(silent)}", PEER_WAIT_S)
-    return StartAs("no member reports a primary")
-
-
-def _start_single_member(desired: DesiredState, me: MemberStatus) -> StartAs:
-    """Start the only member as the primary, unless its persistent volume has lost its data."""
-    if desired.persistent and me.data.kind is DataKind.NONE:
-        return StartAs("its volume is empty, but the instance was Ready before")
-    return StartAs("it is the only member", writable=True)
-
-
-class ManualMode:
-    """The `FailoverMode` without automatic failover."""
-
-    def __init__(
-        self,
-        desired: Callable[[], DesiredState | None],
-        was_replica: Callable[[], bool],
-        switch_over: Callable[[float], str],
-    ) -> None:
-        """Store the callbacks.
-
-        Args:
-            desired: Returns the desired state, or None while it is unknown.
-            was_replica: Returns whether this Pod's server was a replica when it was last observed.
-            switch_over: Switches over to the best replica; see `FailoverMode.switch_over`.
-        """
-        self._desired = desired
-        self._was_replica = was_replica
-        self._switch_over = switch_over
-
-    @property
-    def primary(self) -> Member | None:
-        """Return None: this mode keeps no record of the primary."""
-        return None
-
-    def confirm_primary(self, since: float) -> bool:
-        """Return False: this mode has no record with which to confirm a primary."""
-        del since
-        return False
-
-    def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
-        """Apply the module's `start_as` to the current desired state."""
-        return start_as(self._desired(), me, peers, waited_s, was_replica=self._was_replica())
-
-    def switch_over(self, deadline: float) -> str:
-        """Switch over to the best replica; see `FailoverMode.switch_over`."""
-        return self._switch_over(deadline)
-
-    def prepare_shutdown(self) -> None:
-        """Do nothing, because this mode has no fencing."""
-
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `beat` every second until `stopping` is set."""
-        while not stopping.wait(1.0):
-            beat()

@@ -49,10 +49,6 @@ class HealthResult:
         return sum(1 for other in self.alive if other < member)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The check of a cluster.
-
-
 def check_cluster(environment: Environment, state: ServerState, desired: Collection[Member] = ()) -> HealthResult:
     """Check the latest poll of the local node. `desired` lists the members in the spec; empty if not known yet."""
     if not state.serving:
@@ -147,10 +143,6 @@ def _role_problems(me: NodeView, member_by_id: dict[str, Member | None]) -> Iter
             yield f"{member} is a second primary in the shard of {owners[member.shard]}"
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The check of a replication group.
-
-
 def check_replication(
     environment: Environment,
     state: ServerState,
@@ -227,10 +219,6 @@ def _replica_problems(
         yield f"this server replicates from {upstream}, which is not in the spec"
     if not live.linked:
         yield "the replication link is down"
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The schedule of reconciles.
 
 
 @dataclass

@@ -11,46 +11,36 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from valkeyctl.agent.dns import resolve
-from valkeyctl.agent.env import Environment
 from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
-from valkeyctl.agent.reconcile.leader import SOURCE, ReconcileContext, ReconcileResult
-from valkeyctl.agent.server.tls import mounted_certificates
+from valkeyctl.agent.reconcile.lock import SOURCE, ReconcileContext, ReconcileResult
+from valkeyctl.agent.reconcile.sentinels import SentinelReconciler
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
-from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDialer
+from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, Steps, merge_blocked
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.replication.apply import reconcile_replication
-from valkeyctl.dataplane.replication.conditions import SentinelReport, report, report_sentinels
+from valkeyctl.dataplane.replication.conditions import SentinelReport, report
 from valkeyctl.dataplane.replication.conditions import combine_reports as combined_report
 from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
 from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S, ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.plan import Action, Demote, Promote, Switchover, plan
-from valkeyctl.dataplane.sentinel.apply import reconcile_sentinels
-from valkeyctl.dataplane.sentinel.model import SentinelSpec, sentinel
-from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints
-from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig
+from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.kube.replication import EndpointUpdater, desired_endpoints_of, endpoints_condition
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Split-brain protection in the manual failover mode.
-#
-# Without a Lease or Sentinels, nothing fences an unreachable primary, which may still accept writes behind a network
-# partition. So agents do not replace it; that takes an operator who runs `pulumi up`.
 
 
 def block_unfenced_promotion(
     next_plan: Plan[Action], spec: ReplicationSpec, view: ReplicationView, terminating: Collection[Member] = ()
 ) -> Plan[Action]:
     """Remove promotions from the plan while a member that may be the primary is unreachable. Pure.
+
+    Without a Lease or Sentinels, nothing fences an unreachable primary, which may still accept writes behind a network
+    partition. So agents do not replace it; that takes an operator who runs `pulumi up`.
 
     `terminating` lists the members whose Pod is terminating and whose server may still be running.
     """
@@ -84,9 +74,6 @@ def _unreachable_primaries(state: ReplicationState, terminating: Collection[Memb
     unreachable |= state.view.missing.keys() & set(terminating)
     return sorted(member for member in unreachable if not known or member in known)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The reconcile of a replication group.
 
 TIMEOUT_S = 60.0
 """Seconds after which a reconcile reports failure and is retried later."""
@@ -272,117 +259,3 @@ class ReplicationHealer:
             return endpoints_condition(self._reporter.context.api, env.namespace, env.instance, desired)
         except KubeError:
             return None
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The reconcile of the Sentinels, and switchover through them.
-
-
-@dataclass(frozen=True)
-class SentinelReconciler:
-    """An agent's client for the Sentinels of its replication group.
-
-    Attributes:
-        password: Returns the `_operator` password of the servers.
-        primary: Returns the last known primary, or None.
-    """
-
-    environment: Environment
-    password: Callable[[], bytes]
-    primary: Callable[[], Member | None]
-
-    def observe(self, state: DesiredState, servers: Mapping[Member, Endpoint]) -> SentinelReport:
-        """Observe the Sentinels without changing anything."""
-        sentinels = _desired_sentinels(state)
-        spec = self._spec(state, sentinels)
-        view = observe_sentinels(
-            spec, _resolve_sentinels(sentinels), servers, self._sentinel_dialer(), self._server_dialer()
-        )
-        return report_sentinels(spec, view)
-
-    def reconcile(
-        self,
-        state: DesiredState,
-        servers: Callable[[], Mapping[Member, Endpoint]],
-        *,
-        deadline_s: float,
-        progress: Callable[[Progress], None],
-        check_interrupted: Callable[[], None],
-        primary: Member | None = None,
-        wanted: Member | None = None,
-    ) -> SentinelReport:
-        """Reconcile the Sentinels with the desired state, and return the final report.
-
-        Args:
-            servers: Returns the members' current endpoints.
-            primary: The primary to monitor if the failover mode knows none.
-            wanted: The member to switch over to, if any.
-
-        Raises as `dataplane.sentinel.apply.reconcile_sentinels`.
-        """
-        sentinels = _desired_sentinels(state)
-        spec = self._spec(state, sentinels, primary, wanted)
-        view = reconcile_sentinels(
-            spec,
-            lambda: _resolve_sentinels(sentinels),
-            servers,
-            self._sentinel_dialer(),
-            self._server_dialer(),
-            deadline_s=deadline_s,
-            progress=progress,
-            check_interrupted=check_interrupted,
-            monitor_as=Credentials(user=SENTINEL, password=self._sentinel_password(SENTINEL)),
-        )
-        return report_sentinels(spec, view)
-
-    def _spec(
-        self,
-        state: DesiredState,
-        sentinels: SentinelConfig,
-        primary: Member | None = None,
-        wanted: Member | None = None,
-    ) -> SentinelSpec:
-        primary = self.primary() or primary
-        by_name = {member: Address(self.environment.host_of(member), state.port) for member in state.members}
-        return SentinelSpec(
-            sentinels.name,
-            {**by_name, **state.announced},
-            len(sentinels.addresses),
-            sentinels.quorum,
-            primary=primary if primary in state.members else None,
-            parameters=sentinels.parameters,
-            user=SENTINEL,
-            authenticated=True,
-            # `pulumi up` has already validated the quorum and shown it in the preview.
-            allow_minority_quorum=True,
-            requested_primary=wanted,
-        )
-
-    def _sentinel_password(self, user: str) -> str:
-        return (self.environment.sentinel_secret / user).read_bytes().decode()
-
-    def _sentinel_dialer(self) -> DirectDialer:
-        password = self._sentinel_password(OPERATOR)
-        return DirectDialer(Credentials(OPERATOR, password, mounted_certificates(self.environment)))
-
-    def _server_dialer(self) -> DirectDialer:
-        return DirectDialer(Credentials(OPERATOR, self.password().decode(), mounted_certificates(self.environment)))
-
-
-def _desired_sentinels(state: DesiredState) -> SentinelConfig:
-    if state.sentinel_config is None:
-        raise ValkeyctlError("the desired state lists no Sentinels", remedy="Run `pulumi up` to publish it again.")
-    return state.sentinel_config
-
-
-def _resolve_sentinels(sentinels: SentinelConfig) -> dict[Member, Endpoint]:
-    """Resolve the Sentinels' host names to endpoints. Names that do not resolve are omitted."""
-    endpoints: dict[Member, Endpoint] = {}
-    for ordinal, announced in enumerate(sentinels.addresses):
-        try:
-            address = resolve(announced.host)
-        except OSError:
-            continue
-        member = sentinel(ordinal)
-        endpoints[member] = Endpoint(member, announced.host.partition(".")[0], announced.host, address, announced.port)
-    return endpoints

@@ -1,18 +1,25 @@
-"""Routing of clients to the primary: EndpointSlices, role labels and `CLIENT KILL`."""
+"""The routing loop, which maintains the EndpointSlices while the local server is the primary.
+
+It writes them when the primary role is confirmed and when the set of in-sync replicas changes, and checks them
+periodically. If they select another member, it confirms the role after reading them, because a frozen or partitioned
+primary may not know that it was replaced (ADR 0014). It also updates the role labels, and disconnects clients after a
+demotion. An API server outage blocks these tasks but does not affect the server.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
 
 from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.base import FailoverMode, ManualMode
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.failover.base import FailoverMode
+from valkeyctl.agent.failover.manual import ManualMode
 from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.reconcile.disconnect import ClientDisconnector
+from valkeyctl.agent.reconcile.role_labels import RoleLabels
 from valkeyctl.agent.runtime import Runtime
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection
+from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replicas, replication_state
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
@@ -27,105 +34,23 @@ from valkeyctl.kube.endpointslices import (
     slice_path,
     update_slices,
 )
-from valkeyctl.kube.labels import ROLE_LABEL, primary_service_name
+from valkeyctl.kube.labels import primary_service_name
 from valkeyctl.kube.pods.discovery import endpoint_of
 from valkeyctl.kube.records.status import write_empty
 
 SOURCE = "routing"
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Disconnection of clients after a demotion.
-#
-# A client that stays connected to a demoted primary gets READONLY errors forever, or reads stale data. So its
-# connection is closed, but only after the Service has stopped selecting this Pod; otherwise it would reconnect here.
-
-DISCONNECT_RETRY_S = 2.0
-"""Seconds between rounds. Endpoint changes take about a second to propagate, so some clients reconnect here."""
-SELECTION_CHECK_S = 0.3
-DISCONNECT_ROUNDS = 2
-CLIENT_TYPES = ("normal", "pubsub")
-"""The client types to disconnect. A subscriber has the type `pubsub` even if it also writes, as RESP3 allows."""
-
-
-class ClientDisconnector:
-    """The part that closes client connections after the local server is demoted. Not thread-safe."""
-
-    def __init__(
-        self,
-        connect: Callable[[], ServerConnection],
-        selects_this_pod: Callable[[], bool],
-        members: Callable[[], Collection[str]],
-        log: Log,
-    ) -> None:
-        """Create the disconnector.
-
-        Args:
-            connect: Returns an authenticated connection, or raises OSError or MalformedReplyError.
-            selects_this_pod: Returns whether the primary Service selects this Pod. May raise KubeError.
-            members: Returns the IP addresses of the instance's Pods.
-        """
-        self._connect, self._selects_this_pod, self._members, self._log = connect, selects_this_pod, members, log
-        self._was_primary = False
-        self._rounds = 0
-        self._due_at = float("-inf")
-
-    def update(self, now: float, *, is_primary: bool) -> None:
-        """Process one poll, and disconnect the clients if a round is due. Raises KubeError."""
-        if is_primary:
-            self._was_primary, self._rounds = True, 0
-        elif self._was_primary:
-            self._was_primary, self._rounds, self._due_at = False, DISCONNECT_ROUNDS, now
-        if not self._rounds or now < self._due_at:
-            return
-        self._due_at = now + SELECTION_CHECK_S
-        if self._selects_this_pod():
-            return
-        try:
-            self._kill_clients()
-        except (OSError, MalformedReplyError):
-            return  # Either the server has exited and closed its connections, or a later call retries.
-        self._rounds, self._due_at = self._rounds - 1, now + DISCONNECT_RETRY_S
-
-    def _kill_clients(self) -> None:
-        with self._connect() as link:
-            replies = link.execute(*(("CLIENT", "LIST", "TYPE", kind) for kind in CLIENT_TYPES))
-            lists = [entry.decode(errors="replace") for entry in replies if isinstance(entry, bytes)]
-            client_ids = [client for entry in lists for client in external_client_ids(entry, self._members())]
-            if client_ids:
-                link.execute(*(("CLIENT", "KILL", "ID", entry) for entry in client_ids))
-        if client_ids:
-            self._log.info(SOURCE, f"closed {len(client_ids)} client connections: this server is no longer the primary")
-
-
-def external_client_ids(reply: str, members: Collection[str]) -> Iterator[str]:
-    """Yield the IDs of the external clients in a `CLIENT LIST` reply.
-
-    Internal clients are the addresses in `members`, system users (with the prefix `_`), and connections from within the
-    Pod: over loopback, as `pulumi up` connects, or over the Unix socket, whose path appears as the address.
-    """
-    for line in reply.splitlines():
-        fields = {name: value for name, _, value in (word.partition("=") for word in line.split(" "))}
-        internal = _host(fields["addr"]) in members or fields.get("user", "").startswith("_")
-        local_host = _host(fields["laddr"])
-        if not internal and local_host not in ("127.0.0.1", "::1") and not local_host.startswith("/"):
-            yield fields["id"]
-
-
-def _host(address: str) -> str:
-    return address.rpartition(":")[0].strip("[]")
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The record of whether the dataset has keys, which distinguishes data loss from an empty dataset.
-#
-# Only an agent that has seen keys, or seen them removed, writes it. A server that starts empty may have lost its data.
 
 KEYS_REPORT_RETRY_S = 15.0
 """The minimum number of seconds between writes, because a cache may be emptied and refilled constantly."""
 
 
 class KeyPresenceReporter:
-    """The part that records in the instance's status whether the primary has keys. Not thread-safe."""
+    """The part that records in the instance's status whether the primary has keys. Not thread-safe.
+
+    The record distinguishes data loss from an empty dataset. Only an agent that has seen keys, or seen them removed,
+    writes it, because a server that starts empty may have lost its data.
+    """
 
     def __init__(self, environment: Environment, desired_state: DesiredStateCache, api: Callable[[], Api]) -> None:
         self._environment = environment
@@ -155,66 +80,6 @@ class KeyPresenceReporter:
         write_empty(self._api(), env.namespace, env.instance, empty=not has_keys)
         self._changed = False
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The role labels of the Pods. They are for users and their selectors; this project does not rely on them.
-#
-# The primary's agent labels all Pods, because a former primary on a lost Kubernetes node cannot relabel itself. It
-# labels the others first, so that two Pods never have the primary label. Each agent also repairs its own Pod's label.
-
-LABEL_CHECK_S = 15.0
-"""Seconds between checks of the local Pod's label."""
-LABEL_DELAY_S = 20.0
-"""Seconds from a role change to the first check. By then, the primary's agent has written the label."""
-
-
-class RoleLabels:
-    """The writer of the Pods' role labels. Not thread-safe. Its methods raise KubeError."""
-
-    def __init__(
-        self, environment: Environment, desired_state: DesiredStateCache, api: Callable[[], Api], log: Log
-    ) -> None:
-        self._environment = environment
-        self._desired_state = desired_state
-        self._api = api
-        self._log = log
-        self._role: Role | None = None
-        self._due_at = float("-inf")
-
-    def label_all(self) -> None:
-        """Label the other Pods as replicas, and then this Pod as the primary. Idempotent."""
-        for member in self._desired_state.others:
-            # A scale-in revokes access to a Pod before it deletes the Pod.
-            with suppress(ApiForbiddenError):
-                self._label(pod_name(self._environment.instance, member), Role.REPLICA)
-        self._label(self._environment.pod, Role.PRIMARY)
-
-    def update(self, role: Role, now: float) -> None:
-        """Repair the local Pod's label if a check is due."""
-        if role is not self._role:
-            self._role, self._due_at = role, now + LABEL_DELAY_S
-        if now < self._due_at:
-            return
-        self._due_at = now + LABEL_CHECK_S
-        self._label(self._environment.pod, role)
-
-    def _label(self, pod: str, role: Role) -> None:
-        """Set a Pod's role label, unless it is already correct or the Pod does not exist."""
-        path = path_of("v1", "pods", self._environment.namespace, pod)
-        current = self._api().find(path)
-        if current is None or (current["metadata"].get("labels") or {}).get(ROLE_LABEL) == role:
-            return
-        self._api().merge(path, {"metadata": {"labels": {ROLE_LABEL: str(role)}}})
-        self._log.info(SOURCE, f"labeled Pod {pod} as {role}")
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The routing loop, which maintains the EndpointSlices while the local server is the primary.
-#
-# It writes them when the primary role is confirmed and when the set of in-sync replicas changes, and checks them
-# periodically. If they select another member, it confirms the role after reading them, because a frozen or partitioned
-# primary may not know that it was replaced (ADR 0014). It also updates the role labels, and disconnects clients after a
-# demotion. An API server outage blocks these tasks but does not affect the server.
 
 ENDPOINTS_CHECK_S = 15.0
 """Seconds between checks that the EndpointSlices are still correct."""

@@ -17,7 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from valkeyctl.agent.config.files import replace_file
-from valkeyctl.agent.failover.cluster_startup import is_replica_of
+from valkeyctl.agent.failover.cluster.startup_rules import is_replica_of
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.server.monitor import ServerPoller

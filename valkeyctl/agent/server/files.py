@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from valkeyctl.agent.config.files import BASE, LIVE, AppliedConfig, read_consistent
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Timeouts
+from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS, Timeouts
 from valkeyctl.agent.server.datadir import (
     NODE_TABLE,
     loads_aof,

@@ -63,9 +63,6 @@ class SourceReport:
         return f"{self.server}, {self.keys:,} keys, {format_bytes(self.dataset_bytes)}"
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Compatibility of a source, from its `INFO`. Pure.
-
 FIRST_FOREIGN_REDIS: tuple[int, int] = (7, 4)
 """The first Redis version whose RDB format (12) Valkey cannot load. Source: https://valkey.io/topics/migration/."""
 CAPACITY_SETTINGS = ("maxmemory", "databases")

@@ -11,8 +11,8 @@ from valkeyctl.agent.config import render
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.desired_state import read_mounted_state
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.cluster_startup import Hold, Start, Timeouts, decide, is_replica_of
-from valkeyctl.agent.failover.cluster_takeover import UpstreamVerifier
+from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, Timeouts, decide, is_replica_of
+from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
 from valkeyctl.agent.peers.recent import RecentStatusCache

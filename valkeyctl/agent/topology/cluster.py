@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 from valkeyctl.agent import http
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.cluster_takeover import TakeoverLoop, UpstreamVerifier
+from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
+from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
@@ -35,7 +36,7 @@ from valkeyctl.agent.threads import Threads
 from valkeyctl.dataplane.model import Member
 
 if TYPE_CHECKING:
-    from valkeyctl.agent.reconcile.leader import ReconcileContext, ReconcileHooks, ReconcileResult
+    from valkeyctl.agent.reconcile.lock import ReconcileContext, ReconcileHooks, ReconcileResult
 
 
 class ClusterTopology:
@@ -118,10 +119,11 @@ class ClusterTopology:
 def cluster_hooks(environment: Environment) -> ReconcileHooks:
     """Return the reconcile hooks of a cluster. The planner is imported only once the Lease is held."""
     from valkeyctl.agent.reconcile.health import check_cluster
-    from valkeyctl.agent.reconcile.leader import ReconcileHooks
+    from valkeyctl.agent.reconcile.lock import ReconcileHooks
 
     def heal_cluster(context: ReconcileContext) -> ReconcileResult:
-        from valkeyctl.agent.reconcile.heal import ClusterHealer, heal
+        from valkeyctl.agent.reconcile.cluster import ClusterHealer
+        from valkeyctl.agent.reconcile.heal import heal
 
         return heal(context, ClusterHealer)
 

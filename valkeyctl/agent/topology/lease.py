@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.agent import http
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.lease.runner import LeaseFailover
+from valkeyctl.agent.failover.lease.mode import LeaseFailover
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.topology.replication import ReplicationTopology

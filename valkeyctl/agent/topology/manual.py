@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.failover.base import ManualMode
+from valkeyctl.agent.failover.manual import ManualMode
 from valkeyctl.agent.topology.replication import ReplicationTopology
 from valkeyctl.dataplane.model import Member
 

@@ -41,7 +41,7 @@ from valkeyctl.kube.labels import REPLICA
 
 if TYPE_CHECKING:
     from valkeyctl.agent.reconcile.health import HealthResult
-    from valkeyctl.agent.reconcile.leader import ReconcileContext, ReconcileResult
+    from valkeyctl.agent.reconcile.lock import ReconcileContext, ReconcileResult
     from valkeyctl.agent.reconcile.replication import FailoverHooks
     from valkeyctl.agent.reconcile.routing import ClientRouter
     from valkeyctl.agent.source.follower import SourceFollower
@@ -112,7 +112,8 @@ class ReplicationTopology(ABC, Generic[Mode]):
 
     def reconcile_parts(self, runtime: Runtime) -> Mapping[str, Part]:
         """Import and create the client routing loop and the reconcile loop."""
-        from valkeyctl.agent.reconcile.leader import Leader, ReconcileHooks
+        from valkeyctl.agent.reconcile.leader import Leader
+        from valkeyctl.agent.reconcile.lock import ReconcileHooks
         from valkeyctl.agent.reconcile.routing import ClientRouter
 
         self._router = ClientRouter(

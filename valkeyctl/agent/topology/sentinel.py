@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent.config.acl import SentinelUserSync
-from valkeyctl.agent.failover.sentinel import SentinelMode, SentinelModeDeps
+from valkeyctl.agent.failover.sentinel.mode import SentinelMode, SentinelModeDeps
 from valkeyctl.agent.metrics.promotions import HELLO_OVERDUE_S, link_silence_s
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.shutdown.sentinel import SentinelShutdown
@@ -20,7 +20,8 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.records.desired_state import read_desired_state
 
 if TYPE_CHECKING:
-    from valkeyctl.agent.reconcile.replication import FailoverHooks, SentinelReconciler
+    from valkeyctl.agent.reconcile.replication import FailoverHooks
+    from valkeyctl.agent.reconcile.sentinels import SentinelReconciler
 
 
 class SentinelTopology(ReplicationTopology[SentinelMode]):
@@ -71,7 +72,7 @@ class SentinelTopology(ReplicationTopology[SentinelMode]):
 
     @cached_property
     def _reconciler(self) -> SentinelReconciler:
-        from valkeyctl.agent.reconcile.replication import SentinelReconciler
+        from valkeyctl.agent.reconcile.sentinels import SentinelReconciler
 
         return SentinelReconciler(self.local.environment, self.local.password, lambda: self._mode.primary)
 

@@ -18,7 +18,7 @@ from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.config.acl import SentinelUserSync
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.sentinel import SentinelMode, SentinelModeDeps
+from valkeyctl.agent.failover.sentinel.mode import SentinelMode, SentinelModeDeps
 from valkeyctl.agent.log import Log
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 
@@ -93,7 +93,7 @@ def test_agent_queries_sentinels_with_all_known_passwords(env: Environment, monk
     def query(_at: object, _name: object, passwords: tuple[bytes, ...], *_: object, **_more: object) -> None:
         calls.append(passwords)
 
-    monkeypatch.setattr("valkeyctl.agent.failover.sentinel_client.query_all", query)
+    monkeypatch.setattr("valkeyctl.agent.failover.sentinel.client.query_all", query)
     deps = SimpleNamespace(environment=env, desired=SimpleNamespace(current=None), log=Log(to=io.StringIO()))
     mode = SentinelMode(cast("SentinelModeDeps", deps), lambda _deadline: "")
     for password in ("one", "two", "three"):

@@ -8,7 +8,8 @@ import pytest
 
 from tests.desired_states import group_state
 from tests.unit.agent.replication_statuses import AOF, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
-from valkeyctl.agent.failover.base import PEER_WAIT_S, DelayStart, PeerStatuses, StartAs, start_as
+from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
+from valkeyctl.agent.failover.manual import PEER_WAIT_S, start_as
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataState
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.reconcile.routing import DISCONNECT_RETRY_S, ClientDisconnector, external_client_ids
+from valkeyctl.agent.reconcile.disconnect import DISCONNECT_RETRY_S, ClientDisconnector, external_client_ids
 from valkeyctl.agent.server.client import Command, Reply
 
 POD = "10.0.0.1"

@@ -11,7 +11,7 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.reconcile.routing import LABEL_CHECK_S, LABEL_DELAY_S, RoleLabels
+from valkeyctl.agent.reconcile.role_labels import LABEL_CHECK_S, LABEL_DELAY_S, RoleLabels
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.api.client import connect

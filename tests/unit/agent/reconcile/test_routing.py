@@ -16,10 +16,11 @@ from tests.unit.agent.replication_statuses import primary, replica
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover import sentinel_client
-from valkeyctl.agent.failover.base import FailoverMode, ManualMode
-from valkeyctl.agent.failover.sentinel import SentinelMode
-from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
+from valkeyctl.agent.failover.base import FailoverMode
+from valkeyctl.agent.failover.manual import ManualMode
+from valkeyctl.agent.failover.sentinel import client as sentinel_client
+from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
+from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S, MAX_REPLICA_LAG_S, ClientRouter
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase

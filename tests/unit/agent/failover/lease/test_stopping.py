@@ -13,7 +13,7 @@ from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.failover.lease.servers import Server
 from tests.unit.agent.fakes import ONE, FakeMonitor, make_environment
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, boot_time
-from valkeyctl.agent.failover.lease.runner import LeaseFailover
+from valkeyctl.agent.failover.lease.mode import LeaseFailover
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import Command, Reply
 from valkeyctl.agent.server.state import ServerPhase

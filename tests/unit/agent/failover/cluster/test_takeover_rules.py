@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.agent.failover.startup_cases import node_id
+from tests.unit.agent.failover.cluster.startup_cases import node_id
 from tests.unit.agent.member_statuses import (
     LAYOUT,
     P0,
@@ -23,8 +23,8 @@ from tests.unit.agent.member_statuses import (
     rdb,
     replica,
 )
-from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
-from valkeyctl.agent.failover.cluster_takeover import FailoverOption, PromoteNow, Stay, decide_takeover
+from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS
+from valkeyctl.agent.failover.cluster.takeover_rules import FailoverOption, PromoteNow, Stay, decide_takeover
 from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.ranking import DataKind, DataState

@@ -11,7 +11,7 @@ import pytest
 from tests.passwords import SYSTEM_PASSWORDS
 from tests.unit.agent.fakes import FakeMonitor, make_environment
 from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.failover.cluster_takeover import UpstreamVerifier
+from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.auth.acl import REPLICATION

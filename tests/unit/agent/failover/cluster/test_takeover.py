@@ -21,8 +21,8 @@ from tests.unit.agent.fakes import (
     replica_status,
 )
 from tests.unit.agent.servers import Scripted
-from valkeyctl.agent.failover.cluster_startup import Timeouts
-from valkeyctl.agent.failover.cluster_takeover import TakeoverLoop
+from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
+from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerPhase
@@ -135,7 +135,7 @@ def test_peers_are_not_queried_while_link_is_up(replica: Replica) -> None:
 
 def test_pushed_status_triggers_query_but_is_not_trusted(replica: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
     """A pushed status may be a replay of an old one."""
-    monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.IDLE_INTERVAL_S", 3.0)
+    monkeypatch.setattr("valkeyctl.agent.failover.cluster.takeover.IDLE_INTERVAL_S", 3.0)
     replica.watch.set_phase(ServerPhase.SERVING, info=BROKEN)
     replica.peer_statuses = {ONE: primary_status(server=ProcessState.UP, held=False)}
     with replica.running():
@@ -179,7 +179,7 @@ def test_no_takeover_if_primary_status_expires_before_command(
     replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The guarantee that the primary is held is short-lived, so the primary may have started meanwhile."""
-    monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.MAX_STATUS_AGE_S", 0.2)
+    monkeypatch.setattr("valkeyctl.agent.failover.cluster.takeover.MAX_STATUS_AGE_S", 0.2)
     slow = [True]
 
     def slow_failover_disabled(_link: ServerConnection) -> bool:
@@ -189,7 +189,7 @@ def test_no_takeover_if_primary_status_expires_before_command(
             time.sleep(0.3)
         return False
 
-    monkeypatch.setattr("valkeyctl.agent.failover.cluster_takeover.failover_disabled", slow_failover_disabled)
+    monkeypatch.setattr("valkeyctl.agent.failover.cluster.takeover.failover_disabled", slow_failover_disabled)
     replica.link(LINKED)
     replica.peer_statuses = {ONE: primary_status()}
     with replica.running():

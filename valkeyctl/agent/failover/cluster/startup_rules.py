@@ -2,7 +2,7 @@
 
 A primary that restarts within the node timeout is still the primary, even if it is empty or loaded an old RDB, and its
 replicas would replace their data with its own. A primary therefore starts only when no other member of its shard has
-newer data. Otherwise it waits until that member is promoted (`cluster_takeover.decide_takeover`) and then joins as a
+newer data. Otherwise it waits until that member is promoted (`takeover_rules.decide_takeover`) and then joins as a
 replica.
 
 Joining as a replica requires a running server that announces the new slot owner. If the new owner is recorded only in

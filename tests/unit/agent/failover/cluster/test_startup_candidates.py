@@ -26,7 +26,7 @@ from tests.unit.agent.member_statuses import (
     rdb,
     replica,
 )
-from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS, Hold, Start, decide
+from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS, Hold, Start, decide
 from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState

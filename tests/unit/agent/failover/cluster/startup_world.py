@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from valkeyctl.agent.failover.cluster_startup import Hold, Start, decide, is_replica_of
-from valkeyctl.agent.failover.cluster_takeover import FailoverOption, PromoteNow, decide_takeover
+from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide, is_replica_of
+from valkeyctl.agent.failover.cluster.takeover_rules import FailoverOption, PromoteNow, decide_takeover
 from valkeyctl.agent.startup.failsafe import GUARANTEE_S
 from valkeyctl.agent.status.member import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, equal_layout

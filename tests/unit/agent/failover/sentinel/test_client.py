@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from valkeyctl.agent.failover import sentinel_client
-from valkeyctl.agent.failover.sentinel_client import SentinelAddresses, SentinelQuorum, SentinelReply
+from valkeyctl.agent.failover.sentinel import client as sentinel_client
+from valkeyctl.agent.failover.sentinel.client import SentinelAddresses, SentinelQuorum, SentinelReply
 from valkeyctl.dataplane.model import Address
 
 OLD, NEW = Address("old"), Address("new")

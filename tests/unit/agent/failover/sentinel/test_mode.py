@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, cast
 import pytest
 
 from tests.unit.agent.replication_statuses import ME, SECOND, THIRD
-from valkeyctl.agent.failover import sentinel
-from valkeyctl.agent.failover.sentinel import SentinelMode
-from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
+from valkeyctl.agent.failover.sentinel import mode as sentinel
+from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
+from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
 from valkeyctl.agent.status.member import MemberStatus, ProcessState

@@ -8,8 +8,8 @@ from typing import cast
 
 import pytest
 
-from valkeyctl.agent.failover import sentinel_client
-from valkeyctl.agent.failover.sentinel_client import (
+from valkeyctl.agent.failover.sentinel import client as sentinel_client
+from valkeyctl.agent.failover.sentinel.client import (
     OVERDUE_S,
     STUCK_AFTER_S,
     SentinelQuorum,

@@ -27,9 +27,9 @@ from tests.unit.agent.replication_statuses import (
     replica,
 )
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
-from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
-from valkeyctl.agent.failover.sentinel_client import SentinelQuorum, SentinelReply
-from valkeyctl.agent.failover.sentinel_rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
+from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS
+from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
+from valkeyctl.agent.failover.sentinel.rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.startup.replication import ReplicationStartPolicy
 from valkeyctl.agent.status.member import MemberStatus, ProcessState

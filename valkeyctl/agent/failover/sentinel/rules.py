@@ -16,8 +16,8 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
-from valkeyctl.agent.failover.cluster_startup import Timeouts
-from valkeyctl.agent.failover.sentinel_client import SentinelQuorum
+from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
+from valkeyctl.agent.failover.sentinel.client import SentinelQuorum
 from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import CandidateRanking, DataKind

@@ -19,10 +19,10 @@ from valkeyctl.agent.config.files import read_system_secret
 from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover import sentinel_client
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
-from valkeyctl.agent.failover.sentinel_client import SentinelAddresses, SentinelQuorum, StuckFailovers
-from valkeyctl.agent.failover.sentinel_rules import StartupState, is_failover_stuck, may_replace, start_as
+from valkeyctl.agent.failover.sentinel import client as sentinel_client
+from valkeyctl.agent.failover.sentinel.client import SentinelAddresses, SentinelQuorum, StuckFailovers
+from valkeyctl.agent.failover.sentinel.rules import StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.peers.recent import RecentStatusCache, is_server_loading
@@ -172,7 +172,7 @@ class SentinelMode:
         return True
 
     def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
-        """Query the Sentinels, abort a stuck failover, and apply `sentinel_rules.start_as`."""
+        """Query the Sentinels, abort a stuck failover, and apply `rules.start_as`."""
         if self._lacks_external_address:
             return StartAs("this new member has no external address yet")
         state = self._startup_state(me, peers, waited_s, self.query())
@@ -305,7 +305,7 @@ class SentinelMode:
             self._log_once(f"remaining a replica without a primary: {decision.reason}")
 
     def _may_replace(self, quorum: SentinelQuorum) -> bool:
-        """Query the peers and apply `sentinel_rules.may_replace`."""
+        """Query the peers and apply `rules.may_replace`."""
         states, now = self._query_peers(quorum, 0.0), time.monotonic()
         if any(status.is_primary for status in states[0].peers.values()):
             self._leaderless_since = None

@@ -7,9 +7,9 @@ from itertools import combinations_with_replacement, product
 
 import pytest
 
-from tests.unit.agent.failover.startup_cases import BASE_STATES, State, copies, record_failover, world_of
-from tests.unit.agent.failover.startup_world import World
-from valkeyctl.agent.failover.cluster_startup import DEFAULT_TIMEOUTS
+from tests.unit.agent.failover.cluster.startup_cases import BASE_STATES, State, copies, record_failover, world_of
+from tests.unit.agent.failover.cluster.startup_world import World
+from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS
 from valkeyctl.agent.status.member import ProcessState
 from valkeyctl.dataplane.model import Member
 

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from valkeyctl.agent.failover import sentinel_client
-from valkeyctl.agent.failover.sentinel_client import SentinelAddresses
+from valkeyctl.agent.failover.sentinel import client as sentinel_client
+from valkeyctl.agent.failover.sentinel.client import SentinelAddresses
 from valkeyctl.dataplane.model import Address
 
 HOSTS = ("sentinel-0.data.svc", "sentinel-1.data.svc")

@@ -27,9 +27,6 @@ from valkeyctl.dataplane.auth.system_secret import SystemSecret
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import UNKNOWN_NAME_ERROR, is_rejected, majority, reported_primary_entry
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The Sentinels' addresses.
-
 
 @dataclass(frozen=True)
 class SentinelAddresses:
@@ -38,9 +35,6 @@ class SentinelAddresses:
     secure: Callable[[str], TlsHandshake | None] = lambda _: None
     dns: DnsCache = field(default_factory=DnsCache)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Queries to the Sentinels for the current primary. The server's start waits for the result.
 
 QUERY_TIMEOUT_S = 1.0
 """Timeout of a request to one Sentinel, in seconds."""
@@ -244,14 +238,6 @@ def _pairs(reply: Reply) -> dict[str, str]:
     return dict(zip(texts[::2], texts[1::2], strict=True))
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Stuck failovers. Sentinels abort a failover only after `failoverTimeout`, and retry only after twice that time.
-#
-# The agent shortens both waits, which matters when all servers die at once. A Sentinel may select a replica that dies
-# at the same moment and wait for it, while the primary is ready to restart but must not. Or it may find no running
-# replica just before the replicas return. The Sentinels still decide whether the primary is down and which replica to
-# promote.
-
 STUCK_AFTER_S = 2.0
 """Seconds without any running server after which a failover is aborted.
 
@@ -272,7 +258,13 @@ Connect = Callable[[Address], AbstractContextManager[ServerConnection]]
 
 
 class StuckFailovers:
-    """The commands that abort a stuck Sentinel failover or start an overdue one. Each method is for a single thread."""
+    """The commands that abort a stuck Sentinel failover or start an overdue one. Each method is for a single thread.
+
+    Sentinels abort a failover only after `failoverTimeout`, and retry only after twice that time. The agent shortens
+    both waits, which matters when all servers die at once. A Sentinel may select a replica that dies at the same moment
+    and wait for it, while the primary is ready to restart but must not. Or it may find no running replica just before
+    the replicas return. The Sentinels still decide whether the primary is down and which replica to promote.
+    """
 
     def __init__(self, connect: Connect, log: Log, now: Callable[[], float] = time.monotonic) -> None:
         """Store the dependencies. `now` returns a monotonic time in seconds."""

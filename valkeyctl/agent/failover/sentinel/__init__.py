@@ -1,0 +1,1 @@
+"""Sentinel failover: the agents keep their servers consistent with the primary that the Sentinels report."""

@@ -1,0 +1,89 @@
+"""Disconnection of clients after a demotion.
+
+A client that stays connected to a demoted primary gets READONLY errors forever, or reads stale data. So its connection
+is closed, but only after the Service has stopped selecting this Pod; otherwise it would reconnect here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection
+
+DISCONNECT_RETRY_S = 2.0
+"""Seconds between rounds. Endpoint changes take about a second to propagate, so some clients reconnect here."""
+SELECTION_CHECK_S = 0.3
+DISCONNECT_ROUNDS = 2
+CLIENT_TYPES = ("normal", "pubsub")
+"""The client types to disconnect. A subscriber has the type `pubsub` even if it also writes, as RESP3 allows."""
+
+
+class ClientDisconnector:
+    """The part that closes client connections after the local server is demoted. Not thread-safe."""
+
+    def __init__(
+        self,
+        connect: Callable[[], ServerConnection],
+        selects_this_pod: Callable[[], bool],
+        members: Callable[[], Collection[str]],
+        log: Log,
+    ) -> None:
+        """Create the disconnector.
+
+        Args:
+            connect: Returns an authenticated connection, or raises OSError or MalformedReplyError.
+            selects_this_pod: Returns whether the primary Service selects this Pod. May raise KubeError.
+            members: Returns the IP addresses of the instance's Pods.
+        """
+        self._connect, self._selects_this_pod, self._members, self._log = connect, selects_this_pod, members, log
+        self._was_primary = False
+        self._rounds = 0
+        self._due_at = float("-inf")
+
+    def update(self, now: float, *, is_primary: bool) -> None:
+        """Process one poll, and disconnect the clients if a round is due. Raises KubeError."""
+        if is_primary:
+            self._was_primary, self._rounds = True, 0
+        elif self._was_primary:
+            self._was_primary, self._rounds, self._due_at = False, DISCONNECT_ROUNDS, now
+        if not self._rounds or now < self._due_at:
+            return
+        self._due_at = now + SELECTION_CHECK_S
+        if self._selects_this_pod():
+            return
+        try:
+            self._kill_clients()
+        except (OSError, MalformedReplyError):
+            return  # Either the server has exited and closed its connections, or a later call retries.
+        self._rounds, self._due_at = self._rounds - 1, now + DISCONNECT_RETRY_S
+
+    def _kill_clients(self) -> None:
+        with self._connect() as link:
+            replies = link.execute(*(("CLIENT", "LIST", "TYPE", kind) for kind in CLIENT_TYPES))
+            lists = [entry.decode(errors="replace") for entry in replies if isinstance(entry, bytes)]
+            client_ids = [client for entry in lists for client in external_client_ids(entry, self._members())]
+            if client_ids:
+                link.execute(*(("CLIENT", "KILL", "ID", entry) for entry in client_ids))
+        if client_ids:
+            self._log.info(
+                "routing", f"closed {len(client_ids)} client connections: this server is no longer the primary"
+            )
+
+
+def external_client_ids(reply: str, members: Collection[str]) -> Iterator[str]:
+    """Yield the IDs of the external clients in a `CLIENT LIST` reply.
+
+    Internal clients are the addresses in `members`, system users (with the prefix `_`), and connections from within the
+    Pod: over loopback, as `pulumi up` connects, or over the Unix socket, whose path appears as the address.
+    """
+    for line in reply.splitlines():
+        fields = {name: value for name, _, value in (word.partition("=") for word in line.split(" "))}
+        internal = _host(fields["addr"]) in members or fields.get("user", "").startswith("_")
+        local_host = _host(fields["laddr"])
+        if not internal and local_host not in ("127.0.0.1", "::1") and not local_host.startswith("/"):
+            yield fields["id"]
+
+
+def _host(address: str) -> str:
+    return address.rpartition(":")[0].strip("[]")

@@ -1,0 +1,130 @@
+"""The reconcile of a replication group's Sentinels, and switchover through them. Slow to import."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+from valkeyctl.agent.dns import resolve
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.server.tls import mounted_certificates
+from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.replication.conditions import SentinelReport, report_sentinels
+from valkeyctl.dataplane.sentinel.apply import reconcile_sentinels
+from valkeyctl.dataplane.sentinel.model import SentinelSpec, sentinel
+from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
+from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig
+
+
+@dataclass(frozen=True)
+class SentinelReconciler:
+    """An agent's client for the Sentinels of its replication group.
+
+    Attributes:
+        password: Returns the `_operator` password of the servers.
+        primary: Returns the last known primary, or None.
+    """
+
+    environment: Environment
+    password: Callable[[], bytes]
+    primary: Callable[[], Member | None]
+
+    def observe(self, state: DesiredState, servers: Mapping[Member, Endpoint]) -> SentinelReport:
+        """Observe the Sentinels without changing anything."""
+        sentinels = _desired_sentinels(state)
+        spec = self._spec(state, sentinels)
+        view = observe_sentinels(
+            spec, _resolve_sentinels(sentinels), servers, self._sentinel_dialer(), self._server_dialer()
+        )
+        return report_sentinels(spec, view)
+
+    def reconcile(
+        self,
+        state: DesiredState,
+        servers: Callable[[], Mapping[Member, Endpoint]],
+        *,
+        deadline_s: float,
+        progress: Callable[[Progress], None],
+        check_interrupted: Callable[[], None],
+        primary: Member | None = None,
+        wanted: Member | None = None,
+    ) -> SentinelReport:
+        """Reconcile the Sentinels with the desired state, and return the final report.
+
+        Args:
+            servers: Returns the members' current endpoints.
+            primary: The primary to monitor if the failover mode knows none.
+            wanted: The member to switch over to, if any.
+
+        Raises as `dataplane.sentinel.apply.reconcile_sentinels`.
+        """
+        sentinels = _desired_sentinels(state)
+        spec = self._spec(state, sentinels, primary, wanted)
+        view = reconcile_sentinels(
+            spec,
+            lambda: _resolve_sentinels(sentinels),
+            servers,
+            self._sentinel_dialer(),
+            self._server_dialer(),
+            deadline_s=deadline_s,
+            progress=progress,
+            check_interrupted=check_interrupted,
+            monitor_as=Credentials(user=SENTINEL, password=self._sentinel_password(SENTINEL)),
+        )
+        return report_sentinels(spec, view)
+
+    def _spec(
+        self,
+        state: DesiredState,
+        sentinels: SentinelConfig,
+        primary: Member | None = None,
+        wanted: Member | None = None,
+    ) -> SentinelSpec:
+        primary = self.primary() or primary
+        by_name = {member: Address(self.environment.host_of(member), state.port) for member in state.members}
+        return SentinelSpec(
+            sentinels.name,
+            {**by_name, **state.announced},
+            len(sentinels.addresses),
+            sentinels.quorum,
+            primary=primary if primary in state.members else None,
+            parameters=sentinels.parameters,
+            user=SENTINEL,
+            authenticated=True,
+            # `pulumi up` has already validated the quorum and shown it in the preview.
+            allow_minority_quorum=True,
+            requested_primary=wanted,
+        )
+
+    def _sentinel_password(self, user: str) -> str:
+        return (self.environment.sentinel_secret / user).read_bytes().decode()
+
+    def _sentinel_dialer(self) -> DirectDialer:
+        password = self._sentinel_password(OPERATOR)
+        return DirectDialer(Credentials(OPERATOR, password, mounted_certificates(self.environment)))
+
+    def _server_dialer(self) -> DirectDialer:
+        return DirectDialer(Credentials(OPERATOR, self.password().decode(), mounted_certificates(self.environment)))
+
+
+def _desired_sentinels(state: DesiredState) -> SentinelConfig:
+    if state.sentinel_config is None:
+        raise ValkeyctlError("the desired state lists no Sentinels", remedy="Run `pulumi up` to publish it again.")
+    return state.sentinel_config
+
+
+def _resolve_sentinels(sentinels: SentinelConfig) -> dict[Member, Endpoint]:
+    """Resolve the Sentinels' host names to endpoints. Names that do not resolve are omitted."""
+    endpoints: dict[Member, Endpoint] = {}
+    for ordinal, announced in enumerate(sentinels.addresses):
+        try:
+            address = resolve(announced.host)
+        except OSError:
+            continue
+        member = sentinel(ordinal)
+        endpoints[member] = Endpoint(member, announced.host.partition(".")[0], announced.host, address, announced.port)
+    return endpoints
