@@ -11,6 +11,8 @@ import signal
 import threading
 import time
 from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
 
 from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.env import Environment, read_environment
@@ -19,6 +21,7 @@ from valkeyctl.agent.failover.lease.mode import LeaseFailover
 from valkeyctl.agent.http import AgentHttpServer, probe
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.server import client
 from valkeyctl.agent.server.monitor import REPLICATION_POLL, ServerPoller
 from valkeyctl.agent.server.state import ServerPhase, ServerState
@@ -34,11 +37,16 @@ from valkeyctl.kube.api.client import Api, connect
 class Gate:
     """A minimal startup gate, which starts the server as a replica on request and serves preStop switchovers."""
 
-    def __init__(self, environment: Environment, monitor: ServerPoller) -> None:
-        self.environment, self.monitor = environment, monitor
+    def __init__(self, environment: Environment, monitor: ServerPoller, group: ReplicationGroup) -> None:
+        self.environment, self.monitor, self.group = environment, monitor, group
+        self.loaded = DataState()
         self.start_ipc = IpcChannel(environment.run / "start")
         self.prestop_ipc = IpcChannel(environment.run / "prestop")
         self.permitted, self.server_seen = bool(self.start_ipc.answered_token()), False
+
+    @property
+    def held(self) -> bool:
+        return not self.permitted
 
     def on_poll(self, state: ServerState) -> None:
         if state.phase is not ServerPhase.DOWN:
@@ -59,7 +67,7 @@ class Gate:
                 self.permitted = False
                 decision = failover.start_as(MemberStatus(self.environment.member, role=Role.REPLICA), {}, 0.0)
                 assert isinstance(decision, StartAs)
-                at = NO_PRIMARY if decision.replica_of is None else failover.endpoint_of(decision.replica_of)
+                at = NO_PRIMARY if decision.replica_of is None else self.group.endpoint_of(decision.replica_of)
                 text = (self.environment.config / "valkey.conf").read_text()
                 (self.environment.run / "valkey.conf").write_text(f"{text}\nreplicaof {at.host} {at.port}\n")
                 self.permitted = True
@@ -96,24 +104,23 @@ def main() -> None:
         return connect(os.environ["TEST_KUBECONFIG"], None)
 
     monitor = ServerPoller(environment.address, environment.client_port, lambda: (password,), log, REPLICATION_POLL)
-    gate = Gate(environment, monitor)
-    failover = LeaseFailover(
-        environment,
-        log,
-        duration_s=int(os.environ["VALKEY_AUTOMATIC_FAILOVER"]),
-        watch=monitor,
-        held=lambda: not gate.permitted,
+    local: Any = SimpleNamespace(
+        environment=environment,
+        log=log,
+        monitor=monitor,
+        files=SimpleNamespace(passwords=lambda: (password,)),
         connect=lambda: client.connect_authenticated(environment.address, environment.client_port, (password,), 1.0),
-        passwords=lambda: (password,),
-        addresses=lambda: agents,
-        endpoint_of=endpoint_of,
-        spec=lambda: spec,
-        failover_disabled=lambda: False,
-        disk_problem=lambda _state: "",
-        loaded=DataState,
+        disk_error=lambda _state: "",
         api=api,
-        on_change=lambda: log.info("test", f"primary: {failover.primary}"),
     )
+    group: Any = SimpleNamespace(
+        spec=spec,
+        lease_failover_disabled=False,
+        endpoint_of=endpoint_of,
+        peers=SimpleNamespace(addresses=lambda: agents),
+    )
+    gate: Any = Gate(environment, monitor, group)
+    failover = LeaseFailover(local, gate, group, int(os.environ["VALKEY_AUTOMATIC_FAILOVER"]))
     monitor.listeners += [gate.on_poll, failover.on_poll]
     paths = {"/alive": probe(threads.alive), "/started": probe(lambda: (monitor.state.serving, "")), **failover.paths}
     http_server = AgentHttpServer(environment.address, environment.agent_port, paths, log)

@@ -8,6 +8,8 @@ from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerState, replication_state
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.kube.labels import REPLICA
 
 
 class ReplicationGroup:
@@ -29,6 +31,27 @@ class ReplicationGroup:
         if live is not None:
             upstream = live.upstream
             self.last_upstream = None if upstream is None else self.desired.member_at(upstream.host)
+
+    @property
+    def spec(self) -> ReplicationSpec | None:
+        """Return the desired state as the input of an election, or None until it is known."""
+        state = self.desired.current
+        if state is None:
+            return None
+        return ReplicationSpec(
+            self._local.environment.instance,
+            state.replicas,
+            primary=state.primary,
+            formed=state.formed,
+            persistent=state.persistent,
+            empty=self.desired.empty,
+        )
+
+    @property
+    def lease_failover_disabled(self) -> bool:
+        """Return whether the spec is known and has no Lease failover."""
+        state = self.desired.current
+        return state is not None and (state.automatic_failover_s is None or state.architecture != REPLICA)
 
     def endpoint_of(self, member: Member) -> Endpoint:
         """Return a member's endpoint: the host name for servers, and the IP address, if known, for agents."""

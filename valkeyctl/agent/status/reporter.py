@@ -82,6 +82,11 @@ class StatusReporter(ABC):
                 self._synced = self._has_replicated = True
 
     @property
+    def held(self) -> bool:
+        """Return whether the startup gate is closed."""
+        return self._held()
+
+    @property
     def loaded(self) -> DataState:
         """Return the data that the server loaded from disk, or no data once its memory has diverged from that."""
         if self._has_replicated:

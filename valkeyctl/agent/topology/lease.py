@@ -13,8 +13,6 @@ from valkeyctl.agent.failover.lease.mode import LeaseFailover
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.topology.replication import ReplicationTopology
-from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.kube.labels import REPLICA
 
 if TYPE_CHECKING:
     from valkeyctl.agent.reconcile.replication import FailoverHooks
@@ -33,42 +31,7 @@ class LeaseTopology(ReplicationTopology[LeaseFailover]):
         return {**super().routes(), **self._mode.paths}
 
     def _create_mode(self) -> LeaseFailover:
-        local, env, desired = self.local, self.local.environment, self._group.desired
-
-        def spec() -> ReplicationSpec | None:
-            state = desired.current
-            if state is None:
-                return None
-            return ReplicationSpec(
-                env.instance,
-                state.replicas,
-                primary=state.primary,
-                formed=state.formed,
-                persistent=state.persistent,
-                empty=desired.empty,
-            )
-
-        def is_disabled() -> bool:
-            state = desired.current
-            return state is not None and (state.automatic_failover_s is None or state.architecture != REPLICA)
-
-        return LeaseFailover(
-            env,
-            local.log,
-            duration_s=self._duration_s,
-            watch=local.monitor,
-            held=lambda: self.gate.held,
-            connect=local.connect,
-            passwords=local.files.passwords,
-            addresses=self.peers.addresses,
-            endpoint_of=self._group.endpoint_of,
-            spec=spec,
-            failover_disabled=is_disabled,
-            disk_problem=local.disk_error,
-            loaded=lambda: self._status.loaded,
-            api=local.api,
-            on_change=local.monitor.request_poll,
-        )
+        return LeaseFailover(self.local, self._status, self._group, self._duration_s)
 
     def _failover_hooks(self) -> FailoverHooks:
         from valkeyctl.agent.reconcile.replication import FailoverHooks

@@ -1,6 +1,6 @@
 """Lease failover: the agents fail over by themselves, and a Lease names the member that may accept writes (ADR 0015).
 
-`rules` decides (pure), `controller` acts, `lease_client` reads and writes the Lease, and `runner` starts the threads.
+`rules` decides (pure), `controller` acts, `lease_client` reads and writes the Lease, and `mode` starts the threads.
 
 At most one server accepts writes, because the holder stops before another member may take the Lease. With the default
 duration of 10 s, counted from just before the holder sent its last successful renewal:

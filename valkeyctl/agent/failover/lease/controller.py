@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import Protocol
 
 from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.failover.lease import rules
-from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE, Clock, Fence, LocalServer, PersistentState
+from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE, Clock, Fence, FencedServer, PersistentState
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseWrite
+from valkeyctl.agent.failover.lease.peers import LeasePeers
 from valkeyctl.agent.failover.lease.state import (
     DEMOTE_MARGIN_S,
     KILL_MARGIN_S,
     Action,
     AllowWritesUntil,
     DemoteSelf,
-    EndpointOf,
     HoldLease,
     Idle,
     LeaseState,
@@ -27,23 +25,22 @@ from valkeyctl.agent.failover.lease.state import (
     ReportPartition,
     RequestFailsafe,
     SwitchToHolder,
-    Timing,
     TransferLease,
     shared_info,
-    view_of,
 )
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.peers.recent import RecentStatusCache
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, info_fields
+from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.server.state import ReplicaOffsets, ServerPhase, ServerState, replication_state
 from valkeyctl.agent.status.member import LeaseSection
-from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
+from valkeyctl.agent.status.replication import ReplicationStatusReporter
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState
 from valkeyctl.dataplane.replication.election import MAX_LAG_BYTES
-from valkeyctl.dataplane.replication.model import INFO, ReplicationSpec
-from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease, with_holder, with_unreachable_report
+from valkeyctl.dataplane.replication.model import INFO
+from valkeyctl.kube.leases.primary import PrimaryLease, with_holder, with_unreachable_report
 
 POLL_TIMEOUT_S = 0.3
 """Seconds to wait for a fresh poll of the local server before falling back to the previous one."""
@@ -58,31 +55,6 @@ MAX_WRITABLE_S = 1e9
 SOURCE = "lease"
 
 
-class ReplicationMonitor(Protocol):
-    """The monitor of the local server, implemented by `monitor.ServerPoller`."""
-
-    @property
-    def state(self) -> ServerState:
-        """Return the result of the last poll."""
-        ...
-
-    def refresh(self, timeout_s: float) -> ServerState:
-        """Return a poll that starts after this call, or the last poll after `timeout_s` seconds."""
-        ...
-
-    def request_poll(self) -> None:
-        """Trigger a poll without waiting for it."""
-        ...
-
-
-class PeerClient(Protocol):
-    """The HA loops of the other members."""
-
-    def query(self, own: LeaseSection, members: frozenset[Member]) -> Mapping[Member, LeaseSection]:
-        """Send the status `own` to `members` and return their statuses, omitting those that time out."""
-        ...
-
-
 class LeaseController:
     """The HA loop of one member.
 
@@ -92,55 +64,38 @@ class LeaseController:
 
     def __init__(
         self,
-        instance: str,
-        me: HolderIdentity,
-        timing: Timing,
-        *,
-        watch: ReplicationMonitor,
-        held: Callable[[], bool],
-        connect: Callable[[Member], ServerConnection],
-        endpoint_of: EndpointOf,
-        spec: Callable[[], ReplicationSpec | None],
-        failover_disabled: Callable[[], bool],
-        disk_problem: Callable[[ServerState], str],
-        loaded: Callable[[], DataState],
-        fence: Fence,
-        persisted: PersistentState,
+        local: LocalMember,
+        reporter: ReplicationStatusReporter,
+        group: ReplicationGroup,
+        peers: LeasePeers,
         lease_client: LeaseClient,
-        others: PeerClient,
+        *,
+        persisted: PersistentState,
         clock: Clock,
-        log: Log,
-        wake: Callable[[], None],
-        sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        """Store the dependencies.
-
-        `connect` returns an authenticated connection to a member's server, and `wake` triggers the next pass.
-        `runner.LeaseFailover` documents the other callbacks.
-        """
-        self.instance, self.me, self.timing, self.wake = instance, me, timing, wake
-        self._watch, self._held, self._connect = watch, held, connect
-        self._endpoint_of, self._spec, self._failover_disabled = endpoint_of, spec, failover_disabled
-        self.fence, self._persisted, self.lease_client = fence, persisted, lease_client
-        self._disk_problem, self._loaded = disk_problem, loaded
-        self._others, self._now, self._log = others, clock, log
-        self._local = LocalServer(lambda: connect(me.member), fence, clock, sleep)
+        """Create the loop, and the fence file for watchdog.sh if it is missing. Raises OSError."""
+        self._local, self._reporter, self._group, self._peers = local, reporter, group, peers
+        self._lease_client, self._persisted = lease_client, persisted
+        self._monitor, self._log, self._now = local.monitor, local.log, clock.now
+        self.me, self.timing = lease_client.me, lease_client.timing
+        self.fence = Fence(local.environment.run)
+        self._server = FencedServer(local, self.fence, clock)
         self.in_sync: frozenset[Member] = frozenset()
         self.switchover_deadline = self._failsafe_at = self._retry_switchover_at = float("-inf")
         self._queried_at = self._disk_switchover_at = float("-inf")
         self.shutting_down = False
         """Whether the local server is about to stop. It is not promoted again until a new process has started."""
         self._peer_statuses: Mapping[Member, LeaseSection] | None = None
-        self._recent = RecentStatusCache[LeaseSection](lambda status: status.phase == ServerPhase.LOADING, clock)
+        self._recent = RecentStatusCache[LeaseSection](lambda status: status.phase == ServerPhase.LOADING, clock.now)
         self._in_sync_at: float | None = None
-        self._upstream_io_at = clock()
+        self._upstream_io_at = clock.now()
         self._acked_at: dict[Member, float] = {}
         self._offsets = ReplicaOffsets()
         self._last_message = ""
 
     def run_pass(self) -> bool:
         """Run one pass: observe, decide and act. Return whether an action or a switchover is in progress."""
-        state = self._watch.state
+        state = self._monitor.state
         self._record_poll(state)
         lease_state = self._lease_state(state)
         if lease_state.now - self._queried_at > STATUS_MAX_AGE_S:
@@ -151,7 +106,7 @@ class LeaseController:
         if isinstance(action, QueryPeers):
             statuses = self._query_peers(lease_state)
             statuses = self._with_loading_peers({**statuses, **self._query_upstream(lease_state, statuses)})
-            lease_state = replace(self._lease_state(self._watch.refresh(POLL_TIMEOUT_S)), peers=statuses)
+            lease_state = replace(self._lease_state(self._monitor.refresh(POLL_TIMEOUT_S)), peers=statuses)
             action = rules.decide(lease_state)
             if isinstance(action, HoldLease | ReportPartition) and not lease_state.own.is_primary:
                 # Reuse these statuses after the write: querying dead peers again would cost another timeout.
@@ -168,7 +123,7 @@ class LeaseController:
         armed. Thread-safe; returns within about a second.
         """
         self.shutting_down = True
-        stopped = self._local.demote(None)
+        stopped = self._server.demote(None)
         if stopped:
             self._log.info(SOURCE, "demoted self: the local server is shutting down")
         return stopped
@@ -176,7 +131,7 @@ class LeaseController:
     @property
     def others(self) -> frozenset[Member]:
         """Return the other members in the spec and the other candidates."""
-        spec = self._spec()
+        spec = self._group.spec
         desired = frozenset(spec.all_members) if spec is not None else frozenset[Member]()
         return (desired | self._persisted.candidates) - {self.me.member}
 
@@ -189,17 +144,15 @@ class LeaseController:
         remaining_s = IDLE_INTERVAL_S if until is None else until - DEMOTE_MARGIN_S - self._now()
         if remaining_s > 0:
             return min(IDLE_INTERVAL_S, max(DEMOTE_RETRY_S, remaining_s))
-        if self._watch.state.phase is ServerPhase.DOWN and self._held():
+        if self._monitor.state.phase is ServerPhase.DOWN and self._reporter.held:
             self.fence.disarm()
         else:
-            was_primary = self._watch.state.serving and not self._watch.state.is_replica
-            if self._local.demote(None) and was_primary:
+            was_primary = self._monitor.state.serving and not self._monitor.state.is_replica
+            if self._server.demote(None) and was_primary:
                 self._log.warning(SOURCE, "demoted self: primary Lease was not renewed in time")
-            self._watch.request_poll()
-            self.wake()
+            self._monitor.request_poll()
+            self._lease_client.changed.set()
         return DEMOTE_RETRY_S
-
-    # --- Observation -------------------------------------------------------------------------------------------------
 
     def _record_poll(self, state: ServerState) -> None:
         """Record the values from a poll that the rules still need after the server stops responding."""
@@ -242,29 +195,27 @@ class LeaseController:
 
     def _replicas(self, state: ServerState) -> dict[Member, ListedReplica]:
         """Return the members that the local server lists as online replicas."""
-        spec, local = self._spec(), self._endpoint_of(self.me.member)
-        view = view_of(self._status(state), local)
-        if spec is None or view is None:
+        spec, at = self._group.spec, {replica.at: replica for replica in state.online_replicas}
+        if spec is None:
             return {}
-        at = {replica.at: replica for replica in view.replicas if replica.online}
         replicas: dict[Member, ListedReplica] = {}
         for member in spec.all_members:
-            endpoint = self._endpoint_of(member)
+            endpoint = self._group.endpoint_of(member)
             for host in (endpoint.host, endpoint.address):
                 if listed := at.get(Address(host, endpoint.port)):
                     replicas[member] = listed
         return replicas
 
     def _lease_state(self, state: ServerState) -> LeaseState:
-        client, live = self.lease_client, replication_state(state)
+        client, live = self._lease_client, replication_state(state)
         with self.fence.lock:
             return LeaseState(
                 now=self._now(),
                 me=self.me,
                 timing=self.timing,
-                endpoint_of=self._endpoint_of,
-                spec=self._spec(),
-                failover_disabled=self._failover_disabled(),
+                endpoint_of=self._group.endpoint_of,
+                spec=self._group.spec,
+                failover_disabled=self._group.lease_failover_disabled,
                 own=self._status(state),
                 observed=client.observed,
                 replacement=client.replacement,
@@ -291,34 +242,34 @@ class LeaseController:
 
     def _status(self, state: ServerState) -> LeaseSection:
         until, now = self.fence.until, self._now()
-        observed = self.lease_client.observed
+        observed = self._lease_client.observed
         holder = observed.lease.holder if observed is not None else None
         remaining_s = 0.0 if until is None else min(MAX_WRITABLE_S, max(0.0, until - now))
         has_current_data = (
             bool(self._persisted.synced_run_id) and state.fields.get("run_id") == self._persisted.synced_run_id
         )
-        loaded = DataState() if has_current_data else self._loaded()
+        loaded = DataState() if has_current_data else self._reporter.loaded
         stream, baseline = self._offsets.baseline
         return LeaseSection(
             member=self.me.member,
             token=self.me.token,
             phase=str(state.phase),
-            held=state.phase is ServerPhase.DOWN and self._held(),
+            held=state.phase is ServerPhase.DOWN and self._reporter.held,
             has_current_data=has_current_data,
             info=shared_info(state.fields) if state.serving else None,
             writable_s=remaining_s,
-            api_reachable=self.lease_client.api_reachable,
-            disk_ok=state.serving and not self._disk_problem(state),
+            api_reachable=self._lease_client.api_reachable,
+            disk_ok=state.serving and not self._local.disk_error(state),
             aof_written_at=(loaded.written_at or 0.0) if loaded.kind in AOF_KINDS else 0.0,
             aof_is_complete=loaded.kind is DataKind.COMPLETE_AOF,
             replication_id=stream,
             baseline_offset=baseline,
-            holder=holder.identity(self.instance) if holder is not None else "",
+            holder=holder.identity(self._local.environment.instance) if holder is not None else "",
         )
 
     def _query_peers(self, lease_state: LeaseState, failsafe_s: float = 0.0) -> Mapping[Member, LeaseSection]:
-        return self._others.query(
-            replace(self._status(self._watch.state), failsafe_request_s=failsafe_s), lease_state.peers_to_query
+        return self._peers.query(
+            replace(self._status(self._monitor.state), failsafe_request_s=failsafe_s), lease_state.peers_to_query
         )
 
     def _with_loading_peers(self, peers: Mapping[Member, LeaseSection]) -> Mapping[Member, LeaseSection]:
@@ -337,7 +288,7 @@ class LeaseController:
         if upstream is None or upstream == self.me.member or upstream in peers:
             return {}
         try:
-            link = self._connect(upstream)
+            link = self._peers.connect_to(upstream)
         except (OSError, MalformedReplyError):
             return {}
         try:
@@ -350,7 +301,7 @@ class LeaseController:
 
     def handle_peer_status(self, request: LeaseSection) -> LeaseSection:
         """Answer a peer's request with the local status, and with a failsafe grant if one is requested and safe."""
-        state = self._watch.refresh(POLL_TIMEOUT_S)
+        state = self._monitor.refresh(POLL_TIMEOUT_S)
         granted_s = self._grant_failsafe(request, state) if request.failsafe_request_s > 0 else 0.0
         return replace(self._status(state), failsafe_granted_s=granted_s)
 
@@ -362,7 +313,7 @@ class LeaseController:
         is persisted before it is sent, so that it survives a restart of the agent.
         """
         with self.fence.lock:
-            observed = self.lease_client.observed
+            observed = self._lease_client.observed
             if self.fence.until is not None or (state.serving and not state.is_replica):
                 return 0.0
             if observed is not None and observed.lease.holder != requester.identity:
@@ -373,8 +324,6 @@ class LeaseController:
 
     def _may_promote(self) -> bool:
         return self._now() >= self._persisted.failsafe_until
-
-    # --- Actions -----------------------------------------------------------------------------------------------------
 
     def _execute(self, action: Action, lease_state: LeaseState) -> None:
         match action:
@@ -389,16 +338,16 @@ class LeaseController:
             case AllowWritesUntil(until=until):
                 self.fence.arm(until)
             case PromoteSelf():
-                if self._local.promote(self._may_promote):
+                if self._server.promote(self._may_promote):
                     self._log.warning(SOURCE, "promoted self to primary")
             case DemoteSelf(to=to):
-                self._local.demote(self._address_of(to))
+                self._server.demote(self._address_of(to))
             case ReplicateFrom(to=to):
-                self._local.follow(self._address_of(to) or NO_PRIMARY)
+                self._server.follow(self._address_of(to) or NO_PRIMARY)
             case SwitchToHolder(to=to):
                 self._switch_over(to)
-        self._watch.refresh(POLL_TIMEOUT_S)
-        self.wake()
+        self._monitor.refresh(POLL_TIMEOUT_S)
+        self._lease_client.changed.set()
 
     def _write_lease(self, lease_state: LeaseState, action: HoldLease | TransferLease | ReportPartition) -> None:
         match action:
@@ -408,9 +357,7 @@ class LeaseController:
                 self._transfer(lease_state, action)
             case ReportPartition():
                 if lease_state.lease is not None:
-                    self.lease_client.submit(
-                        LeaseWrite(with_unreachable_report(lease_state.lease, self.me), lambda _at, _written: None)
-                    )
+                    self._lease_client.submit(LeaseWrite(with_unreachable_report(lease_state.lease, self.me)))
 
     def _hold_lease(self, lease_state: LeaseState, action: HoldLease) -> None:
         """Write the Lease with this Pod as the holder, and arm the fence if the write succeeds."""
@@ -433,7 +380,7 @@ class LeaseController:
         self._persisted.record_candidates(candidates | lease.candidates)
 
         def held(sent_at: float, written: PrimaryLease) -> None:
-            self.lease_client.renewed_at = sent_at
+            self._lease_client.renewed_at = sent_at
             self._persisted.record_candidates(written.candidates)
             only = written.candidates == alone
             with self.fence.lock:
@@ -446,7 +393,7 @@ class LeaseController:
         body = with_holder(
             lease, self.me, candidates=candidates, previous_holder=after, duration_s=duration_s, is_primary=serves
         )
-        self.lease_client.submit(LeaseWrite(body, held, is_renewal=lease.holder == self.me))
+        self._lease_client.submit(LeaseWrite(body, held, is_renewal=lease.holder == self.me))
 
     def _transfer(self, lease_state: LeaseState, action: TransferLease) -> None:
         """Transfer the Lease. Except in a switchover, first confirm that the local server is demoted or down."""
@@ -457,7 +404,7 @@ class LeaseController:
             ended = lease_state.own.phase == ServerPhase.DOWN and lease_state.own.held
             if ended:
                 self.fence.disarm()
-            elif not self._local.demote(None):
+            elif not self._server.demote(None):
                 return
         body = with_holder(
             lease,
@@ -466,7 +413,7 @@ class LeaseController:
             previous_holder=self.me if action.stay_primary else None,
             duration_s=self.timing.duration_s,
         )
-        self.lease_client.submit(LeaseWrite(body, lambda _at, _written: None))
+        self._lease_client.submit(LeaseWrite(body))
 
     def _request_failsafe(self, lease_state: LeaseState) -> None:
         """Extend the deadline without the API server if every other candidate promises not to take over.
@@ -493,35 +440,30 @@ class LeaseController:
                 self.fence.arm(until)
 
     def _switch_over(self, to: Member) -> None:
-        state = self._watch.refresh(POLL_TIMEOUT_S)
+        state = self._monitor.refresh(POLL_TIMEOUT_S)
         listed, until = self._in_sync_replicas(state).get(to), self.fence.until
         within_s = min(SWITCHOVER_TIMEOUT_S, 0.0 if until is None else until - DEMOTE_MARGIN_S - self._now() - 0.5)
         if listed is None or within_s < 1.0:
             self._retry_switchover_at = self._now() + SWITCHOVER_RETRY_S
             return
         try:
-            target = self._connect(to)
+            target = self._peers.connect_to(to)
         except (OSError, MalformedReplyError):
             target = None
 
-        def request_ack() -> None:
-            """Make the target acknowledge its offset now instead of at its next one-second interval."""
-            if target is not None:
-                target.send(REQUEST_ACK)
-
-        switched = self._local.switch_over(listed, within_s, request_ack)
+        switched = self._server.switch_over(listed, within_s, target)
         if target is not None:
             target.close()
         if not switched:
             self._log.warning(SOURCE, f"switchover to {to} failed")
             self._retry_switchover_at = self._now() + SWITCHOVER_RETRY_S
-        elif self._disk_problem(state):
+        elif self._local.disk_error(state):
             self._disk_switchover_at = self._now()
 
     def _address_of(self, member: Member | None) -> Address | None:
         if member is None:
             return None
-        endpoint = self._endpoint_of(member)
+        endpoint = self._group.endpoint_of(member)
         return Address(endpoint.host, endpoint.port)
 
     def _log_action(self, action: Action) -> None:
@@ -550,6 +492,8 @@ class LeaseController:
             if text:
                 # Writes that a demoted primary has not replicated yet are discarded by its next sync.
                 demotes = (
-                    isinstance(action, DemoteSelf) and self._watch.state.serving and not self._watch.state.is_replica
+                    isinstance(action, DemoteSelf)
+                    and self._monitor.state.serving
+                    and not self._monitor.state.is_replica
                 )
                 (self._log.warning if demotes else self._log.info)(SOURCE, text)

@@ -15,19 +15,11 @@ from typing import Any
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.failover.lease.state import DEMOTE_MARGIN_S, MIN_REMAINING_S
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply, ServerConnection, info_fields
+from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The fence: a file with the deadline until which this Pod's server may accept writes. watchdog.sh enforces it.
-#
-# Invariant, whichever process is frozen or killed: the server accepts writes only while the file contains `alone`, or
-# `primary` with a deadline in the future. Two ordering rules maintain it:
-#
-# 1. Write `primary` or `alone` before the server is promoted.
-# 2. Write `replica` only after observing that the server is not a primary, and that no command sent earlier can still
-#    promote it.
 
 FENCE_FILE = "writable-until"
 NO_DEADLINE = math.inf
@@ -35,17 +27,35 @@ NO_DEADLINE = math.inf
 _REPLICA, _ALONE, _PRIMARY = "replica", "alone", "primary"
 
 
-Clock = Callable[[], float]
-"""A function that returns the time in seconds: `boot_time`, except in tests."""
-
-
 def boot_time() -> float:
     """Return the seconds since boot, including suspend. This matches /proc/uptime in every container on the machine."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
+class Clock:
+    """The time source of the HA loop, which the simulation replaces."""
+
+    def now(self) -> float:
+        """Return `boot_time`."""
+        return boot_time()
+
+    def sleep(self, seconds: float) -> None:
+        """Block the calling thread."""
+        time.sleep(seconds)
+
+
 class Fence:
-    """The fence file. Thread-safe; hold `lock` across any operation that must stay consistent with the file."""
+    """A file with the deadline until which this Pod's server may accept writes. watchdog.sh enforces it.
+
+    Invariant, whichever process is frozen or killed: the server accepts writes only while the file contains `alone`, or
+    `primary` with a deadline in the future. Two ordering rules maintain it:
+
+    1. Write `primary` or `alone` before the server is promoted.
+    2. Write `replica` only after observing that the server is not a primary, and that no command sent earlier can still
+       promote it.
+
+    Thread-safe; hold `lock` across any operation that must stay consistent with the file.
+    """
 
     def __init__(self, run: Path) -> None:
         """Resume from the file that a previous agent left in `run`, or write `replica`. May raise OSError."""
@@ -93,19 +103,17 @@ def _until(text: str) -> float | None:
             return None
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# State that must survive a restart of the agent: the holder token, the failsafe grant and the candidates.
-#
-# The file is on the in-memory volume that the agent and the server share, so a replacement Pod starts without it.
-# Losing a grant that way is safe: the new Pod has a new token and waits for the Lease to expire before taking it,
-# which outlasts any grant of its predecessor. It skips that wait if its predecessor was the only member and
-# transferred the Lease to it, and in that case there was no peer to grant it to.
-
 STATE_FILE = "lease-state.json"
 
 
 class PersistentState:
-    """The state file, read once and rewritten before any change is acted on. Not thread-safe: callers synchronize."""
+    """The state that must survive a restart of the agent. Not thread-safe: callers synchronize.
+
+    The file is read once, and rewritten before any change is acted on. It is on the Pod's in-memory volume, so a
+    replacement Pod starts without it. Losing a failsafe grant that way is safe: the new Pod has a new token and waits
+    for the Lease to expire before taking it, which outlasts any grant of its predecessor. It skips that wait if its
+    predecessor was the only member and transferred the Lease to it, and in that case there was no peer to grant it to.
+    """
 
     def __init__(self, run: Path) -> None:
         """Load the state from `run`, generating a token if there is none. Raises OSError if the volume is unusable."""
@@ -152,28 +160,16 @@ def _read(path: Path) -> dict[str, Any]:
     return saved if isinstance(saved, dict) else {}
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Role changes of the local server: promotion, demotion, change of primary and switchover.
-
 INFO_REPLICATION: Command = ("INFO", "replication")
 INFO_SERVER: Command = ("INFO", "server")
 ACK_INTERVAL_S = 0.01
 
 
-class LocalServer:
+class FencedServer:
     """Role changes of the local server, kept consistent with the fence. Thread-safe."""
 
-    def __init__(
-        self, connect: Callable[[], ServerConnection], fence: Fence, clock: Clock, sleep: Callable[[float], None]
-    ) -> None:
-        """Store the dependencies.
-
-        `connect` returns an authenticated connection or raises OSError or MalformedReplyError.
-        """
-        self._connect = connect
-        self._fence = fence
-        self._now = clock
-        self._sleep = sleep
+    def __init__(self, local: LocalMember, fence: Fence, clock: Clock) -> None:
+        self._local, self._fence, self._clock = local, fence, clock
         self._unconfirmed_run_id = ""
 
     def promote(self, allowed: Callable[[], bool]) -> bool:
@@ -191,7 +187,7 @@ class LocalServer:
             if (
                 link is None
                 or until is None
-                or until - DEMOTE_MARGIN_S - self._now() < MIN_REMAINING_S
+                or until - DEMOTE_MARGIN_S - self._clock.now() < MIN_REMAINING_S
                 or not allowed()
             ):
                 return False
@@ -234,13 +230,13 @@ class LocalServer:
             return not isinstance(reply, RawErrorReply)
         return False
 
-    def switch_over(self, listed: Address, within_s: float, request_ack: Callable[[], None]) -> bool:
+    def switch_over(self, listed: Address, within_s: float, target: ServerConnection | None) -> bool:
         """Run `FAILOVER TO` and wait for the result. The server pauses writes in the meantime.
 
         Args:
             listed: The target's address as the primary lists it in `INFO replication`.
             within_s: The `TIMEOUT` of the command, in seconds.
-            request_ack: Called before each poll, to make the target acknowledge its offset sooner.
+            target: A connection on which the target is made to acknowledge its offset now, not within a second.
 
         Returns:
             False only if the switchover certainly did not and will not happen. An unknown outcome returns True.
@@ -252,12 +248,13 @@ class LocalServer:
             reply = link.execute(failover_to(listed, timeout_ms))[0]
             if isinstance(reply, RawErrorReply):
                 return False
-            deadline = self._now() + within_s + 1.0
-            while self._now() < deadline:
-                request_ack()
+            deadline = self._clock.now() + within_s + 1.0
+            while self._clock.now() < deadline:
+                if target is not None:
+                    target.send(REQUEST_ACK)
                 if (switched := switchover_result(info_fields(link.execute(INFO_REPLICATION)[0]))) is not None:
                     return switched
-                self._sleep(ACK_INTERVAL_S)
+                self._clock.sleep(ACK_INTERVAL_S)
         # The outcome is unknown, so the Lease must stay with the target. The fence stops this server in either case.
         return True
 
@@ -268,7 +265,7 @@ class LocalServer:
         A connection error ends the `with` block silently; the server monitor reports it.
         """
         try:
-            link = self._connect()
+            link = self._local.connect()
         except (OSError, MalformedReplyError):
             yield None
             return

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.agent.failover.lease.fencing import Clock
 from valkeyctl.agent.failover.lease.state import ObservedLease, Timing
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.kube.labels import primary_lease_name
 from valkeyctl.kube.leases.primary import (
     HolderIdentity,
@@ -37,20 +37,6 @@ SOURCE = "lease"
 
 
 @dataclass(frozen=True)
-class LeaseRef:
-    """The instance that the Lease belongs to, and the local holder identity."""
-
-    namespace: str
-    instance: str
-    me: HolderIdentity
-
-    @property
-    def lease(self) -> str:
-        """Return the API path of the Lease."""
-        return primary_lease_path(self.namespace, self.instance)
-
-
-@dataclass(frozen=True)
 class LeaseWrite:
     """A conditional write of the Lease.
 
@@ -62,7 +48,7 @@ class LeaseWrite:
     """
 
     body: Object
-    done: Callable[[float, PrimaryLease], None]
+    done: Callable[[float, PrimaryLease], None] = lambda _sent_at, _written: None
     is_renewal: bool = False
 
 
@@ -73,28 +59,12 @@ class LeaseClient:
     thread-safe and do not block.
     """
 
-    def __init__(
-        self,
-        ref: LeaseRef,
-        timing: Timing,
-        *,
-        api: Callable[[], Api],
-        clock: Clock,
-        log: Log,
-        on_change: Callable[[], None],
-    ) -> None:
-        """Store the dependencies.
-
-        `api` creates the API client on one of the threads and may raise KubeError. `on_change` is called after each
-        change.
-        """
-        self._ref = ref
-        self._now = clock
-        self._timing = timing
-        self._make_api = api
+    def __init__(self, local: LocalMember, me: HolderIdentity, timing: Timing, clock: Clock) -> None:
+        self.me, self.timing = me, timing
+        self.changed = threading.Event()
+        """Set after each change of the attributes. The HA loop waits for it, and clears it."""
+        self._local, self._env, self._log, self._now = local, local.environment, local.log, clock.now
         self._api: Api | None = None
-        self._log = log
-        self._on_change = on_change
         self._lock = threading.RLock()
         self._work = threading.Event()
         self._pending: LeaseWrite | None = None
@@ -116,7 +86,7 @@ class LeaseClient:
         The value keeps growing after this Pod has acquired the Lease, so it is still valid at the promotion.
         """
         age_s = 0.0 if self._other_renewed_at is None else self._now() - self._other_renewed_at
-        return age_s if age_s > self._timing.duration_s / 2 else 0.0
+        return age_s if age_s > self.timing.duration_s / 2 else 0.0
 
     @property
     def api_reachable(self) -> bool:
@@ -124,9 +94,13 @@ class LeaseClient:
         return self._now() - self.last_response_at < self._max_gap_s
 
     @property
+    def _path(self) -> str:
+        return primary_lease_path(self._env.namespace, self._env.instance)  # Imports the API client.
+
+    @property
     def _max_gap_s(self) -> float:
         """Return the longest normal gap between responses, in seconds. Even an idle Lease is polled."""
-        return max(IDLE_INTERVAL_S, 1.5 * self._timing.renew_s) + API_TIMEOUT_S + POLL_S
+        return max(IDLE_INTERVAL_S, 1.5 * self.timing.renew_s) + API_TIMEOUT_S + POLL_S
 
     def _record_response(self) -> None:
         now = self._now()
@@ -160,7 +134,7 @@ class LeaseClient:
             finally:
                 with self._lock:
                     self._pending, self.busy = None, False
-                self._on_change()
+                self.changed.set()
         elif self._now() >= self._next_poll_at():
             self._poll()
 
@@ -171,11 +145,11 @@ class LeaseClient:
         while (api := self._connected()) is None:
             if stopping.wait(POLL_S):
                 return
-        ref = self._ref
+        env = self._env
         watch = ObjectWatch(
             api,
-            primary_lease_path(ref.namespace),
-            primary_lease_name(ref.instance),
+            primary_lease_path(env.namespace),
+            primary_lease_name(env.instance),
             on_change=lambda obj: None if obj is None else self.update_cache(obj),
             on_error=self._failed,
             backoff_s=(POLL_S, IDLE_INTERVAL_S),
@@ -187,15 +161,13 @@ class LeaseClient:
                 raise RuntimeError("the Lease watch thread exited")
         watch.stop()
 
-    # --- Internals ---------------------------------------------------------------------------------------------------
-
     def _next_poll_at(self) -> float:
         """Return the time of the next poll. The watch delivers every renewal, so poll only when one is overdue."""
         pause_s = POLL_S
         cached = self.observed
         if cached is not None and (cached.lease.holder is None or self._now() - cached.since > 4 * cached.expiry_s):
             pause_s = IDLE_INTERVAL_S
-        quiet_until = float("-inf") if cached is None else cached.since + 1.5 * self._timing.renew_s
+        quiet_until = float("-inf") if cached is None else cached.since + 1.5 * self.timing.renew_s
         return max(self._polled_at + pause_s, quiet_until)
 
     def _poll(self) -> None:
@@ -206,7 +178,7 @@ class LeaseClient:
         if api is None:
             return
         try:
-            obj = api.find(self._ref.lease)
+            obj = api.find(self._path)
             if obj is None:
                 self._handle_missing(api)
                 return
@@ -221,15 +193,15 @@ class LeaseClient:
         from valkeyctl.kube.records.desired_state import read_desired_state  # noqa: PLC0415
 
         self._record_response()
-        ref = self._ref
-        state = read_desired_state(api, ref.namespace, ref.instance)
+        env = self._env
+        state = read_desired_state(api, env.namespace, env.instance)
         if state is None or state.automatic_failover_s is None:
             self.replacement = None
             return
-        replacement = new_primary_lease(ref.namespace, ref.instance, state.owner, duration_s=state.automatic_failover_s)
-        self.replacement = parse_primary_lease(replacement, ref.instance)
+        replacement = new_primary_lease(env.namespace, env.instance, state.owner, duration_s=state.automatic_failover_s)
+        self.replacement = parse_primary_lease(replacement, env.instance)
         self._warn_once("the Lease was deleted: the primary recreates it; if there is no primary, run `pulumi up`")
-        self._on_change()
+        self.changed.set()
 
     def _write(self, write: LeaseWrite) -> None:
         from valkeyctl.agent.metrics import counters  # noqa: PLC0415
@@ -241,7 +213,7 @@ class LeaseClient:
         sent_at = self.tried_at = self._now()
         counters.LEASE_RENEWALS.inc(write.is_renewal)
         try:
-            obj = api.replace(self._ref.lease, write.body)
+            obj = api.replace(self._path, write.body)
         except (ApiConflictError, ApiInvalidError):
             # The Lease was modified, deleted or recreated since it was read.
             counters.LEASE_RENEWAL_ERRORS.inc(write.is_renewal)
@@ -251,7 +223,7 @@ class LeaseClient:
             self._failed(error)
         else:
             self.update_cache(obj)
-            write.done(sent_at, parse_primary_lease(obj, self._ref.instance))
+            write.done(sent_at, parse_primary_lease(obj, self._env.instance))
 
     def update_cache(self, obj: Object, *, before: ObservedLease | None = None) -> None:
         """Cache a Lease object from the API server, unless it is not newer than the cached one.
@@ -261,7 +233,7 @@ class LeaseClient:
         means that the API server's store was restored from a backup. That version is accepted, and `rolled_back_until`
         blocks promotion until the deadline of any later holder has passed.
         """
-        now, lease = self._now(), parse_primary_lease(obj, self._ref.instance)
+        now, lease = self._now(), parse_primary_lease(obj, self._env.instance)
         with self._lock:
             self._record_response()
             self.replacement, last = None, self.observed
@@ -271,22 +243,22 @@ class LeaseClient:
                     return
                 self.rolled_back_until = now + max(last.expiry_s, current.expiry_s)
                 self._log.warning(SOURCE, "accepting an older Lease resourceVersion: the API server was rolled back")
-            is_target = lease.holder == self._ref.me and lease.previous_holder is not None
+            is_target = lease.holder == self.me and lease.previous_holder is not None
             same = last is not None and last.lease.previous_holder == lease.previous_holder
             self.switchover_since = (
                 (self.switchover_since if same and self.switchover_since else now) if is_target else None
             )
-            if lease.holder not in (None, self._ref.me):
+            if lease.holder not in (None, self.me):
                 self._other_renewed_at = now
             self.observed = current
-        self._on_change()
+        self.changed.set()
 
     def _connected(self) -> Api | None:
         from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
 
         if self._api is None:
             try:
-                self._api = self._make_api().with_timeout(API_TIMEOUT_S)
+                self._api = self._local.api().with_timeout(API_TIMEOUT_S)
             except KubeError as error:
                 self._failed(error)
         return self._api

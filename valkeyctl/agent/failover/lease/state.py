@@ -15,9 +15,6 @@ from valkeyctl.dataplane.replication.model import Outcome, ReplicationSpec, Repl
 from valkeyctl.dataplane.view import ReplicaLink, Unreachable, UnreachableReason
 from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Timing. The package docstring shows the resulting timeline.
-
 KILL_MARGIN_S = 0.5
 """Seconds before the end of the Lease duration at which watchdog.sh kills a server that may still accept writes."""
 DEMOTE_MARGIN_S = 1.0
@@ -61,9 +58,6 @@ class Timing:
         return float(self.duration_s)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The `INFO` fields that the HA loops exchange.
-
 SHARED_INFO_FIELDS = frozenset(
     {
         "aof_enabled",
@@ -102,9 +96,6 @@ def shared_info(info: Mapping[str, str]) -> Mapping[str, str]:
         if name in SHARED_INFO_FIELDS or is_database(name) or is_replica_entry(name)
     }
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Candidate selection: the data plane's election, applied to the statuses that the agents report (ADR 0013, 0015).
 
 EndpointOf = Callable[[Member], Endpoint]
 """A function that returns the host name and address under which the servers know a member."""
@@ -179,10 +170,6 @@ def upstream_address(status: LeaseSection) -> Address | None:
     if info.get("role") != "slave":
         return None
     return Address(info.get("master_host", ""), int(info.get("master_port", "0") or 0))
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The input of `rules.decide`, and the actions that it can return.
 
 
 @dataclass(frozen=True)

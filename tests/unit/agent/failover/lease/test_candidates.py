@@ -14,10 +14,10 @@ from valkeyctl.kube.leases.primary import DATA_LOSS_ANNOTATION, HolderIdentity, 
 
 def test_primary_is_not_fenced_while_failover_is_being_disabled(world: World) -> None:
     """The agents disable failover one by one, and then an external `FAILOVER TO` moves the primary."""
-    world.pods[ZERO].failover_disabled = True
+    world.pods[ZERO].lease_failover_disabled = True
     world.run(30.0)
     assert world.primary == ZERO, world.logs()
-    world.pods[ONE].failover_disabled = True
+    world.pods[ONE].lease_failover_disabled = True
     world.servers[ZERO].do(("FAILOVER", "TO", "s0-1.test", "6379"))
     world.run(30.0)
     assert world.primary == ONE, world.logs()
@@ -27,7 +27,7 @@ def test_primary_is_not_fenced_while_failover_is_being_disabled(world: World) ->
 
 
 def test_no_failover_from_dead_holder_with_failover_disabled(world: World) -> None:
-    world.pods[ZERO].failover_disabled = True
+    world.pods[ZERO].lease_failover_disabled = True
     world.run(10.0)
     world.pods[ZERO].dead_until = world.now + 1000
     world.kill_server(ZERO)
@@ -70,7 +70,7 @@ def test_accepting_data_loss_does_not_replace_live_sole_candidate() -> None:
     with closing(sole_candidate_world()) as world:
         world.cut_off(ZERO)
         world.cut_from_api.add(ZERO)
-        world.pods[ONE].failover_disabled = world.pods[TWO].failover_disabled = False
+        world.pods[ONE].lease_failover_disabled = world.pods[TWO].lease_failover_disabled = False
         annotate(world, DATA_LOSS_ANNOTATION, ZERO)
         world.run(10 * DURATION_S)
         assert world.primary == ZERO, world.logs()
@@ -104,4 +104,4 @@ def sole_candidate_world(*, persistent: bool = False) -> World:
 
 def set_failover_disabled(world: World, *, failover_disabled: bool) -> None:
     for pod in world.pods.values():
-        pod.failover_disabled = failover_disabled
+        pod.lease_failover_disabled = failover_disabled

@@ -1,4 +1,4 @@
-"""Property test: random freezes, crashes and partitions never produce two writable primaries."""
+"""Property test: random freezes, crashes and partitions never produce two writable primaries, and writes resume."""
 
 from __future__ import annotations
 
@@ -56,6 +56,14 @@ def inject(world: World, fault: str, member: Member, amount: int) -> None:
             request_switchover(world, member)
 
 
+def assert_writes_resume(world: World) -> None:
+    """Assert that the healed group has one primary, which accepts writes and which all other members replicate."""
+    assert world.settled(), world.logs()
+    acknowledged = len(world.acknowledged)
+    world.run(5.0)
+    assert len(world.acknowledged) > acknowledged, world.logs()
+
+
 @settings(max_examples=8, suppress_health_check=list(HealthCheck))
 @given(
     members=st.integers(2, 3),
@@ -92,7 +100,8 @@ def test_never_two_writable_primaries(
             if world.settled():
                 break
         names = {fault for fault, *_ in faults}
-        if world.settled() and not world.lossy and not names & {"cut pair", "cut off"}:
+        assert_writes_resume(world)
+        if not world.lossy and not names & {"cut pair", "cut off"}:
             primary = world.primary
             assert primary is not None
             lost = set(world.acknowledged) - set(world.servers[primary].log)

@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,8 +18,6 @@ from valkeyctl.agent.failover.lease.mode import LeaseFailover
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import Command, Reply
 from valkeyctl.agent.server.state import ServerPhase
-from valkeyctl.dataplane.model import Endpoint
-from valkeyctl.dataplane.ranking import DataState
 
 BUSY_S = 2.0
 
@@ -49,22 +48,8 @@ def lease_failover(folder: Path, busy: BusyServer, fence: str) -> LeaseFailover:
     """Return the `LeaseFailover` of a new agent whose fence file contains `fence`."""
     environment = make_environment(folder)
     (environment.run / FENCE_FILE).write_text(fence)
-    return LeaseFailover(
-        environment,
-        Log(),
-        duration_s=10,
-        watch=busy.watch,
-        held=lambda: False,
-        connect=lambda: busy,  # type: ignore[arg-type,return-value]
-        passwords=lambda: (b"secret",),
-        addresses=dict,
-        endpoint_of=lambda member: Endpoint(member, "", "", "", 6379),
-        spec=lambda: None,
-        failover_disabled=lambda: False,
-        disk_problem=lambda _state: "",
-        loaded=DataState,
-        api=lambda: pytest.fail("unexpected API request"),
-    )
+    local = Mock(environment=environment, log=Log(), monitor=busy.watch, connect=lambda: busy)
+    return LeaseFailover(local, Mock(held=False), Mock(spec=None), duration_s=10)
 
 
 def switch_over(failover: LeaseFailover) -> None:

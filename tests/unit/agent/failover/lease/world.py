@@ -15,14 +15,16 @@ import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 from tests.desired_states import group_state
 from tests.unit.agent.failover.lease.servers import PORT, Server, host_of
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.lease.controller import LeaseController
-from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, Fence, PersistentState
-from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseRef
+from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, PersistentState
+from valkeyctl.agent.failover.lease.lease_client import LeaseClient
 from valkeyctl.agent.failover.lease.state import Timing
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import Command, Reply
@@ -83,7 +85,7 @@ class Link:
 
 
 @dataclass
-class Watch:
+class Monitor:
     """A simulated server monitor of one agent."""
 
     world: World
@@ -142,68 +144,25 @@ class Api:
 
 
 @dataclass
-class Pod:
-    """The Pod of one member: its memory volume, its agent, and the watchdog of its server."""
+class Clock:
+    """One agent's view of the simulated clock. The rest of the world runs while the agent sleeps."""
 
     world: World
     member: Member
-    run: Path
-    frozen_until: float = 0.0
-    dead_until: float = 0.0
-    busy: bool = False
-    in_request: bool = False
-    restart_at: float = float("inf")
-    polled_at: float = float("-inf")
-    without_lease: bool = False
-    failover_disabled: bool = False
-    log: io.StringIO = field(default_factory=io.StringIO)
 
-    def __post_init__(self) -> None:
-        self.begin()
+    def now(self) -> float:
+        return self.world.now
 
-    def begin(self) -> None:
-        """Start a new agent process on the files that the previous one left."""
-        world = self.world
-        self.watch = Watch(world, self.member)
-        self.fence, memory = Fence(self.run), PersistentState(self.run)
-        self.me = HolderIdentity(self.member, memory.token)
-        timing, log = Timing(world.durations[self.member.ordinal]), Log(to=self.log)
-        api = Api(world, self.member)
-        self.lease_client = LeaseClient(
-            LeaseRef("n", "t", self.me),
-            timing,
-            api=lambda: api,
-            clock=world.clock,
-            log=log,
-            on_change=lambda: None,  # type: ignore[arg-type,return-value]
-        )
-        self.controller = LeaseController(
-            "t",
-            self.me,
-            timing,
-            watch=self.watch,
-            held=lambda: True,
-            connect=self._connect,  # type: ignore[arg-type]
-            endpoint_of=endpoint_of,
-            spec=lambda: world.spec,
-            failover_disabled=lambda: self.failover_disabled,
-            disk_problem=lambda state: disk_problem(state.fields),
-            loaded=lambda: world.loaded(self.member),
-            fence=self.fence,
-            persisted=memory,
-            lease_client=self.lease_client,
-            others=self,
-            clock=world.clock,
-            log=log,
-            wake=lambda: None,
-            sleep=lambda _seconds: world.pass_time(TICK_S, frozen=self.member),
-        )
-        self.watch.refresh(0)
+    def sleep(self, _seconds: float) -> None:
+        self.world.pass_time(TICK_S, frozen=self.member)
 
-    @property
-    def awake(self) -> bool:
-        """Return whether the HA loop is running. A `without_lease` Pod has no HA loop and no watchdog."""
-        return not self.without_lease and self.world.now >= max(self.frozen_until, self.dead_until)
+
+@dataclass
+class Peers:
+    """The simulated network from the agent of `member` to the other agents and to the servers."""
+
+    world: World
+    member: Member
 
     def query(self, own: LeaseSection, members: frozenset[Member]) -> Mapping[Member, LeaseSection]:
         """Exchange `LeaseSection` with the reachable `members`, and return their replies."""
@@ -216,6 +175,84 @@ class Pod:
         self.world.pause(self.member)
         return replies
 
+    def connect_to(self, member: Member) -> Link:
+        server = self.world.servers.get(member)
+        self.world.before_connecting(self.member)
+        self.world.pause(self.member)
+        if not self.world.reaches(self.member, member) or (member in self.world.busy and member != self.member):
+            self.world.pass_time(0.5, frozen=self.member)
+            raise TimeoutError
+        if server is None or not server.alive:
+            raise ConnectionRefusedError
+        return Link(self.world, self.member, server)
+
+
+@dataclass
+class Pod:
+    """The Pod of one member: its memory volume, its agent, and the watchdog of its server.
+
+    It serves the controller as the `LocalMember`, the status reporter and the `ReplicationGroup`.
+    """
+
+    world: World
+    member: Member
+    run: Path
+    frozen_until: float = 0.0
+    dead_until: float = 0.0
+    busy: bool = False
+    in_request: bool = False
+    restart_at: float = float("inf")
+    polled_at: float = float("-inf")
+    without_lease: bool = False
+    lease_failover_disabled: bool = False
+    held: bool = True
+    output: io.StringIO = field(default_factory=io.StringIO)
+
+    def __post_init__(self) -> None:
+        self.begin()
+
+    def begin(self) -> None:
+        """Start a new agent process on the files that the previous one left."""
+        world, persisted = self.world, PersistentState(self.run)
+        self.monitor = Monitor(world, self.member)
+        self.me = HolderIdentity(self.member, persisted.token)
+        self.environment = Environment(pod_name("t", self.member), "n", "t", "", "", self.member, run=self.run)
+        self.log = Log(to=self.output)
+        local: Any = self
+        clock: Any = Clock(world, self.member)
+        network: Any = Peers(world, self.member)
+        self.lease_client = LeaseClient(local, self.me, Timing(world.durations[self.member.ordinal]), clock)
+        self.controller = LeaseController(
+            local, local, local, network, self.lease_client, persisted=persisted, clock=clock
+        )
+        self.fence = self.controller.fence
+        self.monitor.refresh(0)
+
+    def api(self) -> Api:
+        return Api(self.world, self.member)
+
+    def connect(self) -> Link:
+        return Peers(self.world, self.member).connect_to(self.member)
+
+    def disk_error(self, state: ServerState) -> str:
+        return disk_problem(state.fields)
+
+    def endpoint_of(self, member: Member) -> Endpoint:
+        return endpoint_of(member)
+
+    @property
+    def spec(self) -> ReplicationSpec:
+        return self.world.spec
+
+    @property
+    def loaded(self) -> DataState:
+        return self.world.loaded(self.member)
+
+    @property
+    def awake(self) -> bool:
+        """Return whether the HA loop is running. A `without_lease` Pod has no HA loop and no watchdog."""
+        return not self.without_lease and self.world.now >= max(self.frozen_until, self.dead_until)
+
     def tick(self) -> None:
         """Run one tick of the agent's threads, and restart the server container if that is due."""
         world = self.world
@@ -224,8 +261,8 @@ class Pod:
         server = world.servers.get(self.member)
         if server is None or not server.alive:
             self._restart()
-        if world.now - self.polled_at >= (POLL_TIMEOUT_S if self.watch.state.serving else TICK_S):
-            self.watch.refresh(0)
+        if world.now - self.polled_at >= (POLL_TIMEOUT_S if self.monitor.state.serving else TICK_S):
+            self.monitor.refresh(0)
             self.polled_at = world.now
         self.busy = True
         try:
@@ -262,17 +299,6 @@ class Pod:
         observed = self.lease_client.observed
         holder = observed.lease.holder.member if observed is not None and observed.lease.holder is not None else None
         world.start_server(self.member, holder if holder != self.member else None)
-
-    def _connect(self, member: Member) -> Link:
-        server = self.world.servers.get(member)
-        self.world.before_connecting(self.member)
-        self.world.pause(self.member)
-        if not self.world.reaches(self.member, member) or (member in self.world.busy and member != self.member):
-            self.world.pass_time(0.5, frozen=self.member)
-            raise TimeoutError
-        if server is None or not server.alive:
-            raise ConnectionRefusedError
-        return Link(self.world, self.member, server)
 
 
 class World:
@@ -347,15 +373,10 @@ class World:
         """Delete the files of all Pods."""
         shutil.rmtree(self.root, ignore_errors=True)
 
-    def clock(self) -> float:
-        return self.now
-
     def make_pod(self, member: Member) -> None:
         """Create a Pod with an empty memory volume."""
         run = Path(tempfile.mkdtemp(prefix=f"{member}-", dir=self.root))
         self.pods[member] = Pod(self, member, run)
-
-    # --- Time and API requests ----------------------------------------------------------------------------------------
 
     def run(self, seconds: float) -> None:
         """Advance the simulation by `seconds`."""
@@ -509,8 +530,6 @@ class World:
     def reaches(self, one: Member, other: Member) -> bool:
         return one == other or frozenset((one, other)) not in self.cuts
 
-    # --- Faults and other events --------------------------------------------------------------------------------------
-
     def start_server(self, member: Member, follow: Member | None) -> None:
         """Start a replica on the member's disk. An RDB restores the replication ID and offset; an AOF does not."""
         disk = self.disks.get(member)
@@ -574,7 +593,7 @@ class World:
         if server.alive and server.frozen:
             server.frozen = False
             server.late_ticks = self.random.choice((0, 1, 3, 6))
-            self.pods[member].watch.refresh(0)
+            self.pods[member].monitor.refresh(0)
             self.check()
 
     def freeze_agent(self, member: Member, seconds: float) -> None:
@@ -632,7 +651,7 @@ class World:
 
     def logs(self) -> str:
         return "\n".join(
-            f"{member}: {line}" for member, pod in self.pods.items() for line in pod.log.getvalue().splitlines()
+            f"{member}: {line}" for member, pod in self.pods.items() for line in pod.output.getvalue().splitlines()
         )
 
 
@@ -643,6 +662,7 @@ def over_the_wire(status: LeaseSection) -> LeaseSection:
     return decoded
 
 
+@cache
 def endpoint_of(member: Member) -> Endpoint:
     """Return the endpoint of the server of `member`."""
     return Endpoint(member, pod_name("t", member), host_of(member), "", PORT)
