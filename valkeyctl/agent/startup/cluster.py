@@ -19,7 +19,7 @@ from valkeyctl.agent.peers.recent import RecentStatusCache
 from valkeyctl.agent.recovery.failed_starts import FailedStarts
 from valkeyctl.agent.server.datadir import NODE_TABLE, NodeTableError, node_table_as_replica, read_text
 from valkeyctl.agent.startup.failsafe import Failsafe
-from valkeyctl.agent.startup.gate import RETRY_S, StartDecision, StartPolicy, _set_external_address
+from valkeyctl.agent.startup.gate import RETRY_S, StartDecision, StartPolicy, announce_external_address
 from valkeyctl.agent.startup.membership import MembershipState, classify_membership, knows_other_shards
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.agent.status.reporter import StatusReporter
@@ -154,7 +154,7 @@ class ClusterStartPolicy(StartPolicy):
         # `start.sh` installs this file at every start, so one from an earlier start must not remain.
         (self._environment.run / NODE_TABLE).unlink(missing_ok=True)
         self._upstream.check_before_start("" if verdict.as_new_node else self._node_table(verdict))
-        _set_external_address(self._environment, read_mounted_state(self._environment))
+        announce_external_address(self._environment, read_mounted_state(self._environment))
         render.write(self._environment)
         unloadable = self._failed_starts.description if verdict.without_data else ""
         self._failed_starts.record_permit(

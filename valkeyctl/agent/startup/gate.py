@@ -172,6 +172,6 @@ class StartupGate:
             (self._log.warning if decision.warning else self._log.info)("gate", decision.message)
 
 
-def _set_external_address(environment: Environment, desired: DesiredState | None) -> None:
+def announce_external_address(environment: Environment, desired: DesiredState | None) -> None:
     """Make the server start with its external address. If `desired` lacks it yet, the next reconcile sets it."""
     render.set_external_address(environment, desired.external_members.get(environment.member) if desired else None)

@@ -14,7 +14,7 @@ from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
 from valkeyctl.agent.peers.recent import RecentStatusCache
 from valkeyctl.agent.recovery.failed_starts import FailedStarts
 from valkeyctl.agent.server.datadir import NodeTableError
-from valkeyctl.agent.startup.gate import StartDecision, StartPolicy, _set_external_address
+from valkeyctl.agent.startup.gate import StartDecision, StartPolicy, announce_external_address
 from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.model import Member
@@ -103,7 +103,7 @@ class ReplicationStartPolicy(StartPolicy):
     def _prepare(self, verdict: StartAs, set_aside: str = "") -> None:
         env = self._environment
         primary = None if verdict.replica_of is None else self._desired.address_of(verdict.replica_of)
-        _set_external_address(env, self._desired.current)
+        announce_external_address(env, self._desired.current)
         render.set_start_role(env, primary, writable=verdict.writable)
         sentinels = acl.desired_sentinel_hashes(env)
         render.write(env)
